@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable, Iterator
 
 import pytest
-from faces import AsyncFace, BlockingFace, Face
+from harnesses import AsyncHarness, BlockingHarness, Harness
 from nodes import Cluster, cluster
 
 
@@ -26,7 +26,7 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if config.getoption("--quick"):
-        real = {"nodes", "mortal_nodes", "guarded_nodes", "endpoint"}
+        real = {"nodes", "private_nodes", "guarded_nodes", "endpoint"}
         slow = [
             item
             for item in items
@@ -39,7 +39,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.fixture
 def rounds(pytestconfig: pytest.Config) -> Callable[[int, int], int]:
-    """How often a race is tried: less with --quick. JETON_ROUNDS overrides both numbers."""
+    """Selects how many rounds a race test runs: fewer with --quick. JETON_ROUNDS overrides it."""
 
     def chosen(many: int, few: int) -> int:
         usual = few if pytestconfig.getoption("--quick") else many
@@ -48,21 +48,21 @@ def rounds(pytestconfig: pytest.Config) -> Callable[[int, int], int]:
     return chosen
 
 
-@pytest.fixture(params=[AsyncFace, BlockingFace], ids=["asyncio", "threads"])
-def face(request: pytest.FixtureRequest) -> Face:
-    made: Face = request.param()
-    return made
+@pytest.fixture(params=[AsyncHarness, BlockingHarness], ids=["asyncio", "threads"])
+def harness(request: pytest.FixtureRequest) -> Harness:
+    created: Harness = request.param()
+    return created
 
 
 @pytest.fixture(scope="session")
 def nodes() -> Iterator[Cluster]:
-    """Three real nodes. A test that kills one starts it again."""
-    with cluster(3) as made:
-        yield made
+    """A shared three-node cluster. A test that kills a node must restart it."""
+    with cluster(3) as created:
+        yield created
 
 
 @pytest.fixture
-def mortal_nodes() -> Iterator[Cluster]:
-    """Three real nodes of a test's own."""
-    with cluster(3) as made:
-        yield made
+def private_nodes() -> Iterator[Cluster]:
+    """A three-node cluster for a single test."""
+    with cluster(3) as created:
+        yield created

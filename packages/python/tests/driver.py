@@ -1,6 +1,6 @@
-"""Lets `conformance/run` of the repository perform its stories with this client.
+"""The Python driver for `conformance/run`.
 
-It passes each argument on as it came, so that the client's own checks are what the stories test.
+Arguments are forwarded unchanged, so that the scenarios test the client's own validation.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def seconds(ms: Any) -> Any:
 
 class Question(dict[str, Any]):
     def pick(self, *names: str, **renamed: str) -> Json:
-        """The fields that are present, as keywords. `x` also finds `x_ms`."""
+        """Returns the present fields as keyword arguments. The name `x` also matches `x_ms`."""
         picked = dict(self.get("misspelt", {}))
         for ours, theirs in {**{name: name for name in (*names, "timeout")}, **renamed}.items():
             if theirs in self:
@@ -53,10 +53,10 @@ class Question(dict[str, Any]):
         return jeton.Claims(**claims)
 
 
-def issued(outcome: str, it: jeton.Issued) -> Json:
-    ends = round(it.expires_at.timestamp() * 1000)
-    fields = {"token": it.token.expose(), "position": it.position, "expires_at_ms": ends}
-    return {"outcome": outcome, **fields, "family": it.family.hex()}
+def issued(outcome: str, result: jeton.Issued) -> Json:
+    ends = round(result.expires_at.timestamp() * 1000)
+    fields = {"token": result.token.expose(), "position": result.position, "expires_at_ms": ends}
+    return {"outcome": outcome, **fields, "family": result.family.hex()}
 
 
 def verdict(access: jeton.Access) -> Json:
@@ -78,27 +78,28 @@ async def refresh_upstream(url: str, old: jeton.Grant | None) -> Any:
     return await done
 
 
-async def work(asked: Question, _: jeton.Lease) -> bytes:
-    await asyncio.sleep(asked.get("work_ms", 0) / 1000)
-    if "work" in asked:
-        raise ValueError if asked["work"] == "fails" else MemoryError
-    result: str = asked["result"]
+async def work(request: Question, _: jeton.Lease) -> bytes:
+    await asyncio.sleep(request.get("work_ms", 0) / 1000)
+    if "work" in request:
+        raise ValueError if request["work"] == "fails" else MemoryError
+    result: str = request["result"]
     return result.encode()
 
 
-async def of_tokens(tenant: jeton.Tenant, asked: Question) -> Json | None:
-    pick, ok = asked.pick, jeton.unwrap
-    family = bytes.fromhex(asked.get("family", ""))
-    match asked["do"]:
+async def of_tokens(tenant: jeton.Tenant, request: Question) -> Json | None:
+    pick = request.pick
+    ok = jeton.unwrap
+    family = bytes.fromhex(request.get("family", ""))
+    match request["do"]:
         case "issue":
             names = "subject", "client", "device", "session", "grace", "lifetime"
             created = await tenant.create_family(**pick(*names, "authenticated_at"))
             return issued("issued", ok(created))
         case "refresh":
-            it = await tenant.refresh(**pick("token", "client"))
-            if isinstance(it, jeton.Superseded):
+            result = await tenant.refresh(**pick("token", "client"))
+            if isinstance(result, jeton.Superseded):
                 return {"outcome": "superseded"}
-            return issued("replayed" if ok(it).replayed else "rotated", ok(it))
+            return issued("replayed" if ok(result).replayed else "rotated", ok(result))
         case "validate":
             ok(await tenant.validate(**pick("token")))
             return {"outcome": "active"}
@@ -114,7 +115,7 @@ async def of_tokens(tenant: jeton.Tenant, asked: Question) -> Json | None:
             return {"outcome": "updated"}
         case "list_families":
             families = tenant.list_families(**pick("subject", "client"))
-            return {"outcome": "found", "subjects": [it.subject async for it in families]}
+            return {"outcome": "found", "subjects": [family.subject async for family in families]}
         case "count_families":
             count = ok(await tenant.count_families(**pick("subject", "client")))
             return {"outcome": "found", "count": count.count}
@@ -122,27 +123,29 @@ async def of_tokens(tenant: jeton.Tenant, asked: Question) -> Json | None:
             ok(await tenant.create_session(**pick("session", "subject", "device")))
             return {"outcome": "created"}
         case "touch_session":
-            ok(await tenant.touch_session(asked["session"]))
+            ok(await tenant.touch_session(request["session"]))
             return {"outcome": "touched"}
         case "get_session":
-            session = ok(await tenant.get_session(asked["session"]))
+            session = ok(await tenant.get_session(request["session"]))
             return {"outcome": "found", "subject": session.subject}
         case "list_sessions":
-            sessions = tenant.list_sessions(asked["subject"])
-            return {"outcome": "found", "sessions": [it.id async for it in sessions]}
+            sessions = tenant.list_sessions(request["subject"])
+            return {"outcome": "found", "sessions": [session.id async for session in sessions]}
         case "list_session_clients":
-            clients = tenant.list_session_clients(asked["session"])
-            return {"outcome": "found", "clients": [it async for it in clients]}
+            clients = tenant.list_session_clients(request["session"])
+            return {"outcome": "found", "clients": [client async for client in clients]}
         case "end_session":
-            ended = ok(await tenant.end_session(asked["session"]))
+            ended = ok(await tenant.end_session(request["session"]))
             return {"outcome": "ended", "clients": list(ended.clients)}
     return None
 
 
-async def of_records(tenant: jeton.Tenant, asked: Question) -> Json | None:
-    pick, ok = asked.pick, jeton.unwrap
-    place, value = (asked.get("kind", ""), asked.get("key", "")), asked.get("value", "").encode()
-    match asked["do"]:
+async def of_records(tenant: jeton.Tenant, request: Question) -> Json | None:
+    pick = request.pick
+    ok = jeton.unwrap
+    place = (request.get("kind", ""), request.get("key", ""))
+    value = request.get("value", "").encode()
+    match request["do"]:
         case "put":
             names = "lifetime", "preconditions", "index_keys", "roots"
             ok(await tenant.put_record(*place, value, **pick(*names)))
@@ -165,7 +168,7 @@ async def of_records(tenant: jeton.Tenant, asked: Question) -> Json | None:
             return {"outcome": "first"}
         case "find":
             found = tenant.find_records(**pick("kind", "index_key", "include_suspended"))
-            return {"outcome": "found", "values": [it.value.decode() async for it in found]}
+            return {"outcome": "found", "values": [item.value.decode() async for item in found]}
         case "delete":
             ok(await tenant.delete_record(*place))
             return {"outcome": "deleted"}
@@ -177,19 +180,22 @@ async def of_records(tenant: jeton.Tenant, asked: Question) -> Json | None:
             return {"outcome": "collected"}
         case "transact":
             put = tenant.step.put_record
-            steps = [put(it["kind"], it["key"], it["value"].encode()) for it in asked["puts"]]
-            absent = asked.get("absent")
+            steps = [
+                put(item["kind"], item["key"], item["value"].encode()) for item in request["puts"]
+            ]
+            absent = request.get("absent")
             when = [jeton.When.record_absent(absent["kind"], absent["key"])] if absent else []
             done: Any = ok(await tenant.transact(*steps, when=when))
             return {"outcome": "done" if done.unmet is None else "unmet"}
     return None
 
 
-async def of_revocations(tenant: Any, asked: Question) -> Json | None:
-    pick, ok = asked.pick, jeton.unwrap
-    match asked["do"]:
+async def of_revocations(tenant: Any, request: Question) -> Json | None:
+    pick = request.pick
+    ok = jeton.unwrap
+    match request["do"]:
         case "revoke":
-            did = await tenant.revoke_family(bytes.fromhex(asked["family"]), **pick())
+            did = await tenant.revoke_family(bytes.fromhex(request["family"]), **pick())
         case "revoke_token":
             did = await tenant.revoke_token(**pick("token", "client"))
         case "revoke_access":
@@ -207,49 +213,50 @@ async def of_revocations(tenant: Any, asked: Question) -> Json | None:
             ok(await getattr(tenant, verb)(**pick("subject")))
             return {"outcome": "suspended" if verb == "suspend" else "resumed"}
         case "get_revocation":
-            ok(await tenant.get_revocation(asked["position"]))
+            ok(await tenant.get_revocation(request["position"]))
             return {"outcome": "found"}
         case "wait_for_all":
             return {
-                "outcome": "applied" if await tenant.wait_for_all(asked["position"]) else "lags"
+                "outcome": "applied" if await tenant.wait_for_all(request["position"]) else "lags"
             }
         case "position":
             return {"outcome": "found", "position": await tenant.position(**pick())}
         case "check":
-            return verdict(ok(await tenant.check_access([asked.claims]))[0])
+            return verdict(ok(await tenant.check_access([request.claims]))[0])
         case "track_access":
-            place = ok(await tenant.track_access_token(asked.claims))
+            place = ok(await tenant.track_access_token(request.claims))
             return {"outcome": "tracked", "uri": place.uri}
         case "send_signal":
-            details = json.loads(asked["details"])
-            ok(await tenant.send_signal(asked["subject"], asked["event"], details))
+            details = json.loads(request["details"])
+            ok(await tenant.send_signal(request["subject"], request["event"], details))
             return {"outcome": "sent"}
         case _:
             return None
     return {"outcome": "revoked", "position": ok(did).position}
 
 
-async def of_handles(tenant: Any, asked: Question) -> Json | None:
-    pick, ok = asked.pick, jeton.unwrap
-    handle: Any = handles.get(asked.get("handle", ""))
-    name = asked.get("as", "")
-    match asked["do"]:
+async def of_handles(tenant: Any, request: Question) -> Json | None:
+    pick = request.pick
+    ok = jeton.unwrap
+    handle: Any = handles.get(request.get("handle", ""))
+    name = request.get("as", "")
+    match request["do"]:
         case "connect":
-            only = asked.get("reach") == "configured"
-            handles[name] = jeton.Client(asked["endpoints"], only_endpoints=only, **pick())
+            only = request.get("reach") == "configured"
+            handles[name] = jeton.Client(request["endpoints"], only_endpoints=only, **pick())
             return {"outcome": "connected"}
         case "close":
             if handle is not None and (closing := handle.close()) is not None:
                 await closing
             return {"outcome": "closed"}
         case "cancel":
-            running[asked["of"]].cancel()
+            running[request["of"]].cancel()
             return {"outcome": "cancelled"}
         case "lock":
             handles[name] = lease = ok(await tenant.acquire(**pick("lock", "ttl", "wait")))
             return {"outcome": "granted", "fence": lease.fence}
         case "get_lock":
-            state = ok(await tenant.get_lock(asked["lock"]))
+            state = ok(await tenant.get_lock(request["lock"]))
             return {"outcome": "found", "held": bool(state.holder)}
         case "is_held":
             return {"outcome": "found", "held": handle.is_held}
@@ -257,20 +264,20 @@ async def of_handles(tenant: Any, asked: Question) -> Json | None:
             await handle.release()
             return {"outcome": "released"}
         case "single_flight":
-            secret = asked["secret"].encode()
-            landed = await tenant.single_flight(asked["lock"], secret, partial(work, asked))
+            secret = request["secret"].encode()
+            landed = await tenant.single_flight(request["lock"], secret, partial(work, request))
             return {"outcome": "landed", "result": landed.result.decode(), "shared": landed.shared}
         case "view":
-            options = {"on_stale": "allow"} if asked.get("allow_stale") else {}
+            options = {"on_stale": "allow"} if request.get("allow_stale") else {}
             handles[name] = tenant.view(**options)
-            if asked.get("unloaded"):
+            if request.get("unloaded"):
                 return {"outcome": "opened"}
             await handles[name].fresh()
             return {"outcome": "fresh"}
         case "view_check":
-            return verdict(handle.check(asked.claims))
+            return verdict(handle.check(request.claims))
         case "view_ask":
-            return verdict(await handle.check_or_ask(asked.claims))
+            return verdict(await handle.check_or_ask(request.claims))
         case "watch":
             handles[name] = tenant.watch(snapshot=True)
             return {"outcome": "watching"}
@@ -280,30 +287,30 @@ async def of_handles(tenant: Any, asked: Question) -> Json | None:
                 return {"outcome": "snapshot"}
             return {"outcome": "event", "position": notice.position}
         case "vault":
-            handles[name] = tenant.vault([it.encode() for it in asked["secrets"]])
+            handles[name] = tenant.vault([secret.encode() for secret in request["secrets"]])
             return {"outcome": "opened"}
         case "vault_put":
             tokens = pick("access_token", "refresh_token", "expires_in")
-            await handle.put(asked["name"], tokens, **pick("roots"))
+            await handle.put(request["name"], tokens, **pick("roots"))
             return {"outcome": "put"}
         case "vault_get":
-            entry = asked["handle"], asked["name"]
-            refused = {"refused": last_grants[entry]} if asked.get("refused") else {}
-            refresh = partial(refresh_upstream, asked["upstream"])
+            entry = request["handle"], request["name"]
+            refused = {"refused": last_grants[entry]} if request.get("refused") else {}
+            refresh = partial(refresh_upstream, request["upstream"])
             last_grants[entry] = grant = await handle.get(entry[1], refresh, **refused, **pick())
             return {"outcome": "token", "access_token": grant.access_token}
         case "vault_delete":
-            await handle.delete(asked["name"])
+            await handle.delete(request["name"])
             return {"outcome": "deleted"}
     return None
 
 
-async def response_to(asked: Question) -> Json:
+async def response_to(request: Question) -> Json:
     try:
-        tenant = handles[asked.get("via", "default")].tenant(asked["tenant"])
-        tenant = tenant.strict() if asked.get("strict") else tenant
+        tenant = handles[request.get("via", "default")].tenant(request["tenant"])
+        tenant = tenant.strict() if request.get("strict") else tenant
         for group in (of_handles, of_tokens, of_records, of_revocations):
-            if response := await group(tenant, asked):
+            if response := await group(tenant, request):
                 return response
         return {"outcome": "unsupported"}
     except jeton.Refused as refused:
@@ -318,13 +325,13 @@ async def response_to(asked: Question) -> Json:
         }
     except (Exception, asyncio.CancelledError) as error:
         # Python itself refuses a keyword that doesn't exist.
-        is_untypable = isinstance(error, TypeError) and "misspelt" in asked
+        is_untypable = isinstance(error, TypeError) and "misspelt" in request
         return {"outcome": "untypable" if is_untypable else "error", "why": repr(error)}
 
 
-async def respond(asked: Question) -> None:
-    print(json.dumps({"id": asked["id"], **await response_to(asked)}), flush=True)
-    del running[asked["id"]]
+async def respond(request: Question) -> None:
+    print(json.dumps({"id": request["id"], **await response_to(request)}), flush=True)
+    del running[request["id"]]
 
 
 async def main() -> None:
@@ -336,8 +343,8 @@ async def main() -> None:
     handles["default"] = client
     async with client:
         async for line in questions:
-            asked = Question(json.loads(line))
-            running[asked["id"]] = asyncio.create_task(respond(asked))
+            request = Question(json.loads(line))
+            running[request["id"]] = asyncio.create_task(respond(request))
 
 
 if __name__ == "__main__":

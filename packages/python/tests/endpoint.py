@@ -1,4 +1,4 @@
-"""An authorization server of one's own, with a strict token endpoint.
+"""A test authorization server that stores its own tokens.
 
 Its processes share a database. It accepts each refresh token and each assertion once: a used
 refresh token ends its login at once.
@@ -18,7 +18,7 @@ Client = tuple[str, str] | None
 
 
 class Logins:
-    """The database."""
+    """The server's database of logins."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -28,17 +28,18 @@ class Logins:
         self.refreshed = 0
 
     def log_in(self) -> str:
-        """The first refresh token of a login."""
+        """Creates a login, and returns its first refresh token."""
         with self._lock:
             return self._issue(len(self._newest))
 
     def _issue(self, login: int) -> str:
         token = secrets.token_urlsafe()
-        self._login_of[token], self._newest[login] = login, token
+        self._login_of[token] = login
+        self._newest[login] = token
         return token
 
     def authenticate(self, request: TokenRequest) -> Client:
-        """The client whose assertion came for the first time, and the key that it has proved."""
+        """Returns the client and its proved key, unless the assertion is a replay."""
         name, secret, number = request.headers.get("authorization", "").split(":")
         with self._lock:
             if secret != f"secret of {name}" or number in self._assertions:
@@ -47,7 +48,7 @@ class Logins:
         return name, request.headers.get("dpop", "")
 
     def answer(self, client: Client, body: bytes) -> tuple[int, dict[str, Any]]:
-        """What the token endpoint answers."""
+        """Returns the token endpoint's response."""
         if client is None:
             return 401, {"error": "invalid_client"}
         shown = dict(parse_qsl(body.decode()))["refresh_token"]
@@ -64,26 +65,26 @@ class Logins:
     async def asgi(self, scope: Any, receive: Any, send: Any) -> None:
         """The endpoint for ASGI."""
         message = await receive()
-        status, answer = self.answer(scope.get("jeton.client"), message["body"])
+        status, response = self.answer(scope.get("jeton.client"), message["body"])
         headers = [(b"content-type", b"application/json")]
         await send({"type": "http.response.start", "status": status, "headers": headers})
-        await send({"type": "http.response.body", "body": json.dumps(answer).encode()})
+        await send({"type": "http.response.body", "body": json.dumps(response).encode()})
 
     def wsgi(self, environ: Any, start_response: Any) -> list[bytes]:
         """The endpoint for WSGI."""
         body = environ["wsgi.input"].read(int(environ["CONTENT_LENGTH"]))
-        status, answer = self.answer(environ.get("jeton.client"), body)
+        status, response = self.answer(environ.get("jeton.client"), body)
         start_response(f"{status} Answer", [("content-type", "application/json")])
-        return [json.dumps(answer).encode()]
+        return [json.dumps(response).encode()]
 
 
 def form(token: str) -> dict[str, str]:
-    """What a client sends to refresh."""
+    """Returns the form of a refresh request."""
     return {"grant_type": "refresh_token", "refresh_token": token}
 
 
 def credentials(client: str = "web", key: str = "", secret: str = "") -> dict[str, str]:
-    """With which it does: different ones each time."""
+    """Returns client credentials with a new assertion."""
     known = secret or f"secret of {client}"
     proof = {"dpop": key} if key else {}
     return {"authorization": f"{client}:{known}:{secrets.token_hex()}", **proof}

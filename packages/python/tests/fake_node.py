@@ -1,5 +1,4 @@
-"""A node that answers as a test wants it to: others' gRPC and protobuf, none of the client's own
-code."""
+"""A scriptable node, built on grpcio and Google's protobuf, independent of the client's codec."""
 
 from __future__ import annotations
 
@@ -19,7 +18,7 @@ PROTO = Path(__file__).resolve().parents[3] / "proto"
 
 @cache
 def messages() -> dict[str, Any]:
-    """All messages of the .proto files, as Google's protobuf has them, by their full names."""
+    """Compiles the .proto files, and returns Google's message classes by full name."""
     from grpc_tools import protoc
 
     files = sorted(str(path.relative_to(PROTO)) for path in PROTO.rglob("*.proto"))
@@ -40,7 +39,7 @@ def v1(name: str) -> Any:
 
 
 def failure(code: grpc.StatusCode, reason: str, **more: Any) -> Callable[[Any], Any]:
-    """Answers every operation with this failure."""
+    """Returns a handler that fails every operation."""
 
     def answer(_: Any) -> Any:
         failed = v1("Failure")(code=code.value[0], message=reason.lower(), reason=reason, **more)
@@ -50,40 +49,40 @@ def failure(code: grpc.StatusCode, reason: str, **more: Any) -> Callable[[Any], 
 
 
 def family(operation: Any) -> Any:
-    """Answers GetFamily."""
+    """Responds to GetFamily."""
     found = v1("Family")(family_id=operation.get_family.family_id, subject="alice", client="web")
     return {"get_family": v1("GetFamilyResponse")(family=found)}
 
 
 class FakeNode:
-    """Serves on loopback. `answer` says what an operation is answered with; `None`: nothing."""
+    """A fake node on loopback. `answer` returns an operation's result, or None to stay silent."""
 
     def __init__(self, answer: Callable[[Any], Any] = family) -> None:
         self.answer = answer
         self.operations: list[Any] = []
-        """All that came, in order."""
+        """All received operations, in order."""
         self.messages = 0
-        """How many messages they came in."""
+        """The number of pipeline messages received."""
         self.streams = 0
         self.metadata: dict[str, str] = {}
         self.members: list[str] = []
         self.leader = ""
-        """What its status says of its cluster."""
+        """The leader that the status reports."""
         self.is_ready = True
         self.distance = 0.0
-        """How long its status takes."""
+        """The delay of status responses, in seconds."""
         self.statuses = 0
         self.news: list[bytes] = []
-        """What every watch sends before its first echo."""
+        """Messages that each watch sends before its first echo."""
         self.echo: dict[str, Any] = {}
         """Further fields of every echo."""
         self.now_ms = 1
         self.refuses: tuple[grpc.StatusCode, str] | None = None
-        """Turns every stream away."""
+        """If set, the status with which every stream is rejected."""
         self.watches = 0
-        """How many watches of revocations were begun."""
+        """The number of watches started."""
         self.ends_watches: Callable[[grpc.ServicerContext], None] | None = None
-        """Ends every watch as it begins."""
+        """If set, a hook that aborts each new watch."""
         self._server = grpc.server(
             ThreadPoolExecutor(16), options=[("grpc.max_receive_message_length", 4 << 20)]
         )

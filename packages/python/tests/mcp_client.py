@@ -1,4 +1,4 @@
-"""A user of MCP servers, with a browser and by hand."""
+"""A minimal OAuth client and browser for testing MCP servers."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ BACK = "http://127.0.0.1:1/back"
 
 
 def parameters(answer: httpx.Response) -> dict[str, str]:
-    """Of the address that a browser is sent to."""
+    """Returns the query parameters of a redirect."""
     assert answer.status_code in (302, 307), answer.text
     found = parse_qs(urlsplit(answer.headers["location"]).query)
     return {name: value[0] for name, value in found.items()}
 
 
 class Login:
-    """A login that was begun, up to where the user signs in."""
+    """An authorization flow that has reached the login page."""
 
     def __init__(self, web: httpx.Client, client: dict[str, Any], **more: str) -> None:
         self._client = client
         self._verifier = secrets.token_urlsafe(48)
         digest = hashlib.sha256(self._verifier.encode()).digest()
-        asked = {
+        request = {
             "response_type": "code",
             "client_id": client["client_id"],
             "redirect_uri": BACK,
@@ -35,10 +35,10 @@ class Login:
             "code_challenge": base64.urlsafe_b64encode(digest).rstrip(b"=").decode(),
             "code_challenge_method": "S256",
         }
-        self.sent = parameters(web.get("/authorize", params={**asked, **more}))
+        self.sent = parameters(web.get("/authorize", params={**request, **more}))
 
     def form(self, code: str) -> dict[str, str]:
-        """What the client sends to get its tokens."""
+        """Returns the form for the code exchange."""
         return {
             "grant_type": "authorization_code",
             "code": code,
@@ -50,34 +50,34 @@ class Login:
 def register(web: httpx.Client) -> dict[str, Any]:
     """Registers a client."""
     wanted = {"redirect_uris": [BACK], "client_name": "a test"}
-    answer = web.post("/register", json=wanted)
-    assert answer.status_code == 201, answer.text
-    return dict(answer.json())
+    response = web.post("/register", json=wanted)
+    assert response.status_code == 201, response.text
+    return dict(response.json())
 
 
 def post(
     web: httpx.Client, path: str, client: dict[str, Any], timeout: float = 60, **form: str
 ) -> httpx.Response:
-    """Asks as a client that shows who it is."""
+    """Sends a request with client authentication."""
     own = {"client_id": client["client_id"], "client_secret": client.get("client_secret", "")}
     return web.post(path, data={**form, **own}, timeout=timeout)
 
 
 def exchange(web: httpx.Client, client: dict[str, Any], form: dict[str, str]) -> dict[str, Any]:
-    """Gets tokens."""
-    answer = post(web, "/token", client, **form)
-    assert answer.status_code == 200, answer.text
-    return dict(answer.json())
+    """Exchanges an authorization code for tokens."""
+    response = post(web, "/token", client, **form)
+    assert response.status_code == 200, response.text
+    return dict(response.json())
 
 
 def refresh(web: httpx.Client, client: dict[str, Any], token: dict[str, Any]) -> dict[str, Any]:
-    """Gets the next tokens."""
+    """Exchanges a refresh token for new tokens."""
     form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
     return exchange(web, client, form)
 
 
 def call(web: httpx.Client, token: dict[str, Any]) -> httpx.Response:
-    """Asks the server whom it takes the holder of a token for."""
+    """Calls the tool that returns the token's user."""
     message = {
         "jsonrpc": "2.0",
         "id": 1,

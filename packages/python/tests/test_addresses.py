@@ -6,7 +6,7 @@ import socket
 from time import monotonic
 
 import pytest
-from faces import Face
+from harnesses import Harness
 
 import jeton
 import jeton.sync
@@ -17,10 +17,10 @@ def found(server: socket.socket):
     return socket.AF_INET, socket.SOCK_STREAM, 0, "", server.getsockname()
 
 
-def test_a_silent_address_costs_a_moment_and_a_closed_one_nothing():
+def test_connect_skips_unresponsive_and_closed_addresses():
     with contextlib.ExitStack() as stack:
         silent = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=0))
-        # Its queue is full soon: it answers nobody any more.
+        # Once its backlog is full, the listener ignores new connections.
         with contextlib.suppress(TimeoutError):
             while True:
                 stack.enter_context(socket.create_connection(silent.getsockname(), 0.1))
@@ -29,8 +29,8 @@ def test_a_silent_address_costs_a_moment_and_a_closed_one_nothing():
             closed = found(server)
         begun = monotonic()
         all_three = iter([found(silent), closed, found(good)])
-        with addresses.connect_any(all_three, begun + 10) as made:
-            assert made.getpeername() == good.getsockname()
+        with addresses.connect_any(all_three, begun + 10) as created:
+            assert created.getpeername() == good.getsockname()
         assert monotonic() - begun < 1
         with pytest.raises(ConnectionRefusedError):
             addresses.connect_any(iter([closed]), begun + 10)
@@ -38,28 +38,29 @@ def test_a_silent_address_costs_a_moment_and_a_closed_one_nothing():
             addresses.connect_any(iter([found(silent)]), monotonic() + 0.1)
 
 
-def test_both_families_are_tried_by_turns():
-    v6, v4 = socket.AF_INET6, socket.AF_INET
-    order = addresses.by_turns([(v6, 1), (v6, 2), (v6, 3), (v4, 1)])
+def test_ipv4_and_ipv6_addresses_are_interleaved():
+    v6 = socket.AF_INET6
+    v4 = socket.AF_INET
+    order = addresses.interleave_families([(v6, 1), (v6, 2), (v6, 3), (v4, 1)])
     assert list(order) == [(v6, 1), (v4, 1), (v6, 2), (v6, 3)]
 
 
-def test_a_name_that_no_host_can_have_is_one_that_is_not_reached(face: Face):
-    async def story():
-        await face.client("node-1..example.com", timeout=1).connect()
+def test_invalid_host_name_raises_unavailable(harness: Harness):
+    async def scenario():
+        await harness.client("node-1..example.com", timeout=1).connect()
 
     with pytest.raises(jeton.Unavailable, match=r"node-1\.\.example\.com:7401: no host can have"):
-        face.run(story())
+        harness.run(scenario())
 
 
-def test_a_process_that_was_stopped_while_it_connected_goes_on(monkeypatch: pytest.MonkeyPatch):
+def test_connect_survives_a_process_pause(monkeypatch: pytest.MonkeyPatch):
     with socket.create_server(("127.0.0.1", 0)) as server:
         monkeypatch.setattr(addresses, "monotonic", iter([0.0, 100.0]).__next__)
-        with addresses.connect_any(iter([found(server)]), 1.0) as made:
-            assert made.gettimeout()
+        with addresses.connect_any(iter([found(server)]), 1.0) as created:
+            assert created.gettimeout()
 
 
-def test_too_many_open_files_are_a_node_that_is_not_reached(monkeypatch: pytest.MonkeyPatch):
+def test_file_descriptor_exhaustion_raises_unavailable(monkeypatch: pytest.MonkeyPatch):
     def dup(_: socket.socket):
         raise OSError(errno.EMFILE, "Too many open files")
 

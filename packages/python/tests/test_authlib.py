@@ -31,13 +31,15 @@ from jeton.authlib import ClientAssertion, Store
 pytestmark = [pytest.mark.always, pytest.mark.xdist_group("adapters")]
 
 DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
-WEB, APP, BRIEF = ("web", "s"), ("app", ""), ("brief", "s")
-"""A client that has a secret, one that has none, and one that gets no refresh tokens."""
+WEB = ("web", "s")
+APP = ("app", "")
+BRIEF = ("brief", "s")
+"""Three clients: confidential, public, and without refresh tokens."""
 Answer = tuple[int, dict[str, Any]]
 
 
 class Server:
-    """Both processes, asked in turns."""
+    """Sends requests to the two server processes alternately."""
 
     def __init__(self, processes: list[httpx.Client]) -> None:
         self._processes = processes
@@ -50,10 +52,10 @@ class Server:
     def post(self, path: str, client: tuple[str, str], **form: str) -> Answer:
         name, secret = client
         if secret:
-            answer = self._next().post(path, data=form, auth=client)
+            response = self._next().post(path, data=form, auth=client)
         else:
-            answer = self._next().post(path, data={**form, "client_id": name})
-        return answer.status_code, answer.json()
+            response = self._next().post(path, data={**form, "client_id": name})
+        return response.status_code, response.json()
 
     def expect(self, path: str, client: tuple[str, str], **form: str) -> dict[str, Any]:
         code, body = self.post(path, client, **form)
@@ -61,11 +63,16 @@ class Server:
         return body
 
     def authorize(self, client: tuple[str, str], user: str, **more: str) -> dict[str, str]:
-        """What the client gets once a user has agreed."""
-        asked = {"response_type": "code", "client_id": client[0], "scope": "profile", "user": user}
-        answer = self._next().get("/authorize", params={**asked, **more})
-        assert answer.status_code in (302, 303), answer.text
-        url = urlsplit(answer.headers["location"])
+        """Runs an authorization request that the user approves."""
+        request = {
+            "response_type": "code",
+            "client_id": client[0],
+            "scope": "profile",
+            "user": user,
+        }
+        response = self._next().get("/authorize", params={**request, **more})
+        assert response.status_code in (302, 303), response.text
+        url = urlsplit(response.headers["location"])
         return {name: value[0] for name, value in parse_qs(url.query or url.fragment).items()}
 
     def log_in(self, user: str, client: tuple[str, str] = WEB) -> dict[str, Any]:
@@ -89,7 +96,8 @@ class Server:
 
 @pytest.fixture(scope="module")
 def server(nodes: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    log, ports = tmp_path_factory.mktemp("authlib") / "log", (free_port(), free_port())
+    log = tmp_path_factory.mktemp("authlib") / "log"
+    ports = (free_port(), free_port())
     limits = httpx.Limits(max_connections=64)
     with (
         script("with_authlib.py", ports[0], *nodes.endpoints, log=log),
@@ -114,7 +122,7 @@ def test_a_code_without_a_refresh_token_is_exchanged_once(server: Server) -> Non
     assert "refresh_token" not in won
     assert {body["error"] for code, body in answers if code != 200} == {"invalid_grant"}
     assert server.me(won["access_token"]) == 200
-    # A caller that still presents the code later has stolen it: then what was made from it ends.
+    # Reuse after the replay grace counts as theft, and revokes the code's tokens.
     deadline = time.monotonic() + 30
     while server.is_active(won["access_token"]):
         assert time.monotonic() < deadline
@@ -122,15 +130,15 @@ def test_a_code_without_a_refresh_token_is_exchanged_once(server: Server) -> Non
         time.sleep(0.1)
 
 
-def test_an_id_token_has_its_nonce_once(server: Server) -> None:
+def test_id_token_nonce_cannot_be_reused(server: Server) -> None:
     back = {"redirect_uri": "http://127.0.0.1:1/back"}
-    asked = {"scope": "openid", "nonce": secrets.token_urlsafe(), **back}
-    code = server.authorize(WEB, "alice", **asked)["code"]
+    request = {"scope": "openid", "nonce": secrets.token_urlsafe(), **back}
+    code = server.authorize(WEB, "alice", **request)["code"]
     token = server.expect("/token", WEB, grant_type="authorization_code", code=code, **back)
     claims = base64.urlsafe_b64decode(token["id_token"].split(".")[1] + "==")
     body = json.loads(claims)
-    assert (body["sub"], body["nonce"]) == ("alice", asked["nonce"])
-    assert server.authorize(WEB, "alice", **asked)["error"] == "invalid_request"
+    assert (body["sub"], body["nonce"]) == ("alice", request["nonce"])
+    assert server.authorize(WEB, "alice", **request)["error"] == "invalid_request"
 
 
 def test_scopes_may_be_narrowed_and_not_widened(server: Server) -> None:
@@ -141,7 +149,7 @@ def test_scopes_may_be_narrowed_and_not_widened(server: Server) -> None:
     assert server.refresh(token["refresh_token"], BRIEF)[0] == 400
 
 
-def test_a_grant_that_rotates_nothing_leaves_the_token_alone(nodes: Cluster) -> None:
+def test_grant_without_rotation_keeps_the_refresh_token(nodes: Cluster) -> None:
     user = SimpleNamespace(id="frank")
     client = SimpleNamespace(get_client_id=lambda: "web")
     request: Any = SimpleNamespace(
@@ -158,7 +166,7 @@ def test_a_grant_that_rotates_nothing_leaves_the_token_alone(nodes: Cluster) -> 
             assert store.access_token(next["access_token"]) and "refresh_token" not in next
         kept = store.refresh_token(first["refresh_token"])
         assert kept is not None
-        # A user who logs out while tokens are made gets none, and no server fails.
+        # A logout during issuance refuses the request without a server error.
         store.revoke_token(kept)
         for make in (
             lambda: store.save_token({"access_token": secrets.token_urlsafe()}, request),
@@ -168,7 +176,7 @@ def test_a_grant_that_rotates_nothing_leaves_the_token_alone(nodes: Cluster) -> 
                 make()
 
 
-def test_revocation_is_true_when_it_answers(server: Server) -> None:
+def test_revocation_takes_effect_before_its_response(server: Server) -> None:
     for shown, hint, lives in [
         ("refresh_token", "refresh_token", False),
         ("access_token", "", False),
@@ -185,7 +193,7 @@ def test_revocation_is_true_when_it_answers(server: Server) -> None:
     server.expect("/revoke", WEB, token="nobody knows this one")
 
 
-def test_clients_and_passwords(server: Server) -> None:
+def test_client_credentials_and_password_grants(server: Server) -> None:
     own = server.expect("/token", WEB, grant_type="client_credentials", scope="jobs")
     assert "refresh_token" not in own
     assert "sub" not in server.expect("/introspect", WEB, token=own["access_token"])
@@ -197,7 +205,7 @@ def test_clients_and_passwords(server: Server) -> None:
     assert server.me(implicit["access_token"]) == 200
 
 
-def test_one_of_many_shows_an_assertion_first(server: Server) -> None:
+def test_concurrent_uses_of_an_assertion_succeed_once(server: Server) -> None:
     key = OctKey.import_key("key of tests, key of tests, key of tests")
     ends = int(time.time()) + 60
     claims = {"iss": "web", "sub": "web", "aud": "http://127.0.0.1:1", "exp": ends}
@@ -222,39 +230,41 @@ def test_an_assertion_is_checked_with_its_time_of_issue(iat: object, sent: int) 
         assert node.operations[0].seen_once.issued_at_unix_ms == sent
 
 
-def test_a_device_waits_for_its_user(server: Server) -> None:
-    asked = server.expect("/device", APP, scope="profile")
-    form = {"grant_type": DEVICE, "device_code": asked["device_code"]}
+def test_device_grant_is_pending_until_the_user_decides(server: Server) -> None:
+    request = server.expect("/device", APP, scope="profile")
+    form = {"grant_type": DEVICE, "device_code": request["device_code"]}
     assert server.post("/token", APP, **form)[1]["error"] == "authorization_pending"
     assert server.post("/token", APP, **form)[1]["error"] == "slow_down"
-    typed = asked["user_code"].lower().replace("-", " ")
-    answer = {"user_code": typed, "user": "dave", "approved": "yes"}
-    body = server.expect("/answer", WEB, **answer)
+    typed = request["user_code"].lower().replace("-", " ")
+    response = {"user_code": typed, "user": "dave", "approved": "yes"}
+    body = server.expect("/answer", WEB, **response)
     assert body == {"asked": {"client": "app", "scope": "profile"}, "known": True}
-    assert server.expect("/answer", WEB, **answer) == {"asked": None, "known": False}
+    assert server.expect("/answer", WEB, **response) == {"asked": None, "known": False}
     answers = server.together(64, lambda: server.post("/token", APP, **form))
     (won,) = [body for code, body in answers if code == 200]
     assert server.me(won["access_token"]) == 200 and server.refresh(won["refresh_token"], APP)
     refused = server.expect("/device", APP)
-    server.expect("/answer", WEB, **{**answer, "user_code": refused["user_code"], "approved": "no"})
+    server.expect(
+        "/answer", WEB, **{**response, "user_code": refused["user_code"], "approved": "no"}
+    )
     form["device_code"] = refused["device_code"]
     assert server.post("/token", APP, **form)[1]["error"] == "access_denied"
 
 
 @pytest.mark.parametrize("client", [APP, BRIEF], ids=["with refresh token", "without"])
-def test_a_device_is_logged_in_from_the_approval_on(
+def test_device_login_ignores_revocations_before_approval(
     server: Server, nodes: Cluster, client: tuple[str, str]
 ) -> None:
     revoke = ("revoke", "--tenant", "acme", "--subject", "dave")
     for is_revoked_later in (False, True):
-        asked = server.expect("/device", client, scope="profile")
-        # As users do that have forgotten their password.
+        request = server.expect("/device", client, scope="profile")
+        # Simulate a password reset.
         nodes.expect(*revoke)
-        answer = {"user_code": asked["user_code"], "user": "dave", "approved": "yes"}
-        assert server.expect("/answer", WEB, **answer)["known"]
+        response = {"user_code": request["user_code"], "user": "dave", "approved": "yes"}
+        assert server.expect("/answer", WEB, **response)["known"]
         if is_revoked_later:
             nodes.expect(*revoke)
-        form = {"grant_type": DEVICE, "device_code": asked["device_code"]}
+        form = {"grant_type": DEVICE, "device_code": request["device_code"]}
         code, body = server.post("/token", client, **form)
         assert (code, body.get("error")) == (
             (400, "invalid_grant") if is_revoked_later else (200, None)

@@ -1,4 +1,4 @@
-"""What the client does with nodes that fail, are slow, or point elsewhere."""
+"""Retries, timeouts, failover and leader redirects, against fake nodes."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from unittest.mock import Mock
 import grpc
 import pytest
 import uvloop
-from faces import Face
 from fake_node import FakeNode, failure, family, v1
+from harnesses import Harness
 from opentelemetry import trace
 
 import jeton
 from jeton._transport import blocking
-from jeton._transport.pipeline import Pipeline, Request, Slot
-from jeton._transport.scout import Scout
+from jeton._transport.pipeline import PendingOperation, Pipeline, Request
+from jeton._transport.selector import NodeSelector
 from jeton.sync import Client
 
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
@@ -32,7 +32,7 @@ FAMILY = bytes(range(16))
 
 
 @pytest.fixture
-def two() -> Iterator[tuple[FakeNode, FakeNode]]:
+def two_nodes() -> Iterator[tuple[FakeNode, FakeNode]]:
     with ExitStack() as stack:
         yield stack.enter_context(FakeNode()), stack.enter_context(FakeNode())
 
@@ -41,8 +41,8 @@ def deleted(_: Any) -> Any:
     return {"delete_record": v1("DeleteRecordResponse")(position=7, existed=True)}
 
 
-def then(*answers: Any) -> Any:
-    """Answers with one after the other, and goes on with the last."""
+def in_sequence(*answers: Any) -> Any:
+    """Returns a handler that uses each given handler once, and then repeats the last."""
     rest = list(answers)
     return lambda operation: (rest.pop(0) if len(rest) > 1 else rest[0])(operation)
 
@@ -51,43 +51,45 @@ def silent(_: Any) -> None:
     """Never answers."""
 
 
-def ask(face: Face, endpoints: list[str] | str, within: float | None = None, **options: Any) -> Any:
+def delete_record_at(
+    harness: Harness, endpoints: list[str] | str, within: float | None = None, **options: Any
+) -> Any:
     """Deletes a record at one of these nodes."""
 
-    async def story() -> Any:
-        async with face.client(endpoints, **options) as client:
+    async def scenario() -> Any:
+        async with harness.client(endpoints, **options) as client:
             return await client.tenant("acme").delete_record("code", "k", timeout=within)
 
-    return face.run(story())
+    return harness.run(scenario())
 
 
 def in_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Begins with the first endpoint, not with a random one, and doesn't go to a nearer one."""
-    monkeypatch.setattr(Scout, "choose", lambda _, current, leader: current)
+    """Makes the client start with the first endpoint, and ignore latencies."""
+    monkeypatch.setattr(NodeSelector, "choose", lambda _, current, leader: current)
     monkeypatch.setattr("jeton._transport.router.random.randrange", lambda _: 0)
 
 
-def test_answers_find_those_who_asked(face: Face) -> None:
-    async def story(endpoint: str) -> None:
-        async with face.client(endpoint) as client:
+def test_concurrent_responses_reach_their_callers(harness: Harness) -> None:
+    async def scenario(endpoint: str) -> None:
+        async with harness.client(endpoint) as client:
             acme = client.tenant("acme")
             ids = [bytes([number]) * 16 for number in range(100)]
-            found = await face.together([lambda id=id: acme.get_family(id) for id in ids])
-            assert [jeton.unwrap(it).id for it in found] == ids
+            found = await harness.together([lambda id=id: acme.get_family(id) for id in ids])
+            assert [jeton.unwrap(item).id for item in found] == ids
 
     with FakeNode() as node:
-        face.run(story(node.endpoint))
+        harness.run(scenario(node.endpoint))
         assert (len(node.operations), node.streams) == (100, 1)
-        if face.client is jeton.Client:
+        if harness.client is jeton.Client:
             assert node.messages <= 3, "what was ready together has to travel together"
 
 
-def test_callers_of_one_process_share_a_request(face: Face) -> None:
-    token = jeton.RefreshToken._made(bytes(4), 1, FAMILY, 0, bytes(32), bytes(16))
+def test_callers_of_one_process_share_a_request(harness: Harness) -> None:
+    token = jeton.RefreshToken._from_parts(bytes(4), 1, FAMILY, 0, bytes(32), bytes(16))
 
     began: list[None] = []
 
-    class Questions(dict[Any, Any]):
+    class CountingCalls(dict[Any, Any]):
         def setdefault(self, key: Any, own: Any = None) -> Any:
             found = super().setdefault(key, own)
             began.append(None)
@@ -96,30 +98,33 @@ def test_callers_of_one_process_share_a_request(face: Face) -> None:
     def rotated(operation: Any) -> Any:
         if operation.HasField("validate"):
             return {"validate": v1("ValidateResponse")(active={})}
-        # Not before everybody waits.
+        # Delay the response until all callers are waiting.
         while len(began) < 50:
             time.sleep(0.001)
         issued = v1("IssuedToken")(family_id=FAMILY, generation=1, kid=1, mac=bytes(16))
         return {"rotate": v1("RotateResponse")(position=9, rotated=issued)}
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with client:
-            client._core.state.sharing._questions = Questions()
+            client._core.state.sharing._in_flight = CountingCalls()
             acme = client.tenant("acme")
-            replies = await face.together([lambda: acme.refresh(token, "web")] * 50)
-            answers = [jeton.unwrap(it) for it in replies]
-            assert len({it.token for it in answers}) == 1
-            assert sum(not it.replayed for it in answers) == 1
+            replies = await harness.together([lambda: acme.refresh(token, "web")] * 50)
+            answers = [jeton.unwrap(result) for result in replies]
+            assert len({result.token for result in answers}) == 1
+            assert sum(not result.replayed for result in answers) == 1
 
     with FakeNode(rotated) as node:
-        client = face.client(node.endpoint, attempt_timeout=30, timeout=30)
-        face.run(story())
-        assert sum(it.HasField("rotate") for it in node.operations) == 1
+        client = harness.client(node.endpoint, attempt_timeout=30, timeout=30)
+        harness.run(scenario())
+        assert sum(operation.HasField("rotate") for operation in node.operations) == 1
 
 
-def test_an_answer_without_an_outcome_is_malformed() -> None:
-    with FakeNode(lambda it: {it.WhichOneof("request"): {}}) as node, Client(node.endpoint) as it:
-        acme = it.tenant("acme")
+def test_a_response_without_an_outcome_is_malformed() -> None:
+    with (
+        FakeNode(lambda request: {request.WhichOneof("request"): {}}) as node,
+        Client(node.endpoint) as client,
+    ):
+        acme = client.tenant("acme")
         for call in (acme.log_out, acme.acquire, acme.end_session, acme.get_session):
             with pytest.raises(jeton.ProtocolError):
                 call("alice")
@@ -127,7 +132,7 @@ def test_an_answer_without_an_outcome_is_malformed() -> None:
 
 def test_an_unknown_field_of_a_result_is_skipped() -> None:
     pipeline = Pipeline(Mock(), lambda: None)
-    slot = Slot(Request(b"\x2a", b"", None, b""), 0.0, lambda: None)
+    slot = PendingOperation(Request(b"\x2a", b"", None, b""), 0.0, lambda: None)
     pipeline.submit(slot)
     result = b"\x08\x01" + b"\x2a\x02ok" + b"\xf8\x7f\x01"
     pipeline.received(bytes([10, len(result)]) + result)
@@ -139,15 +144,15 @@ def test_a_client_outlives_its_event_loop() -> None:
         client = jeton.Client(node.endpoint)
         acme = client.tenant("acme")
 
-        async def story() -> None:
+        async def scenario() -> None:
             found = await asyncio.gather(*(acme.get_family(FAMILY) for _ in range(9)))
-            assert [jeton.unwrap(it).id for it in found] == [FAMILY] * 9
+            assert [jeton.unwrap(item).id for item in found] == [FAMILY] * 9
 
         async def last() -> None:
-            await story()
+            await scenario()
             await client.close()
 
-        for run in (story, story, last):
+        for run in (scenario, scenario, last):
             with warnings.catch_warnings():
                 # A caller that ends an event loop leaves its connections open.
                 warnings.simplefilter("ignore", ResourceWarning)
@@ -157,8 +162,9 @@ def test_a_client_outlives_its_event_loop() -> None:
 
 
 def test_connecting_needs_no_thread_of_the_event_loop() -> None:
-    async def story(endpoint: str) -> None:
-        loop, end = asyncio.get_running_loop(), threading.Event()
+    async def scenario(endpoint: str) -> None:
+        loop = asyncio.get_running_loop()
+        end = threading.Event()
         loop.set_default_executor(ThreadPoolExecutor(1))
         job = asyncio.create_task(asyncio.to_thread(end.wait))
         await asyncio.sleep(0)
@@ -170,23 +176,23 @@ def test_connecting_needs_no_thread_of_the_event_loop() -> None:
             await job
 
     with FakeNode() as node:
-        asyncio.run(story(node.endpoint))
+        asyncio.run(scenario(node.endpoint))
 
 
-def test_uvloop_does_as_well() -> None:
-    async def story(endpoint: str) -> None:
+def test_client_works_with_uvloop() -> None:
+    async def scenario(endpoint: str) -> None:
         async with jeton.Client(endpoint) as client:
             acme = client.tenant("acme")
             found = await asyncio.gather(acme.get_family(FAMILY), acme.get_family(FAMILY))
-            assert [jeton.unwrap(it).id for it in found] == [FAMILY] * 2
+            assert [jeton.unwrap(item).id for item in found] == [FAMILY] * 2
 
     with FakeNode() as node:
-        uvloop.run(story(node.endpoint))
+        uvloop.run(scenario(node.endpoint))
 
 
 def test_an_idle_connection_answers_pings(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Threads read only while they wait: another call may read what arrives between."""
-    monkeypatch.setattr(blocking, "_TEND_EVERY", 0.01)
+    """Without a waiting caller, the background thread must read the connection."""
+    monkeypatch.setattr(blocking, "_IDLE_POLL_INTERVAL", 0.01)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         host, port = listener.getsockname()
         settings = Client(f"{host}:{port}")._core.settings
@@ -194,7 +200,7 @@ def test_an_idle_connection_answers_pings(monkeypatch: pytest.MonkeyPatch) -> No
         connecting = runtime.connect(settings.addresses[0], settings, 1e9, pipeline=False)
         link = blocking.run(connecting)
         assert isinstance(link, blocking.BlockingLink)
-        link.begin_tending()
+        link.start_idle_polling()
         node, _ = listener.accept()
         with node:
             node.settimeout(10)
@@ -207,90 +213,101 @@ def test_an_idle_connection_answers_pings(monkeypatch: pytest.MonkeyPatch) -> No
         link.close()
 
 
-def test_a_repetition_has_its_name_and_a_growing_age(face: Face, two: Any) -> None:
+def test_retry_keeps_its_request_id_and_reports_its_age(harness: Harness, two_nodes: Any) -> None:
     unknown = failure(UNAVAILABLE, "OUTCOME_UNKNOWN", retry_after_ms=30)
-    two[0].answer = two[1].answer = then(unknown, unknown, deleted)
-    answer = ask(face, [node.endpoint for node in two])
-    assert answer == jeton.Deleted(7, True)
-    asked = [it.delete_record.request for node in two for it in node.operations]
-    assert len(asked) >= 3 and len({it.id for it in asked}) == 1 and len(asked[0].id) == 16
-    ages = sorted(it.age_ms for it in asked)
+    two_nodes[0].answer = two_nodes[1].answer = in_sequence(unknown, unknown, deleted)
+    response = delete_record_at(harness, [node.endpoint for node in two_nodes])
+    assert response == jeton.Deleted(7, True)
+    request = [
+        operation.delete_record.request for node in two_nodes for operation in node.operations
+    ]
+    assert (
+        len(request) >= 3 and len({item.id for item in request}) == 1 and len(request[0].id) == 16
+    )
+    ages = sorted(item.age_ms for item in request)
     assert ages[1] >= ages[0] + 30 and ages[2] >= ages[1] + 30
-    assert two[0].operations and two[1].operations, "another node may have what the first lacks"
+    assert two_nodes[0].operations and two_nodes[1].operations, (
+        "another node may have what the first lacks"
+    )
 
 
-def test_a_pause_that_is_named_is_kept(face: Face) -> None:
+def test_retry_respects_the_requested_delay(harness: Harness) -> None:
     overloaded = failure(
         grpc.StatusCode.RESOURCE_EXHAUSTED, "OVERLOADED", retry_after_ms=250, not_executed=True
     )
-    with FakeNode(then(overloaded, deleted)) as node:
+    with FakeNode(in_sequence(overloaded, deleted)) as node:
         began = time.monotonic()
-        ask(face, node.endpoint)
+        delete_record_at(harness, node.endpoint)
         assert time.monotonic() - began >= 0.25
         assert len(node.operations) == 2
 
 
-def test_what_may_have_happened_is_said(face: Face) -> None:
+def test_errors_report_whether_the_outcome_is_known(harness: Harness) -> None:
     with FakeNode(silent) as node:
         with pytest.raises(jeton.DeadlineExceeded, match="unknown") as error:
-            ask(face, node.endpoint, within=0.2)
+            delete_record_at(harness, node.endpoint, within=0.2)
         assert not error.value.outcome_known and error.value.retriable
         assert isinstance(error.value, TimeoutError)
         assert error.value.request_id == node.operations[0].delete_record.request.id
         node.answer = failure(UNAVAILABLE, "NOT_PROPOSED", not_executed=True)
         with pytest.raises(jeton.DeadlineExceeded, match="did not happen") as error:
-            ask(face, node.endpoint, within=0.2)
+            delete_record_at(harness, node.endpoint, within=0.2)
         assert error.value.outcome_known
 
 
-def test_a_failure_that_lasts_is_not_repeated(face: Face) -> None:
+def test_permanent_failure_is_not_retried(harness: Harness) -> None:
     wrong = v1("FieldViolation")(field="kind", description="is too long")
-    answer = failure(
+    response = failure(
         grpc.StatusCode.INVALID_ARGUMENT, "INVALID_REQUEST", violations=[wrong], not_executed=True
     )
-    with FakeNode(answer) as node:
+    with FakeNode(response) as node:
         with pytest.raises(jeton.InvalidRequest) as error:
-            ask(face, node.endpoint)
+            delete_record_at(harness, node.endpoint)
         assert error.value.violations == [("kind", "is too long")] and error.value.outcome_known
         node.answer = failure(grpc.StatusCode.INTERNAL, "INTERNAL")
         with pytest.raises(jeton.Error) as failed:
-            ask(face, node.endpoint)
+            delete_record_at(harness, node.endpoint)
         assert (failed.value.reason, failed.value.outcome_known) == ("INTERNAL", False)
         assert len(node.operations) == 2
 
 
-def test_a_node_that_is_silent_is_left(
-    face: Face, two: Any, monkeypatch: pytest.MonkeyPatch
+def test_client_fails_over_from_a_silent_node(
+    harness: Harness, two_nodes: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     in_order(monkeypatch)
-    two[0].answer, two[1].answer = silent, deleted
-    answer = ask(face, [node.endpoint for node in two], attempt_timeout=0.2)
-    assert answer.existed
-    names = [it.delete_record.request.id for node in two for it in node.operations]
+    two_nodes[0].answer = silent
+    two_nodes[1].answer = deleted
+    response = delete_record_at(harness, [node.endpoint for node in two_nodes], attempt_timeout=0.2)
+    assert response.existed
+    names = [
+        operation.delete_record.request.id for node in two_nodes for operation in node.operations
+    ]
     assert len(names) >= 2 and len(set(names)) == 1
 
 
-def test_a_silent_node_is_left_by_calls_that_have_time_for_one_attempt(
-    face: Face, two: Any, monkeypatch: pytest.MonkeyPatch
+def test_single_attempt_timeout_also_triggers_failover(
+    harness: Harness, two_nodes: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     in_order(monkeypatch)
-    two[0].answer, two[1].answer = silent, deleted
+    two_nodes[0].answer = silent
+    two_nodes[1].answer = deleted
 
-    async def story() -> None:
-        async with face.client([node.endpoint for node in two], timeout=0.7) as client:
+    async def scenario() -> None:
+        async with harness.client([node.endpoint for node in two_nodes], timeout=0.7) as client:
             acme = client.tenant("acme")
             with pytest.raises(jeton.DeadlineExceeded):
                 await acme.delete_record("code", "k")
             assert await acme.delete_record("code", "k", timeout=5)
 
-    face.run(story())
-    assert (len(two[0].operations), len(two[1].operations)) == (1, 1)
+    harness.run(scenario())
+    assert (len(two_nodes[0].operations), len(two_nodes[1].operations)) == (1, 1)
 
 
-def test_calls_with_less_time_than_connecting_takes_connect(face: Face) -> None:
-    async def story(endpoint: str) -> None:
-        client = face.client(endpoint)
-        acme, deadline = client.tenant("acme"), time.monotonic() + 10
+def test_calls_shorter_than_the_handshake_eventually_connect(harness: Harness) -> None:
+    async def scenario(endpoint: str) -> None:
+        client = harness.client(endpoint)
+        acme = client.tenant("acme")
+        deadline = time.monotonic() + 10
         while True:
             try:
                 assert await acme.get_family(FAMILY, timeout=0.1)
@@ -307,114 +324,117 @@ def test_calls_with_less_time_than_connecting_takes_connect(face: Face) -> None:
             return pipeline(*arguments)
 
         node.pipeline = slow  # type: ignore[method-assign]
-        face.run(story(node.endpoint))
+        harness.run(scenario(node.endpoint))
 
 
 def test_an_idle_connection_to_a_dead_node_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(blocking, "_TEND_EVERY", 0.01)
+    monkeypatch.setattr(blocking, "_IDLE_POLL_INTERVAL", 0.01)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         host, port = listener.getsockname()
         settings = Client(f"{host}:{port}", keep_alive=0.1)._core.settings
         runtime = blocking.BlockingRuntime()
         link = blocking.run(runtime.connect(settings.addresses[0], settings, 1e9, pipeline=False))
         assert isinstance(link, blocking.BlockingLink)
-        link.begin_tending()
+        link.start_idle_polling()
         deadline = time.monotonic() + 10
         while not link.broken:
             assert time.monotonic() < deadline
             time.sleep(0.01)
-        assert "no sign of life" in link.broken
+        assert "did not respond to a ping" in link.broken
         link.close()
 
 
-def test_a_broken_connection_costs_no_answer(face: Face, two: Any) -> None:
-    async def story() -> None:
-        async with face.client([node.endpoint for node in two]) as client:
+def test_call_is_retried_after_a_broken_connection(harness: Harness, two_nodes: Any) -> None:
+    async def scenario() -> None:
+        async with harness.client([node.endpoint for node in two_nodes]) as client:
             acme = client.tenant("acme")
             assert await acme.get_family(FAMILY)
-            used = two[0] if two[0].operations else two[1]
+            used = two_nodes[0] if two_nodes[0].operations else two_nodes[1]
             used._server.stop(None).wait()
             assert await acme.get_family(FAMILY)
 
-    face.run(story())
-    assert two[0].operations and two[1].operations
+    harness.run(scenario())
+    assert two_nodes[0].operations and two_nodes[1].operations
 
 
-def test_an_unreachable_cluster_is_reported_at_once_and_to_the_end(face: Face) -> None:
+def test_unreachable_cluster_raises_unavailable(harness: Harness) -> None:
     began = time.monotonic()
     with pytest.raises(jeton.Unavailable, match=r"no node can be reached.*127\.0\.0\.1:1: "):
-        ask(face, "127.0.0.1:1", timeout=0.3)
+        delete_record_at(harness, "127.0.0.1:1", timeout=0.3)
     assert time.monotonic() - began < 3
 
 
-def test_a_node_that_waits_for_its_cluster_is_passed_over(
-    face: Face, two: Any, monkeypatch: pytest.MonkeyPatch
+def test_node_without_a_cluster_is_skipped(
+    harness: Harness, two_nodes: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     in_order(monkeypatch)
-    two[0].refuses = UNAVAILABLE, "it waits"
-    two[1].answer = deleted
-    assert ask(face, [node.endpoint for node in two]).existed
-    assert not two[0].operations
+    two_nodes[0].refuses = UNAVAILABLE, "it waits"
+    two_nodes[1].answer = deleted
+    assert delete_record_at(harness, [node.endpoint for node in two_nodes]).existed
+    assert not two_nodes[0].operations
 
 
-def test_a_refused_client_receives_the_reason(face: Face) -> None:
+def test_a_refused_client_receives_the_reason(harness: Harness) -> None:
     with FakeNode() as node:
         node.refuses = grpc.StatusCode.UNAUTHENTICATED, "who are you?"
         with pytest.raises(jeton.Denied, match="who are you"):
-            ask(face, node.endpoint)
+            delete_record_at(harness, node.endpoint)
 
 
 def leads(address: str) -> Any:
     return failure(UNAVAILABLE, "NOT_PROPOSED", not_executed=True, metadata={"leader": address})
 
 
-def test_a_leader_that_was_configured_is_gone_to_at_once(
-    face: Face, two: Any, monkeypatch: pytest.MonkeyPatch
+def test_redirect_to_a_configured_leader_skips_backoff(
+    harness: Harness, two_nodes: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     in_order(monkeypatch)
-    two[0].answer = leads(two[1].endpoint)
-    two[1].answer = deleted
-    assert ask(face, [two[0].endpoint, "127.0.0.1:1", two[1].endpoint]).existed
-    assert (len(two[0].operations), len(two[1].operations)) == (1, 1)
+    two_nodes[0].answer = leads(two_nodes[1].endpoint)
+    two_nodes[1].answer = deleted
+    assert delete_record_at(
+        harness, [two_nodes[0].endpoint, "127.0.0.1:1", two_nodes[1].endpoint]
+    ).existed
+    assert (len(two_nodes[0].operations), len(two_nodes[1].operations)) == (1, 1)
 
 
-def test_a_hint_elsewhere_is_followed_only_if_a_member_is_there(face: Face, two: Any) -> None:
-    first, second = two
+def test_leader_hint_is_followed_only_to_a_member(harness: Harness, two_nodes: Any) -> None:
+    first, second = two_nodes
     second.answer = deleted
-    first.answer = then(leads(second.endpoint), deleted)
-    ask(face, first.endpoint)
+    first.answer = in_sequence(leads(second.endpoint), deleted)
+    delete_record_at(harness, first.endpoint)
     assert not second.operations, "a failure alone opens no connection"
     first.members = [first.endpoint, second.endpoint]
-    first.answer = then(leads(second.endpoint), deleted)
-    ask(face, first.endpoint, only_endpoints=True)
+    first.answer = in_sequence(leads(second.endpoint), deleted)
+    delete_record_at(harness, first.endpoint, only_endpoints=True)
     assert not second.operations, "this client may use only its endpoints"
-    first.answer = then(leads(second.endpoint), deleted)
-    ask(face, first.endpoint)
+    first.answer = in_sequence(leads(second.endpoint), deleted)
+    delete_record_at(harness, first.endpoint)
     assert len(second.operations) == 1
 
 
-def test_two_nodes_that_name_each_other_make_no_tight_loop(face: Face, two: Any) -> None:
-    two[0].answer, two[1].answer = leads(two[1].endpoint), leads(two[0].endpoint)
+def test_circular_redirects_back_off(harness: Harness, two_nodes: Any) -> None:
+    two_nodes[0].answer = leads(two_nodes[1].endpoint)
+    two_nodes[1].answer = leads(two_nodes[0].endpoint)
     with pytest.raises(jeton.DeadlineExceeded):
-        ask(face, [node.endpoint for node in two], within=1)
-    assert 3 <= len(two[0].operations) + len(two[1].operations) < 80
+        delete_record_at(harness, [node.endpoint for node in two_nodes], within=1)
+    assert 3 <= len(two_nodes[0].operations) + len(two_nodes[1].operations) < 80
 
 
-def test_what_no_node_takes_never_leaves(face: Face) -> None:
-    async def story(endpoint: str) -> None:
-        async with face.client(endpoint) as client:
+def test_oversized_request_is_rejected_locally(harness: Harness) -> None:
+    async def scenario(endpoint: str) -> None:
+        async with harness.client(endpoint) as client:
             acme = client.tenant("acme")
-            with pytest.raises(jeton.Error, match="no node takes so many") as error:
+            with pytest.raises(jeton.Error, match="too large for any node") as error:
                 await acme.put_record("code", "k", bytes(5 << 20))
             assert error.value.reason == "TOO_LARGE" and error.value.outcome_known
             assert await acme.get_family(FAMILY)
 
     with FakeNode() as node:
-        face.run(story(node.endpoint))
+        harness.run(scenario(node.endpoint))
         assert node.streams == 1
 
 
-def test_large_messages_pass_both_ways(face: Face) -> None:
+def test_large_messages_pass_both_ways(harness: Harness) -> None:
     payload = bytes(range(256)) * 8_000
 
     def answer(operation: Any) -> Any:
@@ -425,8 +445,8 @@ def test_large_messages_pass_both_ways(face: Face) -> None:
         found = v1("Family")(family_id=FAMILY, payload=payload)
         return {"get_family": v1("GetFamilyResponse")(family=found)}
 
-    async def story(endpoint: str) -> None:
-        async with face.client(endpoint) as client:
+    async def scenario(endpoint: str) -> None:
+        async with harness.client(endpoint) as client:
             acme = client.tenant("acme")
             updated = jeton.unwrap(await acme.update_family(FAMILY, 1, payload=payload))
             assert updated.version == len(payload)
@@ -435,34 +455,35 @@ def test_large_messages_pass_both_ways(face: Face) -> None:
                 assert jeton.unwrap(await acme.get_family(FAMILY)).payload == payload
 
     with FakeNode(answer) as node:
-        face.run(story(node.endpoint))
+        harness.run(scenario(node.endpoint))
 
 
-def test_a_connection_that_comes_after_the_end_is_closed(
-    face: Face, monkeypatch: pytest.MonkeyPatch
+def test_connection_established_after_close_is_closed(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def story(endpoint: str) -> None:
-        client = face.client(endpoint)
-        runtime, made = client._core.runtime, []
+    async def scenario(endpoint: str) -> None:
+        client = harness.client(endpoint)
+        runtime = client._core.runtime
+        created = []
         connect = runtime.connect
 
         async def slow(*arguments: Any, **options: Any) -> Any:
-            made.append(await connect(*arguments, **options))
+            created.append(await connect(*arguments, **options))
             await client.close()
-            return made[0]
+            return created[0]
 
         monkeypatch.setattr(runtime, "connect", slow)
         with pytest.raises(jeton.Unavailable, match="closed"):
             await client.tenant("acme").get_family(FAMILY)
-        assert len(made) == 1 and made[0].broken
+        assert len(created) == 1 and created[0].broken
 
     with FakeNode() as node:
-        face.run(story(node.endpoint))
+        harness.run(scenario(node.endpoint))
 
 
-def test_a_closed_client_says_so(face: Face) -> None:
-    async def story(endpoint: str) -> None:
-        client = face.client(endpoint)
+def test_call_on_a_closed_client_fails(harness: Harness) -> None:
+    async def scenario(endpoint: str) -> None:
+        client = harness.client(endpoint)
         acme = client.tenant("acme")
         assert await acme.get_family(FAMILY)
         await client.close()
@@ -472,21 +493,21 @@ def test_a_closed_client_says_so(face: Face) -> None:
         assert time.monotonic() - began < 3
 
     with FakeNode(family) as node:
-        face.run(story(node.endpoint))
+        harness.run(scenario(node.endpoint))
 
 
-def test_calls_belong_to_their_callers_span(face: Face) -> None:
+def test_calls_belong_to_their_callers_span(harness: Harness) -> None:
     context = trace.SpanContext(7, 9, is_remote=False, trace_flags=trace.TraceFlags(1))
 
-    async def story(endpoint: str) -> None:
-        async with face.client(endpoint) as client:
+    async def scenario(endpoint: str) -> None:
+        async with harness.client(endpoint) as client:
             acme = client.tenant("acme")
             await acme.get_family(FAMILY)
             with trace.use_span(trace.NonRecordingSpan(context)):
                 await acme.get_family(FAMILY)
 
     with FakeNode() as node:
-        face.run(story(node.endpoint))
+        harness.run(scenario(node.endpoint))
         parents = [operation.traceparent for operation in node.operations]
         assert parents == ["", f"00-{7:032x}-{9:016x}-01"]
 
@@ -496,7 +517,7 @@ def test_a_revocation_counts_records_and_redis_keys(exact: bool) -> None:
     count = v1("MatchCount")(
         families=1, sessions=2, exact=exact, records=3, redis_keys=4, others_exact=not exact
     )
-    answer = {"revoke_where": v1("RevokeWhereResponse")(position=7, matched=count)}
-    with FakeNode(lambda _: answer) as node, Client(node.endpoint) as client:
+    response = {"revoke_where": v1("RevokeWhereResponse")(position=7, matched=count)}
+    with FakeNode(lambda _: response) as node, Client(node.endpoint) as client:
         matched = jeton.unwrap(client.tenant("acme").revoke_where(subject="alice")).matched
     assert matched == jeton.Matched(1, 2, exact, records=3, redis_keys=4, others_exact=not exact)

@@ -1,4 +1,4 @@
-"""What the documents show works."""
+"""Runs the examples in the documentation."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def blocks(page: str, language: str = "python") -> list[str]:
 
 @pytest.fixture(scope="module")
 def endpoint() -> Iterator[str]:
-    """A node for development, as the documents have it."""
+    """A development node, as the examples assume."""
     with dev_node() as address:
         yield address
 
@@ -42,7 +42,7 @@ async def examples(
 ) -> AsyncIterator[dict[str, Any]]:
     """Runs a page's examples in order, and yields the names that they define.
 
-    `given` has what the page leaves to its reader. The page's clients are closed afterwards.
+    `given` supplies the names that the page leaves undefined. Clients are closed afterwards.
     """
     names = dict(given)
     clients: set[jeton.Client | jeton.sync.Client] = set()
@@ -54,7 +54,9 @@ async def examples(
             if inspect.isawaitable(result):
                 await result
             clients.update(
-                it for it in names.values() if isinstance(it, jeton.Client | jeton.sync.Client)
+                item
+                for item in names.values()
+                if isinstance(item, jeton.Client | jeton.sync.Client)
             )
         yield names
     finally:
@@ -139,7 +141,8 @@ def test_the_authlib_server_logs_in_refreshes_and_revokes(endpoint: str) -> None
     async def run() -> None:
         async with examples("docs/frameworks/authlib.md", endpoint) as names:
             names["sign_in"] = lambda: names["users"]["alice"]
-            browser, site = names["app"].test_client(), "https://id.example.com"
+            browser = names["app"].test_client()
+            site = "https://id.example.com"
 
             def post(path: str, **form: str) -> Any:
                 return browser.post(site + path, data=form, auth=("web", "a long random secret"))

@@ -1,4 +1,4 @@
-"""Whatever is wrong with a call is a `jeton.Error`."""
+"""Argument validation, strict tenants and exception types."""
 
 from __future__ import annotations
 
@@ -71,10 +71,10 @@ def test_wrong_arguments_are_named() -> None:
 def test_mistaken_revocations_fail_only_on_a_strict_tenant(nodes: Cluster) -> None:
     naive = datetime.fromisoformat("2020-01-01")
     calls: list[Any] = [
-        lambda it: it.revoke_where(subject="mia", created_before=600),
-        lambda it: it.revoke_where(subject="mia", created_before=naive),
-        lambda it: it.revoke_where(subject="mia", attributes=iter([])),
-        lambda it: it.revoke_access_token("naive", "web", expires_at=naive),
+        lambda tenant: tenant.revoke_where(subject="mia", created_before=600),
+        lambda tenant: tenant.revoke_where(subject="mia", created_before=naive),
+        lambda tenant: tenant.revoke_where(subject="mia", attributes=iter([])),
+        lambda tenant: tenant.revoke_access_token("naive", "web", expires_at=naive),
     ]
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
@@ -100,7 +100,8 @@ def test_an_expiry_in_the_wrong_unit_still_revokes(nodes: Cluster) -> None:
 def test_a_malformed_token_stops_only_its_own_branch(nodes: Cluster) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
-        step, unmet = acme.step, [jeton.When.record_exists("branch", "absent")]
+        step = acme.step
+        unmet = [jeton.When.record_exists("branch", "absent")]
         for bad in (lambda: step.refresh("no token", "web"), lambda: step.touch("no token")):
             assert acme.transact(step.put_record("branch", "a"), otherwise=[bad()])
             assert acme.transact(bad(), when=unmet, otherwise=[step.put_record("branch", "a")])
@@ -130,7 +131,7 @@ def test_a_transaction_takes_generators(nodes: Cluster) -> None:
         done = acme.transact(
             acme.step.put_record("branch", "c"),
             when=iter([jeton.When.record_exists("branch", "absent")]),
-            otherwise=(acme.step.revoke_family(it) for it in [login.family]),
+            otherwise=(acme.step.revoke_family(item) for item in [login.family]),
         )
         assert done.unmet == 0 and not acme.validate(login.token)
 
@@ -148,7 +149,7 @@ def test_a_strict_tenant_rejects_options_of_steps(nodes: Cluster) -> None:
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_a_program_that_takes_dead_for_a_flag_is_warned(nodes: Cluster) -> None:
+def test_using_dead_as_a_boolean_warns(nodes: Cluster) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
         acme.create_session("flagged", "flora")
@@ -157,9 +158,9 @@ def test_a_program_that_takes_dead_for_a_flag_is_warned(nodes: Cluster) -> None:
         def both() -> list[Any]:
             return [acme.get_session("flagged"), acme.get_family(login.family)]
 
-        assert all(it.is_active for it in both())
+        assert all(item.is_active for item in both())
         acme.suspend(subject="flora")
-        assert not any(it.is_active for it in both())
+        assert not any(item.is_active for item in both())
         acme.resume(subject="flora")
         acme.end_session("flagged")
         for ended in both():
@@ -168,7 +169,7 @@ def test_a_program_that_takes_dead_for_a_flag_is_warned(nodes: Cluster) -> None:
                 assert not ended.dead
 
 
-def test_a_refusal_that_is_taken_for_an_answer_says_why() -> None:
+def test_missing_attribute_of_a_refusal_reports_the_cause() -> None:
     refusal = jeton.Refusal(jeton.RefusalCode.NOT_FOUND, "there is no such tenant")
     with pytest.raises(AttributeError, match=r"no token, .*: there is no such tenant"):
         refusal.token  # noqa: B018
@@ -176,10 +177,11 @@ def test_a_refusal_that_is_taken_for_an_answer_says_why() -> None:
 
 
 def test_errors_can_be_pickled() -> None:
-    """Else one of them breaks a whole pool of processes."""
+    """An exception that cannot be unpickled breaks a whole process pool."""
     refusal = jeton.Refusal(jeton.RefusalCode.REVOKED, "it was revoked")
     late = jeton.DeadlineExceeded("too late")
-    late.outcome_known, late.request_id = False, bytes(16)
+    late.outcome_known = False
+    late.request_id = bytes(16)
     for error in [
         jeton.InvalidRequest([jeton.Violation("kind", "is too long")]),
         jeton.tokens.InvalidToken("short", "it is too short"),
@@ -192,12 +194,13 @@ def test_errors_can_be_pickled() -> None:
 
 
 def test_one_client_in_several_event_loops_at_once() -> None:
-    """Each has its own connection, and keeps it."""
-    loops, calls = 4, 20
+    """Each event loop keeps its own connection."""
+    loops = 4
+    calls = 20
     gate = threading.Barrier(loops)
     errors: list[BaseException] = []
 
-    async def story() -> None:
+    async def scenario() -> None:
         for _ in range(calls):
             gate.wait()
             found = await asyncio.gather(*(acme.get_family(bytes(16)) for _ in range(3)))
@@ -211,7 +214,7 @@ def test_one_client_in_several_event_loops_at_once() -> None:
 
     def run() -> None:
         try:
-            asyncio.run(story())
+            asyncio.run(scenario())
         except BaseException as error:
             errors.append(error)
             gate.abort()

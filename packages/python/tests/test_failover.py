@@ -1,4 +1,4 @@
-"""What callers see while leaders are killed under them: nothing but answers."""
+"""Calls keep succeeding while leaders are killed."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from faces import Face
+from harnesses import Harness
 from nodes import Cluster
 
 import jeton
@@ -16,8 +16,8 @@ CHAINS = 8
 KILLS = 3
 
 
-def test_chains_of_refreshes_outlive_their_leaders(face: Face, mortal_nodes: Cluster) -> None:
-    """Each family's token is exchanged again and again, and each one by three callers."""
+def test_refreshes_survive_leader_failures(harness: Harness, private_nodes: Cluster) -> None:
+    """Rotates each family repeatedly, with three concurrent callers per token."""
     over = threading.Event()
     rounds = [0] * CHAINS
 
@@ -30,7 +30,7 @@ def test_chains_of_refreshes_outlive_their_leaders(face: Face, mortal_nodes: Clu
                 return await acme.refresh(token, "web", timeout=30)
 
             answers = [unwrap(await refresh()) for _ in range(3)]
-            assert len({it.token for it in answers}) == 1
+            assert len({result.token for result in answers}) == 1
             issued = answers[0]
             rounds[place] += 1
             assert issued.generation == rounds[place]
@@ -39,29 +39,29 @@ def test_chains_of_refreshes_outlive_their_leaders(face: Face, mortal_nodes: Clu
     def kill_leaders() -> None:
         try:
             for _ in range(KILLS):
-                leader = mortal_nodes.leader()
+                leader = private_nodes.leader()
                 before = list(rounds)
                 leader.kill()
                 wait_until(
                     lambda before=before: all(a > b for a, b in zip(rounds, before, strict=True))
                 )
-                mortal_nodes.start()
-                mortal_nodes.wait_ready()
+                private_nodes.start()
+                private_nodes.wait_ready()
         finally:
             over.set()
 
-    async def story() -> None:
-        clients = [face.client(mortal_nodes.endpoints) for _ in range(2)]
+    async def scenario() -> None:
+        clients = [harness.client(private_nodes.endpoints) for _ in range(2)]
         tenants = [client.tenant("acme") for client in clients]
-        chains = [lambda it=it: chain(tenants[it % 2], it) for it in range(CHAINS)]
-        await face.together(chains)
+        chains = [lambda index=index: chain(tenants[index % 2], index) for index in range(CHAINS)]
+        await harness.together(chains)
         for client in clients:
             await client.close()
 
     killer = threading.Thread(target=kill_leaders)
     killer.start()
     try:
-        face.run(story())
+        harness.run(scenario())
     finally:
         over.set()
         killer.join()
@@ -69,7 +69,7 @@ def test_chains_of_refreshes_outlive_their_leaders(face: Face, mortal_nodes: Clu
 
 
 def wait_until(holds: Callable[[], bool]) -> None:
-    """Looks every 50 ms, for a minute."""
+    """Polls a condition every 50 ms, for at most a minute."""
     look = threading.Event()
     for _ in range(1200):
         if holds():

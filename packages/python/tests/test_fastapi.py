@@ -1,6 +1,6 @@
 """The guard's keys, cookies and WebSockets. `conformance/adapters/guards.json` has its tokens."""
 
-# FastAPI reads the annotations of routes: they are no texts here.
+# FastAPI evaluates annotations at runtime, so this module does not postpone them.
 import asyncio
 import json
 import time
@@ -53,13 +53,13 @@ def issuer() -> Iterator[Issuer]:
 
 
 @pytest.fixture(autouse=True)
-def patience(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_check_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """A new guard asks the cluster, which may take over a second on a busy machine."""
-    monkeypatch.setattr("jeton.fastapi.guard._ASKING", 30.0)
+    monkeypatch.setattr("jeton.fastapi.guard._CHECK_TIMEOUT", 30.0)
 
 
 def application(guard: Guard) -> FastAPI:
-    """A route that answers with a text, one with a response of its own, and a WebSocket."""
+    """Builds an app with a plain route, a custom response route and a WebSocket."""
     app = FastAPI()
     guard.install(app)
 
@@ -112,11 +112,11 @@ async def handshake(app: FastAPI, headers: dict[str, str]) -> int:
     return 101 if sent[0]["type"] == "websocket.accept" else int(sent[0]["status"])
 
 
-def test_it_guards_websockets(nodes: Cluster, issuer: Issuer) -> None:
+def test_guard_protects_websockets(nodes: Cluster, issuer: Issuer) -> None:
     async def refresh(_: str) -> None:
         raise AssertionError("the new tokens could be lost")
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with jeton.Client(nodes.endpoints) as client:
             options: Any = {"cookie": "at", "refresh_cookie": "rt", "refresh": refresh}
             tenant = client.tenant("acme")
@@ -133,10 +133,10 @@ def test_it_guards_websockets(nodes: Cluster, issuer: Issuer) -> None:
                 assert await handshake(app, headers) == status, headers
             assert "Jeton" in app.openapi()["components"]["securitySchemes"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_it_logs_why_it_has_no_keys(issuer: Issuer, caplog: pytest.LogCaptureFixture) -> None:
+def test_guard_logs_key_fetch_failures(issuer: Issuer, caplog: pytest.LogCaptureFixture) -> None:
     async def fail() -> dict[str, Any]:
         raise OSError("nobody answers")
 
@@ -150,7 +150,8 @@ def test_keys_are_replaced_after_minutes_and_outlast_an_outage(
     issuer: Issuer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     successor = Issuer()
-    published, minutes = issuer.keys(), 0
+    published = issuer.keys()
+    minutes = 0
 
     async def fetch() -> dict[str, Any]:
         if minutes == 6:
@@ -160,7 +161,7 @@ def test_keys_are_replaced_after_minutes_and_outlast_an_outage(
     async def subject(keys: Keys, token: str) -> Any:
         return (await keys.decode(token, ["RS256"], audience="api"))["sub"]
 
-    async def story() -> None:
+    async def scenario() -> None:
         nonlocal published, minutes
         keys = Keys(fetch)
         assert await subject(keys, issuer.sign())
@@ -172,9 +173,10 @@ def test_keys_are_replaced_after_minutes_and_outlast_an_outage(
         minutes = 12
         with pytest.raises(jwt.InvalidSignatureError):
             await subject(keys, issuer.sign())
-        # Only the signature shows that a key without a name is new.
+        # Without a `kid`, only a failed signature check reveals a new key.
         for signer in (issuer, successor):
-            published, minutes = signer.keys(), minutes + 1
+            published = signer.keys()
+            minutes = minutes + 1
             del published["keys"][0]["kid"]
             assert await subject(keys, signer.sign())
         with pytest.raises(jwt.InvalidAlgorithmError):
@@ -182,11 +184,11 @@ def test_keys_are_replaced_after_minutes_and_outlast_an_outage(
 
     began = time.monotonic()
     monkeypatch.setattr("jeton.fastapi.keys.monotonic", lambda: began + 60 * minutes)
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_one_of_a_hundred_refreshes(nodes: Cluster, issuer: Issuer) -> None:
-    async def story() -> None:
+def test_concurrent_requests_refresh_once(nodes: Cluster, issuer: Issuer) -> None:
+    async def scenario() -> None:
         clients = [jeton.Client(endpoint) for endpoint in nodes.endpoints[:2]]
         first = jeton.unwrap(await clients[0].tenant("acme").create_family("dave", "web"))
         exchanged: list[str] = []
@@ -216,19 +218,19 @@ def test_one_of_a_hundred_refreshes(nodes: Cluster, issuer: Issuer) -> None:
         async def come(turn: int) -> tuple[int, str, str | None]:
             cookies = {"at": ended, "rt": first.token.expose()}
             async with browser(apps[turn % 2], **cookies) as web:
-                answer = await web.get("/raw" if turn % 3 else "/me")
-                return answer.status_code, answer.text.strip('"'), answer.cookies.get("rt")
+                response = await web.get("/raw" if turn % 3 else "/me")
+                return response.status_code, response.text.strip('"'), response.cookies.get("rt")
 
         answers = set(await asyncio.gather(*(come(turn) for turn in range(100))))
         ((status, user, token),) = answers
         assert (status, user) == (200, "dave") and token != first.token.expose()
         assert exchanged == [first.token.expose()]
-        # An ended token in a header is not refreshed: its sender does that. If a refresh token buys
-        # nothing, the answer is 401.
+        # Expired bearer tokens are not refreshed by the guard. A refused refresh token results in
+        # 401.
         assert (await ask(apps[0], ended)).status_code == 401
         async with browser(apps[0], at=ended, rt="unknown") as web:
             assert (await web.get("/me")).status_code == 401
-            # The issuer may have refused by mistake: it is asked each time.
+            # Refusals are not cached, because the issuer may have refused by mistake.
             assert (await web.get("/me")).status_code == 401
         assert exchanged.count("unknown") == 2
         async with browser(apps[1], at=ended) as web:
@@ -242,13 +244,13 @@ def test_one_of_a_hundred_refreshes(nodes: Cluster, issuer: Issuer) -> None:
         for client in clients:
             await client.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_an_exchange_outlasts_its_lease_and_the_wait_for_others(
     nodes: Cluster, issuer: Issuer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jeton.fastapi.guard._REFRESHING", 5.0)
+    monkeypatch.setattr("jeton.fastapi.guard._REFRESH_TIMEOUT", 5.0)
     client = jeton.Client(nodes.endpoints)
 
     async def refresh(_: str) -> dict[str, Any]:
@@ -258,13 +260,13 @@ def test_an_exchange_outlasts_its_lease_and_the_wait_for_others(
         await asyncio.sleep(5.5)
         return {"access_token": issuer.sign(sub="erin"), "refresh_token": "new"}
 
-    async def story() -> None:
+    async def scenario() -> None:
         more: Any = {"cookie": "at", "refresh_cookie": "rt", "refresh": refresh}
         guard = Guard(client.tenant("acme"), issuer.keys(), issuer=ISSUER, audience="api", **more)
         async with client, browser(application(guard), rt="slow") as web:
             assert (await web.get("/me")).cookies["rt"] == "new"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_new_cookies_replace_those_of_the_login(issuer: Issuer) -> None:
@@ -285,7 +287,7 @@ def test_new_cookies_replace_those_of_the_login(issuer: Issuer) -> None:
     assert login == "at=new; Domain=example.com; HttpOnly; Max-Age=86400; Path=/; SameSite=lax"
 
 
-def test_what_is_wrong_with_its_options_is_named(issuer: Issuer) -> None:
+def test_invalid_guard_options_are_reported(issuer: Issuer) -> None:
     async def refresh(_: str) -> None: ...
 
     make: Callable[..., Guard] = Guard
@@ -297,10 +299,10 @@ def test_what_is_wrong_with_its_options_is_named(issuer: Issuer) -> None:
         ({"keys": "file:///etc/keys"}, "keys"),
         ({"issuer": ""}, "issuer"),
         ({"audience": []}, "audience"),
-        *(({"family_claim": it}, "family_claim") for it in ("", None, b"family")),
-        *(({"device_claim": it}, "device_claim") for it in ("", None, b"device")),
+        *(({"family_claim": item}, "family_claim") for item in ("", None, b"family")),
+        *(({"device_claim": item}, "device_claim") for item in ("", None, b"device")),
         ({"secure": None}, "secure"),
     ]:
         with pytest.raises(jeton.InvalidRequest) as error:
             make(jeton.Client().tenant("acme"), **{**good, **options})
-        assert [it.field for it in error.value.violations] == [name]
+        assert [violation.field for violation in error.value.violations] == [name]

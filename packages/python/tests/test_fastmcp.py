@@ -39,7 +39,7 @@ def upstream(path: str, body: bytes) -> bytes:
 
 
 def log_in(web: httpx.Client, client: dict[str, Any], user: str) -> dict[str, Any]:
-    """All the way from the client to the upstream server and back."""
+    """Runs a complete login through the upstream server."""
     login = Login(web, client)
     sent = {"code": user, "state": login.sent["state"]}
     returned = parameters(web.get("/auth/callback", params=sent))
@@ -49,7 +49,7 @@ def log_in(web: httpx.Client, client: dict[str, Any], user: str) -> dict[str, An
 def refresh_together(
     nodes: Cluster, replicas: Sequence[httpx.Client], client: dict[str, Any], token: dict[str, Any]
 ) -> dict[str, Any]:
-    """Many present one refresh token. Some of them lose their answer, and the leader dies."""
+    """Refreshes one token concurrently, with lost responses and a leader failure."""
     form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
 
     def ask(turn: int) -> httpx.Response:
@@ -63,8 +63,8 @@ def refresh_together(
         replacing = pool.submit(nodes.replace_leader)
         answers = list(pool.map(ask, range(CALLERS)))
         replacing.result()
-    assert {it.status_code for it in answers} == {200}, [it.text for it in answers]
-    assert len({it.text for it in answers}) == 1
+    assert {result.status_code for result in answers} == {200}, [result.text for result in answers]
+    assert len({result.text for result in answers}) == 1
     return dict(answers[0].json())
 
 
@@ -101,7 +101,8 @@ def test_logins_outlast_a_restart_and_a_change_of_replica(nodes: Cluster, tmp_pa
             client = register(web)
             token = log_in(web, client, "alice")
             assert "alice" in call(web, token).text
-        replica, second = free_port(), [address, nodes.endpoints[1], other]
+        replica = free_port()
+        second = [address, nodes.endpoints[1], other]
         with (
             script("with_fastmcp.py", replica, *second, log=log),
             httpx.Client(base_url=f"http://127.0.0.1:{replica}") as web,
@@ -136,25 +137,25 @@ def test_replicas_present_each_upstream_token_once(nodes: Cluster) -> None:
         ):
             client = register(web)
             token = log_in(web, client, "alice")
-            calls = [pool.submit(call, it, token) for it in (web, other_web)]
+            calls = [pool.submit(call, item, token) for item in (web, other_web)]
             refresh(web, client, token)
-            assert all("alice" in it.result().text for it in calls)
+            assert all("alice" in item.result().text for item in calls)
     assert presented == ["r0", "r1", "r2"]
 
 
-def test_an_upstream_refresh_outlasts_its_lease(mortal_nodes: Cluster) -> None:
+def test_an_upstream_refresh_outlasts_its_lease(private_nodes: Cluster) -> None:
     presented: list[str] = []
 
     def rotating(path: str, body: bytes) -> bytes:
         presented.extend(parse_qs(body.decode()).get("refresh_token", []))
-        for node in mortal_nodes.nodes if len(presented) == 1 else ():
+        for node in private_nodes.nodes if len(presented) == 1 else ():
             node.signal(signal.SIGSTOP)
             Timer(16, node.signal, [signal.SIGCONT]).start()
         tokens = {"access_token": "upstream-alice", "refresh_token": f"r{len(presented)}"}
         return json.dumps({**tokens, "token_type": "Bearer", "expires_in": 3600}).encode()
 
     with answering(rotating) as other:
-        server = replica("http://127.0.0.1:1", ",".join(mortal_nodes.endpoints), other)
+        server = replica("http://127.0.0.1:1", ",".join(private_nodes.endpoints), other)
         with serving(server.http_app()) as here, httpx.Client(base_url=here, timeout=60) as web:
             client = register(web)
             refresh(web, client, refresh(web, client, log_in(web, client, "alice")))
@@ -170,10 +171,10 @@ def test_a_storage_that_fails_logs_nobody_out(nodes: Cluster) -> None:
         assert call(web, {"access_token": token}).status_code == 500
 
 
-def test_a_slow_refresh_undoes_no_revocation(mortal_nodes: Cluster, tmp_path: Path) -> None:
+def test_a_slow_refresh_undoes_no_revocation(private_nodes: Cluster, tmp_path: Path) -> None:
     def revoking(path: str, body: bytes) -> bytes:
         if b"grant_type=refresh_token" in body:
-            with jeton.sync.Client(mortal_nodes.endpoints, timeout=60) as operator:
+            with jeton.sync.Client(private_nodes.endpoints, timeout=60) as operator:
                 jeton.unwrap(operator.tenant("acme").revoke_where(whole_tenant=True))
         return upstream(path, body)
 
@@ -182,7 +183,12 @@ def test_a_slow_refresh_undoes_no_revocation(mortal_nodes: Cluster, tmp_path: Pa
     with (
         answering(revoking) as other,
         script(
-            "with_fastmcp.py", port, address, mortal_nodes.endpoints[0], other, log=tmp_path / "log"
+            "with_fastmcp.py",
+            port,
+            address,
+            private_nodes.endpoints[0],
+            other,
+            log=tmp_path / "log",
         ),
         httpx.Client(base_url=address, timeout=60) as web,
     ):
@@ -190,6 +196,6 @@ def test_a_slow_refresh_undoes_no_revocation(mortal_nodes: Cluster, tmp_path: Pa
         token = log_in(web, client, "alice")
         form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
         assert post(web, "/token", client, **form).is_error
-    with jeton.sync.Client(mortal_nodes.endpoints, timeout=60) as operator:
+    with jeton.sync.Client(private_nodes.endpoints, timeout=60) as operator:
         left = jeton.unwrap(operator.tenant("acme").revoke_where(whole_tenant=True, dry_run=True))
     assert left.matched is not None and left.matched.records == 0, "upstream's tokens are back"

@@ -1,41 +1,43 @@
-"""What hangs on a grant or on another family, and records that change in part."""
+"""Grants, parent families and partial record updates."""
 
 from __future__ import annotations
 
 import time
 
-from faces import Face
+from harnesses import Harness
 from nodes import Cluster
-from test_operations import name, run_story
+from test_operations import name, run_scenario
 
 import jeton
 from jeton import RefusalCode, Roots, unwrap
 
 
 def refused(answer: object) -> RefusalCode:
-    """Why the answer is no."""
+    """Returns the code of an expected refusal."""
     assert isinstance(answer, jeton.Refusal), answer
     return answer.code
 
 
-def test_a_code_that_is_consumed_may_keep_its_value(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
+def test_a_code_that_is_consumed_may_keep_its_value(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         code = name("code")
         assert await acme.put_record("code", code, b"x", lifetime=60)
         calls = [lambda: acme.consume("code", code, keep_value=True) for _ in range(20)]
-        answers = await face.together(calls)
-        assert [unwrap(it).value for it in answers if it] == [b"x"]
+        answers = await harness.together(calls)
+        assert [unwrap(result).value for result in answers if result] == [b"x"]
         record = unwrap(await acme.get_record("code", code))
         assert record.value == b"x" and record.consumed_at is not None
         again = await acme.consume("code", code)
         assert refused(again) is RefusalCode.ALREADY
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_an_update_leaves_alone_what_it_does_not_name(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
-        key, owner, other = name("key"), name("alice"), name("bob")
+def test_update_preserves_omitted_fields(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
+        key = name("key")
+        owner = name("alice")
+        other = name("bob")
         ends = int(time.time()) + 3600
         put = acme.put_record(
             "grant", key, b"a", expires_at=ends, index_keys=[owner], roots=Roots(subject=owner)
@@ -56,48 +58,53 @@ def test_an_update_leaves_alone_what_it_does_not_name(face: Face, nodes: Cluster
         step = acme.step
         assert await acme.transact(step.update_record("grant", key, value=b"d"))
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_a_record_that_nobody_uses_ends(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
+def test_idle_record_expires(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         key = name("client")
         assert await acme.put_record("client", key, b"x", idle=3600)
         record = unwrap(await acme.get_record("client", key))
         assert record.idle == 3600 and record.value == b"x"
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_all_that_hangs_on_a_grant_ends_with_it(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
-        grant, code, late = name("grant"), name("code"), name("late")
+def test_revoking_a_grant_revokes_everything_derived_from_it(
+    harness: Harness, nodes: Cluster
+) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
+        grant = name("grant")
+        code = name("code")
+        late = name("late")
         alice = name("alice")
         roots = Roots(subject=alice, grant=grant)
         for key in (code, late):
             assert await acme.put_record("code", key, b"x", lifetime=60, roots=roots)
-        made = unwrap(await acme.create_family(alice, "web", code=jeton.Code("code", code)))
-        family = unwrap(await acme.get_family(made.family))
+        created = unwrap(await acme.create_family(alice, "web", code=jeton.Code("code", code)))
+        family = unwrap(await acme.get_family(created.family))
         assert family.grant == grant
-        assert [it.id async for it in acme.list_families(grant=grant)] == [made.family]
+        assert [family.id async for family in acme.list_families(grant=grant)] == [created.family]
         put = acme.put_record("access", code, b"t", lifetime=60, made_from=("code", code))
         assert await put
         assert unwrap(await acme.get_record("access", code)).roots.grant == grant
-        child = unwrap(await acme.create_family(alice, "agent", parent=made.family))
-        assert unwrap(await acme.get_family(child.family)).parent == made.family
+        child = unwrap(await acme.create_family(alice, "agent", parent=created.family))
+        assert unwrap(await acme.get_family(child.family)).parent == created.family
         assert await acme.revoke_where(grant=grant)
         for key in (code, late):
             assert not await acme.get_record("access", key)
             assert not await acme.create_family(alice, "web", code=jeton.Code("code", key))
-        assert refused(await acme.refresh(made.token, "web")) is RefusalCode.REVOKED
+        assert refused(await acme.refresh(created.token, "web")) is RefusalCode.REVOKED
         assert refused(await acme.refresh(child.token, "agent")) is RefusalCode.REVOKED
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_a_session_knows_how_its_user_signed_in(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
-        session, at = name("session"), int(time.time()) - 60
+def test_session_records_the_authentication_method(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
+        session = name("session")
+        at = int(time.time()) - 60
         proof = jeton.Proof(("pwd",), "silver", at)
         assert await acme.create_session(session, name("alice"), proof=proof)
         found = unwrap(await acme.get_session(session)).proof
@@ -109,4 +116,4 @@ def test_a_session_knows_how_its_user_signed_in(face: Face, nodes: Cluster) -> N
         assert found is not None and found.methods == ("pwd", "otp")
         assert unwrap(await acme.end_session(session)).clients == ("site",)
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)

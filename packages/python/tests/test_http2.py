@@ -1,4 +1,4 @@
-"""The protocol of a connection, byte by byte: what real nodes rarely do."""
+"""HTTP/2 framing, including cases that real nodes rarely produce."""
 
 from __future__ import annotations
 
@@ -11,12 +11,19 @@ from jeton._transport.failure import Failure
 from jeton._transport.http2 import Connection
 from jeton._wire.codec import WireError
 
-DATA, HEADERS, RESET, SETTINGS, PING, GOAWAY, WINDOW, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
+DATA = 0
+HEADERS = 1
+RESET = 3
+SETTINGS = 4
+PING = 6
+GOAWAY = 7
+WINDOW = 8
+CONTINUATION = 9
 OK = hpack.encode([(b":status", b"200"), (b"content-type", b"application/grpc")])
 
 
 class RecordingSink:
-    """A sink that remembers."""
+    """A sink that records all events."""
 
     def __init__(self) -> None:
         self.all: list[object] = []
@@ -43,15 +50,16 @@ def message(data: bytes) -> bytes:
 
 
 def opened() -> tuple[Connection, RecordingSink]:
-    connection, sink = Connection("http", "a:1", []), RecordingSink()
+    connection = Connection("http", "a:1", [])
+    sink = RecordingSink()
     connection.open("/x", sink)
     connection.out.clear()
     return connection, sink
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 11, 64, 10_000])
-def test_messages_are_whole_however_they_come(size: int) -> None:
-    """In pieces of the network, in frames that end anywhere, with padding between."""
+def test_fragmented_messages_are_reassembled(size: int) -> None:
+    """Splits messages across reads and padded frames at arbitrary offsets."""
     sent = [b"", b"one", bytes(300), b"two" * 50]
     whole = b"".join(map(message, sent))
     connection, sink = opened()
@@ -65,7 +73,7 @@ def test_messages_are_whole_however_they_come(size: int) -> None:
     assert sink.all == ["began", *sent, None]
 
 
-def test_what_the_peer_has_no_room_for_waits() -> None:
+def test_flow_control_delays_sending() -> None:
     connection, sink = opened()
     stream = next(iter(connection._streams.values()))
     connection.send(stream, bytes(100_000))
@@ -75,7 +83,8 @@ def test_what_the_peer_has_no_room_for_waits() -> None:
     assert stream.pending and sink.all == []
     connection.receive(frame(SETTINGS, 0, 0, struct.pack(">HI", 4, 1 << 20)))
     assert not stream.pending and sink.all == ["writable"]
-    body, data = b"", bytes(connection.out)
+    body = b""
+    data = bytes(connection.out)
     while data:
         size = int.from_bytes(data[:3], "big")
         assert size <= 16_384
@@ -84,12 +93,12 @@ def test_what_the_peer_has_no_room_for_waits() -> None:
     assert body == message(bytes(100_000)) + message(b"later")
 
 
-def test_a_node_that_leaves_has_not_seen_later_calls() -> None:
+def test_goaway_marks_later_streams_as_not_executed() -> None:
     connection, first = opened()
     second = RecordingSink()
     connection.open("/y", second)
     connection.receive(frame(GOAWAY, 0, 0, struct.pack(">II", 1, 0) + b"bye"))
-    assert first.all == [] and connection.leaving == "the node takes no more calls: bye"
+    assert first.all == [] and connection.goaway_reason == "the node accepts no more calls: bye"
     (failure,) = second.all
     assert isinstance(failure, Failure) and failure.not_executed
     connection.receive(frame(RESET, 0, 1, struct.pack(">I", 8)))
@@ -97,7 +106,7 @@ def test_a_node_that_leaves_has_not_seen_later_calls() -> None:
     assert isinstance(failure, Failure) and not failure.not_executed
 
 
-def test_a_proxy_that_answers_is_no_node() -> None:
+def test_proxy_error_status_fails_the_call() -> None:
     connection, sink = opened()
     connection.receive(frame(HEADERS, 4, 1, hpack.encode([(b":status", b"503")])))
     (failure,) = sink.all
@@ -119,14 +128,14 @@ def test_a_proxy_that_answers_is_no_node() -> None:
         frame(5, 0, 1, b""),
     ],
 )
-def test_a_peer_that_breaks_the_protocol_is_left(data: bytes) -> None:
+def test_protocol_violation_raises_wire_error(data: bytes) -> None:
     connection, _ = opened()
     with pytest.raises(WireError):
         connection.receive(data)
 
 
-def test_headers_of_the_standard() -> None:
-    """RFC 7541, appendix C.6: Huffman codes, and a table that is too small for all."""
+def test_rfc_7541_examples_are_decoded() -> None:
+    """Appendix C.6 covers Huffman coding and eviction from the dynamic table."""
     decoder = hpack.Decoder()
     first = decoder.decode(
         bytes.fromhex(

@@ -26,18 +26,20 @@ from jeton.kv import JetonStore
 
 pytestmark = [pytest.mark.always, pytest.mark.xdist_group("adapters")]
 
-Story = Callable[[list[JetonStore]], Awaitable[None]]
+Scenario = Callable[[list[JetonStore]], Awaitable[None]]
 WRONG = "a key that is not the tenant's"
 
 
-def run_story(nodes: Cluster, story: Story) -> None:
+def run_scenario(nodes: Cluster, scenario: Scenario) -> None:
     """Runs a story with a replica at each node."""
     key = jeton.OpaqueToken().expose()
 
     async def run() -> None:
         clients = [jeton.Client(endpoint, only_endpoints=True) for endpoint in nodes.endpoints]
         try:
-            await story([JetonStore(it.tenant("acme"), key, application=key) for it in clients])
+            await scenario(
+                [JetonStore(client.tenant("acme"), key, application=key) for client in clients]
+            )
         finally:
             for client in clients:
                 await client.close()
@@ -45,8 +47,8 @@ def run_story(nodes: Cluster, story: Story) -> None:
     asyncio.run(run())
 
 
-def test_what_one_replica_puts_all_have(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+def test_writes_are_visible_to_all_replicas(nodes: Cluster) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         first, second, third = replicas
         assert isinstance(first, AsyncKeyValue)
         assert await first.get("k") is None and await first.ttl("k") == (None, None)
@@ -65,31 +67,31 @@ def test_what_one_replica_puts_all_have(nodes: Cluster) -> None:
         assert await first.delete_many(["k", "l", "m", "n"]) == 3
         assert await second.get("k") is None
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
-def test_one_of_many_deletes(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+def test_exactly_one_concurrent_delete_returns_true(nodes: Cluster) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         await replicas[0].put("code", {"user": "alice"})
-        deleted = await asyncio.gather(*(it.delete("code") for it in replicas * 20))
+        deleted = await asyncio.gather(*(replica.delete("code") for replica in replicas * 20))
         assert deleted.count(True) == 1
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
-def test_what_expires_is_gone_for_all(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+def test_values_expire_on_all_replicas(nodes: Cluster) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         await replicas[0].put("k", {"a": 1}, ttl=0.5)
         while await replicas[1].get("k") is not None:
             await asyncio.sleep(0.02)
         assert await replicas[2].ttl("k") == (None, None)
         assert not await replicas[2].delete("k")
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
-def test_what_cannot_be_kept_is_refused_and_nothing_is(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+def test_invalid_values_are_rejected_before_any_write(nodes: Cluster) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         store = replicas[0]
         wrong: list[Any] = [{"a": object()}, {1: 2}, [1], {"a": float}]
         for value in wrong:
@@ -107,11 +109,11 @@ def test_what_cannot_be_kept_is_refused_and_nothing_is(nodes: Cluster) -> None:
         await store.put("k", {"a": 1}, ttl=10 * 365 * 86_400)
         assert (await store.ttl("k"))[1] == pytest.approx(400 * 86_400, abs=60)
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
 def test_the_cluster_sees_neither_keys_nor_values(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         store = replicas[0]
         await store.put("k", {"token": "in clear"})
         digest = store._digests(None, "k")[0]
@@ -125,7 +127,7 @@ def test_the_cluster_sees_neither_keys_nor_values(nodes: Cluster) -> None:
         with pytest.raises(jeton.InvalidRequest, match="16 random"):
             JetonStore(store._tenant, "short")
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
 async def end_of(store: JetonStore, key: str) -> datetime | None:
@@ -133,17 +135,18 @@ async def end_of(store: JetonStore, key: str) -> datetime | None:
     return jeton.unwrap(found).expires_at
 
 
-def test_a_value_that_moves_is_deleted(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+def test_delete_works_during_key_rotation(nodes: Cluster) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         tenant = replicas[0]._tenant
-        old, new = jeton.OpaqueToken().expose(), jeton.OpaqueToken().expose()
+        old = jeton.OpaqueToken().expose()
+        new = jeton.OpaqueToken().expose()
         before, after = (JetonStore(tenant, key, application=old) for key in (old, [new, old]))
         keys = [str(number) for number in range(100)]
         await before.put_many(keys, [{"n": 1}] * len(keys))
 
         async def end(key: str) -> None:
             moving = asyncio.create_task(after.get(key))
-            # Somewhere in the middle of it.
+            # Race the deletion against the re-encryption.
             await asyncio.sleep(int(key) / 10_000)
             assert await after.delete(key)
             await moving
@@ -152,13 +155,14 @@ def test_a_value_that_moves_is_deleted(nodes: Cluster) -> None:
             await end(key)
         assert await after.get_many(keys) == [None] * len(keys)
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
-def test_a_value_that_moves_back_and_forth_is_found(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+def test_get_works_while_replicas_disagree_on_the_newest_key(nodes: Cluster) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         tenant = replicas[0]._tenant
-        old, new = jeton.OpaqueToken().expose(), jeton.OpaqueToken().expose()
+        old = jeton.OpaqueToken().expose()
+        new = jeton.OpaqueToken().expose()
         stores = [JetonStore(tenant, keys, application=old) for keys in ([old, new], [new, old])]
         await stores[0].put("k", {"n": 1})
 
@@ -170,13 +174,14 @@ def test_a_value_that_moves_back_and_forth_is_found(nodes: Cluster) -> None:
         await asyncio.gather(*map(use, stores * 3))
         assert await stores[1].get("other") is None
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
-def test_a_key_is_replaced_while_the_old_one_reads(nodes: Cluster) -> None:
+def test_old_key_still_decrypts_during_rotation(nodes: Cluster) -> None:
     tenant = jeton.OpaqueToken().expose()[:16].lower().strip("-_")
     nodes.expect("tenant", "create", f"kv-{tenant}")
-    old, new = jeton.OpaqueToken().expose(), jeton.OpaqueToken().expose()
+    old = jeton.OpaqueToken().expose()
+    new = jeton.OpaqueToken().expose()
 
     async def run() -> None:
         async with jeton.Client(nodes.endpoints) as client:
@@ -191,11 +196,11 @@ def test_a_key_is_replaced_while_the_old_one_reads(nodes: Cluster) -> None:
             for store in (between, after, between):
                 assert await store.get_many(["a", "b"]) == [{"n": 2}, {"n": 1}]
             await between.put("a", {"n": 3})
-            assert [await it.get("a") for it in (before, after)] == [{"n": 3}] * 2
+            assert [await item.get("a") for item in (before, after)] == [{"n": 3}] * 2
             assert await after.delete("b") and not await after.delete("b")
             assert await before.get("b") is None
             await after.put("a", {"n": 4})
-            # What was read is stored with the new key.
+            # Reading a value re-encrypts it with the new key.
             assert await after.get_many(["d", "e"]) == [{"n": 1}] * 2
             assert await late.get_many(["a", "c", "d"]) == [{"n": 4}, None, {"n": 1}]
             assert ends is not None and await end_of(late, "e") == ends
@@ -218,7 +223,7 @@ def test_two_applications_share_a_tenant(nodes: Cluster, caplog: pytest.LogCaptu
             assert "secret may be wrong" not in caplog.text
             assert await second.get_many(["k", "l"]) == [None, None]
             await second.put("k", {"of": "second"})
-            assert [await it.get("k") for it in (first, second)] == [
+            assert [await item.get("k") for item in (first, second)] == [
                 {"of": "first"},
                 {"of": "second"},
             ]
@@ -240,11 +245,11 @@ def test_a_slow_request_undoes_no_revocation(nodes: Cluster, keys: list[bytes]) 
             assert [await store.get("k"), *await store.get_many(["l"])] == [{}, {}]
             jeton.unwrap(await client.tenant(name).revoke_where(whole_tenant=True))
             for key in "kl":
-                # Another request finds nothing, which changes nothing for the slow one.
+                # Another request's read must not affect the slow request.
                 assert await asyncio.create_task(store.get(key)) is None
                 with pytest.raises(jeton.Refused):
                     await store.put(key, {}, ttl=60)
-            # The keys are free for other requests, and for this one once it has read them again.
+            # Other requests can reuse the keys. The slow request can after rereading them.
             await asyncio.create_task(store.put("k", {"new": 1}))
             assert await store.get("l") is None
             await store.put("l", {"new": 2})

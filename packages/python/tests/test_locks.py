@@ -8,20 +8,22 @@ import time
 from typing import Any
 
 import pytest
-from faces import Face
 from fake_node import FakeNode
+from harnesses import Harness
 from nodes import Cluster
-from test_operations import name, run_story
-from test_vault import Shelf
+from test_operations import name, run_scenario
+from test_vault import FakeStore
 
 import jeton
 from jeton import RefusalCode, When, unwrap
 from jeton.sync import Client
 
 
-def test_a_lock_has_one_holder_and_growing_fences(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
-        lock, holders, fences = name("lock"), [], []
+def test_a_lock_has_one_holder_and_growing_fences(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
+        lock = name("lock")
+        holders = []
+        fences = []
 
         async def hold() -> None:
             async with acme.lock(lock, wait=30) as lease:
@@ -32,15 +34,15 @@ def test_a_lock_has_one_holder_and_growing_fences(face: Face, nodes: Cluster) ->
                 assert (state.holder, state.fence) == (lease.holder, lease.fence)
                 holders.remove(lease)
 
-        await face.together([hold] * 10)
+        await harness.together([hold] * 10)
         assert fences == sorted(set(fences)) and len(fences) == 10
         assert unwrap(await acme.get_lock(lock)).holder == ""
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_the_second_caller_learns_the_holder(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
+def test_the_second_caller_learns_the_holder(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         lock = name("lock")
         lease = unwrap(await acme.acquire(lock, holder="first", ttl=10))
         held = await acme.acquire(lock)
@@ -57,11 +59,11 @@ def test_the_second_caller_learns_the_holder(face: Face, nodes: Cluster) -> None
             assert again.fence > lease.fence
             assert await again.release(), "a block may give it back early"
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_who_waits_longer_than_a_lease_lasts_gets_the_lock(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
+def test_wait_longer_than_the_ttl_still_acquires_the_lock(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         lock = name("lock")
         first = unwrap(await acme.acquire(lock))
 
@@ -77,16 +79,16 @@ def test_who_waits_longer_than_a_lease_lasts_gets_the_lock(face: Face, nodes: Cl
             await first.release()
             return first.fence
 
-        waited, held = await face.together([wait, hold])
+        waited, held = await harness.together([wait, hold])
         assert waited > held
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_a_lease_is_renewed_for_as_long_as_it_is_held(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
+def test_a_lease_is_renewed_for_as_long_as_it_is_held(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         lock = name("lock")
-        # Long enough for a disk that stalls: renewals are synced.
+        # The TTL allows for slow disks, because renewals wait for fsync.
         async with acme.lock(lock, ttl=3) as lease:
             until = time.monotonic() + 4
             while time.monotonic() < until:
@@ -101,64 +103,67 @@ def test_a_lease_is_renewed_for_as_long_as_it_is_held(face: Face, nodes: Cluster
         )
         assert isinstance(late, jeton.Transacted) and late.unmet == 0 and not late.answers
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_a_block_is_interrupted_when_its_lease_is_lost(mortal_nodes: Cluster) -> None:
-    async def story() -> None:
-        async with jeton.Client(mortal_nodes.endpoints) as client:
+def test_a_block_is_interrupted_when_its_lease_is_lost(private_nodes: Cluster) -> None:
+    async def scenario() -> None:
+        async with jeton.Client(private_nodes.endpoints) as client:
             acme = client.tenant("acme")
             began = time.monotonic()
             with pytest.raises(jeton.LeaseLost):
                 async with acme.lock("nightly", ttl=3):
-                    for node in mortal_nodes.nodes:
+                    for node in private_nodes.nodes:
                         node.kill()
                     await asyncio.sleep(60)
             assert time.monotonic() - began < 20
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_finished_work_is_no_error_though_its_lock_cannot_be_given_back(
-    face: Face, monkeypatch: pytest.MonkeyPatch
+def test_failed_release_does_not_fail_finished_work(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jeton.locks._TIDY", 0.5)
-    shelf = Shelf()
-    monkeypatch.setattr(shelf, "on_release", lambda _: None)
+    monkeypatch.setattr("jeton.locks._CLEANUP_TIMEOUT", 0.5)
+    fake_store = FakeStore()
+    monkeypatch.setattr(fake_store, "on_release", lambda _: None)
 
-    async def story() -> None:
-        async with face.client(node.endpoint, timeout=2) as client:
+    async def scenario() -> None:
+        async with harness.client(node.endpoint, timeout=2) as client:
             async with client.tenant("acme").lock("nightly") as lease:
                 lease.check()
-            assert not lease.is_held and shelf.holder
+            assert not lease.is_held and fake_store.holder
 
-    with FakeNode(shelf) as node:
-        face.run(story())
+    with FakeNode(fake_store) as node:
+        harness.run(scenario())
 
 
-def test_a_thread_learns_in_the_end_that_its_lease_was_lost(nodes: Cluster) -> None:
+def test_blocking_lock_raises_lease_lost_on_exit(nodes: Cluster) -> None:
     with Client(nodes.endpoints) as client:
-        acme, lock = client.tenant("acme"), name("lock")
+        acme = client.tenant("acme")
+        lock = name("lock")
         with pytest.raises(jeton.LeaseLost), acme.lock(lock, ttl=1) as lease:
             client._core.state.keeper.close()
             lease.lost()
             assert not lease.is_held
 
 
-def test_work_is_published_if_its_lease_ended_only_by_the_own_clock(nodes: Cluster) -> None:
+def test_result_is_published_if_the_lease_expired_only_locally(nodes: Cluster) -> None:
     def work(lease: Any) -> bytes:
-        lease._it._until = 0.0
+        lease._inner._until = 0.0
         return b"first"
 
     with Client(nodes.endpoints) as client:
-        acme, lock = client.tenant("acme"), name("flight")
+        acme = client.tenant("acme")
+        lock = name("flight")
         assert acme.single_flight(lock, bytes(16), work).result == b"first"
         assert acme.single_flight(lock, bytes(16), work).shared
 
 
-def test_one_does_the_work_for_all(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
-        lock, flights = name("flight"), []
+def test_single_flight_runs_the_work_once(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
+        lock = name("flight")
+        flights = []
 
         async def work(lease: jeton.Lease) -> bytes:
             flights.append(lease.fence)
@@ -167,9 +172,9 @@ def test_one_does_the_work_for_all(face: Face, nodes: Cluster) -> None:
         def fly(after: int = 0) -> Any:
             return acme.single_flight(lock, b"a secret of all", work, after=after, timeout=20)
 
-        landed = await face.together([fly] * 30)
-        assert {it.result for it in landed} == {b"the result"}
-        assert len(flights) == 1 and sum(not it.shared for it in landed) == 1
+        landed = await harness.together([fly] * 30)
+        assert {result.result for result in landed} == {b"the result"}
+        assert len(flights) == 1 and sum(not result.shared for result in landed) == 1
         newer = await fly(after=landed[0].fence)
         assert newer.fence > landed[0].fence and not newer.shared
         with pytest.raises(jeton.SealError):
@@ -181,11 +186,11 @@ def test_one_does_the_work_for_all(face: Face, nodes: Cluster) -> None:
         with pytest.raises(KeyError):
             await acme.single_flight(name("flight"), b"secret", fail)
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
 class Upstream:
-    """Another provider's server: a refresh token that comes twice kills its family."""
+    """An upstream server that revokes a family when a refresh token is reused."""
 
     def __init__(self, lifetime: float) -> None:
         self.lifetime = lifetime
@@ -209,16 +214,22 @@ class Upstream:
         }
 
 
-def test_many_processes_share_one_upstream_token(face: Face, nodes: Cluster) -> None:
-    async def story() -> None:
-        key, host, upstream = secrets.token_bytes(32), name("git-host"), Upstream(3600)
-        # Clients share nothing, as processes do.
-        clients = [face.client(nodes.endpoints, timeout=20) for _ in range(6)]
+def test_many_processes_share_one_upstream_token(harness: Harness, nodes: Cluster) -> None:
+    async def scenario() -> None:
+        key = secrets.token_bytes(32)
+        host = name("git-host")
+        upstream = Upstream(3600)
+        # Separate clients share no state, so they simulate separate processes.
+        clients = [harness.client(nodes.endpoints, timeout=20) for _ in range(6)]
         vaults = [client.tenant("acme").vault(key) for client in clients]
         await vaults[0].put(host, upstream.first())
-        calls = [lambda it=it: it.get(host, upstream.refresh) for it in vaults for _ in range(5)]
-        grants = await face.together(calls)
-        assert {it.access_token for it in grants} == {"a1"} and upstream.refreshes == 1
+        calls = [
+            lambda vault=vault: vault.get(host, upstream.refresh)
+            for vault in vaults
+            for _ in range(5)
+        ]
+        grants = await harness.together(calls)
+        assert {grant.access_token for grant in grants} == {"a1"} and upstream.refreshes == 1
         assert not upstream.is_dead and grants[0].refresh_token == "r1"
         assert (await vaults[3].get(host, upstream.refresh)).access_token == "a1"
         await vaults[0].delete(host)
@@ -237,34 +248,37 @@ def test_many_processes_share_one_upstream_token(face: Face, nodes: Cluster) -> 
             return str(error.value)
 
         tries = 0
-        words = await face.together([lambda it=it: failed(it) for it in vaults])
-        assert tries == 1 and len(set(words)) == 1, "all receive one failure"
-        assert words[0] == "the upstream token was not refreshed: PermissionError invalid_grant"
+        message = await harness.together([lambda vault=vault: failed(vault) for vault in vaults])
+        assert tries == 1 and len(set(message)) == 1, "all receive one failure"
+        assert message[0] == "the upstream token was not refreshed: PermissionError invalid_grant"
         for client in clients:
             await client.close()
 
-    face.run(story())
+    harness.run(scenario())
 
 
-def test_a_token_that_ends_soon_is_refreshed_once_for_all(face: Face, nodes: Cluster) -> None:
-    async def story() -> None:
-        key, host, upstream = secrets.token_bytes(32), name("git-host"), Upstream(30)
-        clients = [face.client(nodes.endpoints, timeout=20) for _ in range(6)]
+def test_token_near_expiry_is_refreshed_once(harness: Harness, nodes: Cluster) -> None:
+    async def scenario() -> None:
+        key = secrets.token_bytes(32)
+        host = name("git-host")
+        upstream = Upstream(30)
+        clients = [harness.client(nodes.endpoints, timeout=20) for _ in range(6)]
         vaults = [client.tenant("acme").vault(key, margin=60) for client in clients]
         await vaults[0].put(host, upstream.first())
-        grants = await face.together(
-            [lambda it=it: it.get(host, upstream.refresh) for it in vaults]
+        grants = await harness.together(
+            [lambda vault=vault: vault.get(host, upstream.refresh) for vault in vaults]
         )
-        assert {it.access_token for it in grants} == {"a1"} and upstream.refreshes == 1
+        assert {grant.access_token for grant in grants} == {"a1"} and upstream.refreshes == 1
         for client in clients:
             await client.close()
 
-    face.run(story())
+    harness.run(scenario())
 
 
-def test_the_same_for_threads(nodes: Cluster) -> None:
+def test_blocking_client_supports_locks_and_vaults(nodes: Cluster) -> None:
     with Client(nodes.endpoints) as client:
-        acme, lock = client.tenant("acme"), name("lock")
+        acme = client.tenant("acme")
+        lock = name("lock")
         with acme.lock(lock) as lease:
             assert lease.is_held and lease.lock == lock
         assert not lease.is_held

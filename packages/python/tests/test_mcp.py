@@ -28,7 +28,8 @@ Replicas = list[httpx.Client]
 
 @pytest.fixture(scope="module")
 def replicas(nodes: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Replicas]:
-    log, ports = tmp_path_factory.mktemp("mcp") / "log", (free_port(), free_port())
+    log = tmp_path_factory.mktemp("mcp") / "log"
+    ports = (free_port(), free_port())
     address = f"http://127.0.0.1:{ports[0]}"
     with (
         script("with_mcp.py", ports[0], address, nodes.endpoints[0], log=log),
@@ -48,7 +49,7 @@ def log_in(replicas: Replicas, client: dict[str, Any], user: str) -> dict[str, A
     return exchange(one, client, login.form(back["code"]))
 
 
-def test_a_login_is_good_at_all_replicas(replicas: Replicas) -> None:
+def test_login_is_valid_on_all_replicas(replicas: Replicas) -> None:
     client = register(replicas[0])
     token = log_in(replicas, client, "alice")
     assert token["scope"] == "read write"
@@ -59,20 +60,21 @@ def test_a_login_is_good_at_all_replicas(replicas: Replicas) -> None:
     assert call(replicas[0], {"access_token": "nobody's"}).status_code == 401
 
 
-def test_a_login_is_answered_once(replicas: Replicas) -> None:
+def test_login_request_is_decided_once(replicas: Replicas) -> None:
     one, other = replicas
     client = register(one)
     login = Login(one, client)
-    answer = one.get("/login", params=login.sent)
-    assert parameters(answer) == {"error": "access_denied", "state": "s"}
-    assert answer.headers["x-asks"] == "a test: ['read', 'write']"
+    response = one.get("/login", params=login.sent)
+    assert parameters(response) == {"error": "access_denied", "state": "s"}
+    assert response.headers["x-asks"] == "a test: ['read', 'write']"
     assert other.get("/login", params={**login.sent, "user": "alice"}).status_code == 410
     assert one.get("/login", params={"request": "x" * 43}).status_code == 410
 
 
 def test_revocation_is_in_force_at_all_replicas(replicas: Replicas) -> None:
     one, other = replicas
-    client, stranger = register(one), register(other)
+    client = register(one)
+    stranger = register(other)
     for shown in ("access_token", "refresh_token"):
         token = log_in(replicas, client, "bob")
         assert post(one, "/revoke", stranger, token=token[shown]).status_code == 200
@@ -83,7 +85,7 @@ def test_revocation_is_in_force_at_all_replicas(replicas: Replicas) -> None:
         assert post(other, "/token", client, **form).json()["error"] == "invalid_grant"
 
 
-def test_its_key_is_replaced_while_the_old_one_reads(nodes: Cluster) -> None:
+def test_old_key_still_decrypts_during_rotation(nodes: Cluster) -> None:
     old, new, name = (jeton.OpaqueToken().expose() for _ in range(3))
 
     async def run() -> None:
@@ -97,14 +99,16 @@ def test_its_key_is_replaced_while_the_old_one_reads(nodes: Cluster) -> None:
             with pytest.raises(jeton.SealError):
                 await late.get_client(name)
             found = await between.get_client(name)
-            # It was used: from then on the new key is enough.
+            # Reading the client re-encrypted it, so the new key alone is enough.
             assert found is not None and await late.get_client(name) == found
 
     asyncio.run(run())
 
 
-def test_a_cancelled_exchange_continues_and_the_retry_gets_its_answer(nodes: Cluster) -> None:
-    begun, goes_on, exchanged = asyncio.Event(), asyncio.Event(), []
+def test_a_cancelled_exchange_continues_and_the_retry_gets_its_response(nodes: Cluster) -> None:
+    begun = asyncio.Event()
+    goes_on = asyncio.Event()
+    exchanged = []
 
     class Provider:
         async def load_refresh_token(self, client: Any, token: str) -> RefreshToken:

@@ -1,4 +1,4 @@
-"""Messages are what Google's protobuf makes of the same .proto files."""
+"""Compares the generated codecs with Google's protobuf."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ from jeton._wire import messages as own
 from jeton._wire.codec import Message, WireError, fields, varint
 
 NAMES = {
-    re.sub(r"^(jeton\.(admin\.)?v1|google\.rpc)\.|\.", "", name): made
-    for name, made in messages().items()
+    re.sub(r"^(jeton\.(admin\.)?v1|google\.rpc)\.|\.", "", name): message_class
+    for name, message_class in messages().items()
     if name.startswith(("jeton.v1.", "jeton.admin.", "google.rpc."))
 }
 NAMES["BadRequestFieldViolation"] = messages()["google.rpc.BadRequest"].FieldViolation
 CLASSES = [
-    it
-    for it in vars(own).values()
-    if isinstance(it, type) and issubclass(it, Message) and it is not Message
+    item
+    for item in vars(own).values()
+    if isinstance(item, type) and issubclass(item, Message) and item is not Message
 ]
 
 
 def fill(message: Any, source: random.Random, depth: int = 0) -> Any:
-    """Sets some of a message's fields to something."""
+    """Fills a random subset of a message's fields with random values."""
     for field in message.DESCRIPTOR.fields:
         if source.random() < 0.3 or (depth > 3 and field.message_type is not None):
             continue
@@ -66,20 +66,20 @@ def scalar(field: Any, source: random.Random) -> Any:
     }.get(field.type, source.getrandbits(bits))
 
 
-@pytest.mark.parametrize("made", CLASSES, ids=lambda made: made.__name__)
-def test_a_message_is_written_and_read_as_others_do(made: type[Message]) -> None:
-    theirs = NAMES.get(made.__name__)
-    if theirs is None:
-        assert made.__name__ in ("Any", "Duration")
+@pytest.mark.parametrize("made", CLASSES, ids=lambda message_class: message_class.__name__)
+def test_codec_matches_google_protobuf(message_class: type[Message]) -> None:
+    reference_class = NAMES.get(message_class.__name__)
+    if reference_class is None:
+        assert message_class.__name__ in ("Any", "Duration")
         return
-    source = random.Random(made.__name__)
+    source = random.Random(message_class.__name__)
     for _ in range(20):
-        message = fill(theirs(), source)
+        message = fill(reference_class(), source)
         expected = convert(message)
-        if "encode" in vars(made):
-            assert theirs.FromString(expected.encode()) == message
-        if hasattr(made, "decode"):
-            assert as_plain(made.decode(message.SerializeToString())) == as_plain(expected)
+        if "encode" in vars(message_class):
+            assert reference_class.FromString(expected.encode()) == message
+        if hasattr(message_class, "decode"):
+            assert as_plain(message_class.decode(message.SerializeToString())) == as_plain(expected)
 
 
 def convert(value: Any) -> Any:
@@ -107,24 +107,24 @@ def as_plain(value: Any) -> Any:
     return [as_plain(item) for item in value] if isinstance(value, list) else value
 
 
-def test_every_message_of_the_pipeline_is_there() -> None:
+def test_every_pipeline_operation_is_generated() -> None:
     operations = messages()["jeton.v1.Operation"].DESCRIPTOR.oneofs_by_name["request"].fields
     for field in operations:
         operation = getattr(own, field.name.upper())
         assert operation.key == varint(field.number << 3 | 2)
-        asked = field.message_type.fields_by_name
-        assert operation.named == ("request" in asked), field.name
+        request = field.message_type.fields_by_name
+        assert operation.named == ("request" in request), field.name
 
 
 @pytest.mark.parametrize(
     "data", [b"\x0a", b"\x0a\x05ab", b"\x08\x80", b"\x0b", b"\x08" + b"\xff" * 11]
 )
-def test_what_is_no_message_is_an_error(data: bytes) -> None:
+def test_malformed_message_raises_wire_error(data: bytes) -> None:
     with pytest.raises(WireError):
         fields(data)
 
 
-def test_an_enumeration_that_grew_is_read() -> None:
+def test_unknown_enum_value_decodes_as_unspecified() -> None:
     assert own.Refusal.decode(b"\x08\x63").code is own.RefusalCode.UNSPECIFIED
 
 

@@ -1,4 +1,4 @@
-"""Which node a client uses. The stories in `conformance/` have distant nodes and outages."""
+"""Node selection by latency. `conformance/` also tests distant nodes and outages."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from math import inf
 
 import pytest
-from faces import Face, pause, until
 from fake_node import FakeNode
+from harnesses import Harness, pause, until
 
 import jeton
 from jeton._transport.blocking import BlockingRuntime, run
-from jeton._transport.scout import Scout
+from jeton._transport.selector import NodeSelector
 from jeton._transport.settings import Address
 
 A, B, C, MEMBER = (Address("127.0.0.1", port) for port in range(1, 5))
@@ -21,25 +21,26 @@ Two = tuple[FakeNode, FakeNode]
 
 @pytest.fixture
 def two(monkeypatch: pytest.MonkeyPatch) -> Iterator[Two]:
-    monkeypatch.setattr("jeton._transport.router._SEEK_EVERY", 0.05)
+    monkeypatch.setattr("jeton._transport.router._NODE_SELECTION_INTERVAL", 0.05)
     monkeypatch.setattr("jeton._transport.router.random.randrange", lambda _: 0)
-    # Machines that run tests may be busy.
-    monkeypatch.setattr("jeton._transport.scout._NEAR", 0.2)
+    # Allow for scheduling delays on a busy machine.
+    monkeypatch.setattr("jeton._transport.selector._LATENCY_TOLERANCE", 0.2)
     with FakeNode() as first, FakeNode() as second:
         first.members = second.members = [first.endpoint, second.endpoint]
         yield first, second
 
 
-def scout_of(*endpoints: object) -> Scout:
-    return Scout(BlockingRuntime(), jeton.Client(map(str, endpoints))._core.settings)
+def scout_of(*endpoints: object) -> NodeSelector:
+    return NodeSelector(BlockingRuntime(), jeton.Client(map(str, endpoints))._core.settings)
 
 
-async def goes_to(face: Face, client: jeton.Client, node: FakeNode) -> None:
-    seen, deadline = len(node.operations), time.monotonic() + 10
+async def goes_to(harness: Harness, client: jeton.Client, node: FakeNode) -> None:
+    seen = len(node.operations)
+    deadline = time.monotonic() + 10
     while len(node.operations) == seen:
         assert time.monotonic() < deadline
         await client.tenant("acme").get_family(bytes(16))
-        await pause(face, 0.01)
+        await pause(harness, 0.01)
 
 
 @pytest.mark.parametrize(
@@ -55,15 +56,15 @@ async def goes_to(face: Face, client: jeton.Client, node: FakeNode) -> None:
         ((inf, inf, inf), MEMBER, A, MEMBER),
     ],
 )
-def test_the_choice(
+def test_node_selection_by_latency_and_leadership(
     ms: tuple[float, ...], current: Address, leader: Address | None, chosen: Address
 ) -> None:
     scout = scout_of(A, B, C)
-    scout._distances = {it: far / 1000 for it, far in zip((A, B, C), ms, strict=True)}
+    scout._latencies = {candidate: far / 1000 for candidate, far in zip((A, B, C), ms, strict=True)}
     assert scout.choose(current, leader) == chosen
 
 
-def test_the_first_results_move_no_client(two: Two) -> None:
+def test_partial_measurements_do_not_switch_nodes(two: Two) -> None:
     two[0].distance = 0.5
     slow, quick = (Address.parse(node.endpoint) for node in two)
     scout = scout_of(slow, quick)
@@ -73,7 +74,7 @@ def test_the_first_results_move_no_client(two: Two) -> None:
     assert scout.choose(slow, quick) == slow
 
 
-def test_only_a_ready_node_has_a_distance_until_it_is_left(two: Two) -> None:
+def test_unready_and_failed_nodes_have_no_latency(two: Two) -> None:
     two[0].is_ready = False
     unready, ready = (Address.parse(node.endpoint) for node in two)
     scout = scout_of(unready, ready)
@@ -85,7 +86,7 @@ def test_only_a_ready_node_has_a_distance_until_it_is_left(two: Two) -> None:
     assert [node.statuses for node in two] == [1, 3]
 
 
-def test_an_only_endpoint_is_measured_only_from_elsewhere(two: Two) -> None:
+def test_single_endpoint_is_measured_only_while_unused(two: Two) -> None:
     only = Address.parse(two[0].endpoint)
     scout = scout_of(only)
     for current, statuses in ((only, 0), (MEMBER, 3)):
@@ -93,37 +94,37 @@ def test_an_only_endpoint_is_measured_only_from_elsewhere(two: Two) -> None:
         assert two[0].statuses == statuses
 
 
-def test_a_near_leader_gets_the_calls_and_new_watches(face: Face, two: Two) -> None:
-    async def story() -> None:
-        async with face.client([node.endpoint for node in two]) as client:
+def test_a_near_leader_gets_the_calls_and_new_watches(harness: Harness, two: Two) -> None:
+    async def scenario() -> None:
+        async with harness.client([node.endpoint for node in two]) as client:
             for leader in (two[1], two[0], two[1]):
                 two[0].leader = two[1].leader = leader.endpoint
-                await goes_to(face, client, leader)
-            await until(face, lambda: str(client._core.state.router.address) == two[1].endpoint)
+                await goes_to(harness, client, leader)
+            await until(harness, lambda: str(client._core.state.router.address) == two[1].endpoint)
             async with client.tenant("acme").view():
                 assert [node.watches for node in two] == [0, 1]
 
-    face.run(story())
+    harness.run(scenario())
 
 
-def test_prefer_leader_goes_to_a_distant_leader_that_is_no_endpoint(face: Face, two: Two) -> None:
+def test_prefer_leader_uses_a_distant_discovered_leader(harness: Harness, two: Two) -> None:
     two[0].leader = two[1].leader = two[1].endpoint
     two[1].distance = 0.3
 
-    async def story() -> None:
-        async with face.client(two[0].endpoint, prefer_leader=True) as client:
-            await goes_to(face, client, two[1])
+    async def scenario() -> None:
+        async with harness.client(two[0].endpoint, prefer_leader=True) as client:
+            await goes_to(harness, client, two[1])
 
-    face.run(story())
+    harness.run(scenario())
 
 
-def test_without_prefer_leader_a_client_stays(face: Face, two: Two) -> None:
+def test_prefer_leader_false_keeps_the_current_node(harness: Harness, two: Two) -> None:
     two[0].leader = two[1].leader = two[1].endpoint
 
-    async def story() -> None:
-        async with face.client([node.endpoint for node in two], prefer_leader=False) as client:
+    async def scenario() -> None:
+        async with harness.client([node.endpoint for node in two], prefer_leader=False) as client:
             for _ in range(30):
-                await goes_to(face, client, two[0])
+                await goes_to(harness, client, two[0])
 
-    face.run(story())
+    harness.run(scenario())
     assert not two[1].operations

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 import pytest
-from faces import Face
+from harnesses import Harness
 from nodes import Cluster
 
 import jeton
@@ -19,14 +19,14 @@ from jeton._clock import uptime
 from jeton.sync import Client
 
 
-def run_story(face: Face, nodes: Cluster, story: Any) -> Any:
+def run_scenario(harness: Harness, nodes: Cluster, scenario: Any) -> Any:
     """Runs a story with a tenant of a client that knows all nodes."""
 
     async def whole() -> Any:
-        async with face.client(nodes.endpoints) as client:
-            return await story(client.tenant("acme"))
+        async with harness.client(nodes.endpoints) as client:
+            return await scenario(client.tenant("acme"))
 
-    return face.run(whole())
+    return harness.run(whole())
 
 
 def name(what: str) -> str:
@@ -34,27 +34,31 @@ def name(what: str) -> str:
     return f"{what}-{secrets.token_hex(8)}"
 
 
-def test_a_hundred_callers_get_the_identical_successor(face: Face, nodes: Cluster) -> None:
-    async def story() -> None:
-        clients = [face.client(nodes.endpoints) for _ in range(5)]
+def test_a_hundred_callers_get_the_identical_successor(harness: Harness, nodes: Cluster) -> None:
+    async def scenario() -> None:
+        clients = [harness.client(nodes.endpoints) for _ in range(5)]
         tenants = [client.tenant("acme") for client in clients]
         first = unwrap(await tenants[0].create_family(name("alice"), "web")).token
-        calls = [lambda it=it: it.refresh(first, "web") for it in tenants for _ in range(20)]
-        answers = [unwrap(it) for it in await face.together(calls)]
-        assert len({it.token for it in answers}) == 1
+        calls = [
+            lambda tenant=tenant: tenant.refresh(first, "web")
+            for tenant in tenants
+            for _ in range(20)
+        ]
+        answers = [unwrap(result) for result in await harness.together(calls)]
+        assert len({result.token for result in answers}) == 1
         assert answers[0].generation == 1
-        assert {it.replayed for it in answers} == {True, False}, "one client has rotated"
+        assert {result.replayed for result in answers} == {True, False}, "one client has rotated"
         head = unwrap(await tenants[0].get_family(first))
         assert head.generation == 1, "there was exactly one rotation"
         assert unwrap(await tenants[0].validate(answers[0].token, "web")).id == head.id
         for client in clients:
             await client.close()
 
-    face.run(story())
+    harness.run(scenario())
 
 
-def test_a_spent_token_that_comes_back_kills_its_family(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
+def test_token_reuse_revokes_the_family(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         first = unwrap(await acme.create_family(name("alice"), "web", grace=0))
         second = unwrap(await acme.refresh(first.token.expose(), "web", device="laptop"))
         assert second.position > first.position and second.family == first.family
@@ -68,29 +72,31 @@ def test_a_spent_token_that_comes_back_kills_its_family(face: Face, nodes: Clust
         assert isinstance(dead, jeton.Refusal) and dead.revoked is not None
         assert dead.revoked.cause is jeton.Cause.REUSE
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_texts_that_are_no_tokens_are_refused(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
+def test_malformed_tokens_are_refused(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         for text in ("", "jrt_x", "Bearer x", "x" * 5000):
-            for answer in (
+            for response in (
                 await acme.refresh(text, "web"),
                 await acme.validate(text),
                 await acme.touch(text),
                 await acme.revoke_token(text, "web"),
                 await acme.get_family(text),
             ):
-                assert isinstance(answer, jeton.Refusal) and answer.code is RefusalCode.NOT_FOUND
+                assert (
+                    isinstance(response, jeton.Refusal) and response.code is RefusalCode.NOT_FOUND
+                )
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_opaque_tokens(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
+def test_opaque_tokens(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         first = jeton.OpaqueToken()
-        made = unwrap(await acme.create_family(name("alice"), "web", token=first))
-        assert made.token == first
+        created = unwrap(await acme.create_family(name("alice"), "web", token=first))
+        assert created.token == first
         winner = unwrap(await acme.refresh(first, "web"))
         assert isinstance(winner.token, jeton.OpaqueToken) and winner.token != first
         sibling = unwrap(await acme.refresh(first.expose(), "web"))
@@ -102,14 +108,14 @@ def test_opaque_tokens(face: Face, nodes: Cluster) -> None:
         family = unwrap(await acme.get_family(own))
         assert family.opaque and family.generation == 1
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_families(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
+def test_families(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         alice = name("alice")
         binding = jeton.Binding(jkt="thumbprint")
-        made = unwrap(
+        created = unwrap(
             await acme.create_family(
                 alice,
                 "web",
@@ -123,7 +129,7 @@ def test_families(face: Face, nodes: Cluster) -> None:
                 cap=jeton.Cap(2),
             )
         )
-        family = unwrap(await acme.get_family(made.family, at_least=made.position))
+        family = unwrap(await acme.get_family(created.family, at_least=created.position))
         assert (family.subject, family.client, family.device) == (alice, "web", "laptop")
         assert (family.attributes, family.payload, family.binding) == (
             {"region": "eu"},
@@ -132,36 +138,36 @@ def test_families(face: Face, nodes: Cluster) -> None:
         )
         lives = family.expires_at - datetime.now(timezone.utc)
         assert timedelta(hours=47) < lives < timedelta(hours=49)
-        mismatch = await acme.refresh(made.token, "web")
+        mismatch = await acme.refresh(created.token, "web")
         assert isinstance(mismatch, jeton.Refusal)
         assert mismatch.code is RefusalCode.BINDING_MISMATCH
-        assert await acme.refresh(made.token, "web", binding=binding)
+        assert await acme.refresh(created.token, "web", binding=binding)
 
-        version = unwrap(await acme.get_family(made.family)).version
-        updated = unwrap(await acme.update_family(made.family, version, attributes={}, grace=0))
-        late = await acme.update_family(made.family, version, payload=b"")
+        version = unwrap(await acme.get_family(created.family)).version
+        updated = unwrap(await acme.update_family(created.family, version, attributes={}, grace=0))
+        late = await acme.update_family(created.family, version, payload=b"")
         assert isinstance(late, jeton.Refusal) and late.current_version == updated.version
 
         others = [unwrap(await acme.create_family(alice, "app", cap=jeton.Cap(2))) for _ in "ab"]
-        assert others[1].evicted == (made.family,)
-        listed = [it.id async for it in acme.list_families(subject=alice, page_size=1)]
-        assert listed == [it.family for it in others]
+        assert others[1].evicted == (created.family,)
+        listed = [family.id async for family in acme.list_families(subject=alice, page_size=1)]
+        assert listed == [item.family for item in others]
         everything = acme.list_families(subject=alice, include_dead=True)
-        assert [it.dead is None async for it in everything] == [False, True, True]
+        assert [item.dead is None async for item in everything] == [False, True, True]
         assert await acme.count_families(subject=alice) == jeton.Count(2, False)
-        # A released program may name a default.
+        # Existing programs may pass a default value explicitly.
         assert await acme.count_families(subject=alice, device="") == jeton.Count(2, False)
         assert await acme.touch(others[0].token)
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_revocation_and_access_tokens(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
+def test_revocation_and_access_tokens(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         alice = name("alice")
         before = await acme.position()
-        made = unwrap(await acme.create_family(alice, "web", authenticated_at=before))
-        claims = jeton.Claims(alice, "web", jti=name("jti"), position=made.position)
+        created = unwrap(await acme.create_family(alice, "web", authenticated_at=before))
+        claims = jeton.Claims(alice, "web", jti=name("jti"), position=created.position)
         assert unwrap(await acme.check_access([claims, claims])) == [jeton.Access(True)] * 2
 
         assert unwrap(await acme.suspend(subject=alice, reason="fraud")).already is False
@@ -177,7 +183,7 @@ def test_revocation_and_access_tokens(face: Face, nodes: Cluster) -> None:
         cut = unwrap(await acme.revoke_where(subject=alice, reason="breach"))
         everywhere = await acme.wait_for_all(cut.position)
         assert everywhere == jeton.Everywhere((), 0.0)
-        dead = await acme.refresh(made.token, "web")
+        dead = await acme.refresh(created.token, "web")
         assert isinstance(dead, jeton.Refusal) and dead.revoked is not None
         assert (dead.revoked.reason, dead.revoked.position) == ("breach", cut.position)
         late = await acme.create_family(alice, "web", authenticated_at=before)
@@ -191,13 +197,14 @@ def test_revocation_and_access_tokens(face: Face, nodes: Cluster) -> None:
         with pytest.raises(jeton.InvalidRequest, match="one of subject, client"):
             await acme.suspend()
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_sessions(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
-        alice, sid = name("alice"), name("sid")
-        made = unwrap(await acme.create_session(sid, alice, attributes={"a": "b"}, idle=600))
+def test_sessions(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
+        alice = name("alice")
+        sid = name("sid")
+        created = unwrap(await acme.create_session(sid, alice, attributes={"a": "b"}, idle=600))
         taken = await acme.create_session(sid, alice)
         assert isinstance(taken, jeton.Refusal) and taken.code is RefusalCode.ALREADY_EXISTS
         for client in ("web", "app"):
@@ -205,38 +212,41 @@ def test_sessions(face: Face, nodes: Cluster) -> None:
         session = unwrap(await acme.get_session(sid))
         assert (session.subject, session.attributes, session.clients) == (alice, {"a": "b"}, 2)
         touched = unwrap(await acme.touch_session(sid, version=session.version, payload=b"new"))
-        assert touched.version > session.version and touched.position > made.position
-        clients = [it async for it in acme.list_session_clients(sid, page_size=1)]
+        assert touched.version > session.version and touched.position > created.position
+        clients = [client async for client in acme.list_session_clients(sid, page_size=1)]
         assert sorted(clients) == ["app", "web"]
         ended = unwrap(await acme.end_session(sid, reason="logout"))
         assert sorted(ended.clients) == ["app", "web"] and ended.next_page_token is None
-        assert [it async for it in acme.list_sessions(alice)] == []
-        (dead,) = [it async for it in acme.list_sessions(alice, include_ended=True)]
+        assert [session async for session in acme.list_sessions(alice)] == []
+        (dead,) = [session async for session in acme.list_sessions(alice, include_ended=True)]
         assert dead.dead is not None and dead.dead.revoked is not None
         assert dead.dead.revoked.reason == "logout"
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_one_of_fifty_consumes_a_code(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
+def test_exactly_one_concurrent_caller_consumes_a_code(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         code = secrets.token_urlsafe()
         fixed = {"client": "web", "redirect_uri": "https://rp.example/cb"}
         assert await acme.put_record("code", code, b"grant", lifetime=60, preconditions=fixed)
         wrong = await acme.consume("code", code, shown={"client": "web"})
         assert isinstance(wrong, jeton.Refusal) and wrong.code is RefusalCode.PRECONDITION_FAILED
         calls = [lambda: acme.consume("code", code, shown=fixed)] * 50
-        answers = await face.together(calls)
-        assert [it.value for it in answers if isinstance(it, jeton.Consumed)] == [b"grant"]
-        losers = {it.code for it in answers if isinstance(it, jeton.Refusal)}
+        answers = await harness.together(calls)
+        assert [result.value for result in answers if isinstance(result, jeton.Consumed)] == [
+            b"grant"
+        ]
+        losers = {result.code for result in answers if isinstance(result, jeton.Refusal)}
         assert losers == {RefusalCode.ALREADY}
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_records(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
-        kind, owner = name("consent"), name("alice")
+def test_records(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
+        kind = name("consent")
+        owner = name("alice")
         for key in "abc":
             put = acme.put_record(kind, key, key.encode(), absent=True, index_keys=[owner])
             assert unwrap(await put).version == 1
@@ -244,7 +254,7 @@ def test_records(face: Face, nodes: Cluster) -> None:
         assert isinstance(taken, jeton.Refusal) and taken.code is RefusalCode.ALREADY_EXISTS
         assert unwrap(await acme.put_record(kind, "a", b"x", version=1)).version == 2
         assert unwrap(await acme.get_record(kind, jeton.digest("a"))).value == b"x"
-        assert len([it async for it in acme.find_records(kind, owner, page_size=2)]) == 2
+        assert len([item async for item in acme.find_records(kind, owner, page_size=2)]) == 2
         assert unwrap(await acme.delete_record(kind, "b")).existed
         first = unwrap(await acme.put_record(kind, "lock", b"ann")).position
         assert unwrap(await acme.delete_record(kind, "lock", created=first)).existed
@@ -273,16 +283,16 @@ def test_records(face: Face, nodes: Cluster) -> None:
         replay = await acme.seen_once("dpop", "web", owner, ends)
         assert isinstance(replay, jeton.Refusal) and replay.code is RefusalCode.REPLAY
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_guesses_are_counted(face: Face, nodes: Cluster) -> None:
+def test_guesses_are_counted(harness: Harness, nodes: Cluster) -> None:
     kind = name("device")
     limits = ("--misses", "2", "--misses-per-tenant", "100", "--window", "1m")
-    made = nodes.cli("record", "kind", "set", "--tenant", "acme", kind, *limits)
-    assert made.returncode == 0, made.stderr
+    created = nodes.cli("record", "kind", "set", "--tenant", "acme", kind, *limits)
+    assert created.returncode == 0, created.stderr
 
-    async def story(acme: jeton.Tenant) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         assert await acme.put_record(kind, "right", b"x")
         for _ in range(2):
             missed = await acme.look_up_record(kind, "10.0.0.7", key="wrong")
@@ -291,12 +301,14 @@ def test_guesses_are_counted(face: Face, nodes: Cluster) -> None:
         assert isinstance(barred, jeton.Refusal) and barred.retry_after > 0
         assert unwrap(await acme.look_up_record(kind, "10.0.0.8", key="right")).value == b"x"
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_a_transaction_is_all_or_nothing(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
-        alice, code, step = name("alice"), secrets.token_urlsafe(), acme.step
+def test_a_transaction_is_all_or_nothing(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
+        alice = name("alice")
+        code = secrets.token_urlsafe()
+        step = acme.step
         assert await acme.put_record("code", code, b"grant", lifetime=60)
         consent = When.record_absent("consent", alice)
 
@@ -345,34 +357,35 @@ def test_a_transaction_is_all_or_nothing(face: Face, nodes: Cluster) -> None:
             await acme.transact(acme.delete_record("consent", alice))
         assert await acme.get_record("consent", alice)
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_a_tenant_that_is_unknown_is_refused(face: Face, nodes: Cluster) -> None:
-    async def story() -> None:
-        async with face.client(nodes.endpoints) as client:
+def test_a_tenant_that_is_unknown_is_refused(harness: Harness, nodes: Cluster) -> None:
+    async def scenario() -> None:
+        async with harness.client(nodes.endpoints) as client:
             nobody = client.tenant("nobody")
-            answer = await nobody.create_family("alice", "web")
-            assert isinstance(answer, jeton.Refusal)
-            assert answer.code is RefusalCode.TENANT_UNKNOWN
+            response = await nobody.create_family("alice", "web")
+            assert isinstance(response, jeton.Refusal)
+            assert response.code is RefusalCode.TENANT_UNKNOWN
             with pytest.raises(jeton.Refused):
-                [it async for it in nobody.list_families(subject="alice")]
+                [family async for family in nobody.list_families(subject="alice")]
             with pytest.raises(jeton.Refused):
                 await nobody.position()
 
-    face.run(story())
+    harness.run(scenario())
 
 
-def test_a_repetition_under_the_same_name_changes_nothing(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
-        key, request_id = name("key"), secrets.token_bytes(16)
+def test_retry_with_the_same_request_id_is_idempotent(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
+        key = name("key")
+        request_id = secrets.token_bytes(16)
         first = await acme.put_record("code", key, b"x", absent=True, request_id=request_id)
         again = await acme.put_record("code", key, b"x", absent=True, request_id=request_id)
         assert first == again and first
         other = await acme.put_record("code", key, b"y", absent=True, request_id=request_id)
         assert isinstance(other, jeton.Refusal) and other.code is RefusalCode.NAME_REUSED
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
@@ -390,14 +403,18 @@ def test_a_forked_process_has_connections_of_its_own(nodes: Cluster) -> None:
         assert acme.position() >= position
 
 
-def test_the_face_for_threads_has_everything(nodes: Cluster) -> None:
-    public = {it for it in dir(jeton.Tenant) if not it.startswith("_")}
-    assert public <= {it for it in dir(type(Client().tenant("acme"))) if not it.startswith("_")}
+def test_blocking_client_has_all_methods(nodes: Cluster) -> None:
+    public = {attribute for attribute in dir(jeton.Tenant) if not attribute.startswith("_")}
+    assert public <= {
+        attribute
+        for attribute in dir(type(Client().tenant("acme")))
+        if not attribute.startswith("_")
+    }
     with Client(nodes.endpoints) as client:
         acme = client.tenant("acme")
         alice = name("alice")
         issued = unwrap(acme.create_family(alice, "web"))
-        assert [it.id for it in acme.list_families(subject=alice)] == [issued.family]
+        assert [family.id for family in acme.list_families(subject=alice)] == [issued.family]
         assert acme.refresh(issued.token, "web")
         assert list(acme.list_sessions(alice)) == []
 

@@ -1,4 +1,4 @@
-"""Token endpoints that answer a refresh once, and repeat the answer: one's own, and FastMCP's."""
+"""Idempotent refreshes for ASGI, WSGI and FastMCP token endpoints."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ Ask = Callable[..., Answer]
 
 def expect_one_successor(answers: list[Answer]) -> Any:
     assert {status for status, _ in answers} == {200}, answers
-    answer = answers[0][1]
-    assert all(it == answer for _, it in answers)
-    return answer
+    response = answers[0][1]
+    assert all(result == response for _, result in answers)
+    return response
 
 
 @pytest.fixture
@@ -44,21 +44,21 @@ def logins() -> Logins:
     return Logins()
 
 
-def expect_the_rules(ask: Ask, logins: Logins) -> None:
-    """Who gets an answer again, and who doesn't."""
+def assert_replay_rules(ask: Ask, logins: Logins) -> None:
+    """Checks which requests get the replayed response."""
     first = logins.log_in()
-    status, answer = ask(first, credentials(key="k1"))
+    status, response = ask(first, credentials(key="k1"))
     assert (status, logins.refreshed) == (200, 1)
-    assert ask(first, credentials(key="k1")) == (200, answer)
+    assert ask(first, credentials(key="k1")) == (200, response)
     for wrong in (credentials(key="k2"), credentials(), credentials("app", "k1")):
         assert ask(first, wrong)[0] == 400
     for other in ({"scope": "admin"}, {"resource": "https://other.example.com"}):
         assert ask(first, credentials(key="k1"), other)[0] == 400
     assert ask(first, credentials("web", "k1", secret="wrong"))[0] == 401
     assert logins.refreshed == 1
-    second = ask(answer["refresh_token"], credentials(key="k1"))[1]
+    second = ask(response["refresh_token"], credentials(key="k1"))[1]
     assert (ask(second["refresh_token"], credentials())[0], logins.refreshed) == (200, 3)
-    # A used token that comes after its grace is stolen, and ends the login.
+    # Reuse after the grace period counts as theft, and ends the login.
     first = logins.log_in()
     newest = ask(first, credentials())[1]["refresh_token"]
     deadline = time.monotonic() + 30
@@ -76,19 +76,19 @@ def test_only_the_resource_may_be_repeated() -> None:
     assert refresh_request(headers, body + b"&refresh_token=u", None) is None
 
 
-def test_an_asgi_server(nodes: Cluster, logins: Logins) -> None:
-    """Two processes; some callers lose their answer, and the leader dies."""
+def test_asgi_middleware_refreshes_once_across_processes(nodes: Cluster, logins: Logins) -> None:
+    """Uses two replicas, with lost responses and a leader failure."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         clients = [jeton.Client(nodes.endpoints, timeout=60) for _ in range(2)]
         webs = [
             httpx.AsyncClient(
                 transport=httpx.ASGITransport(
-                    jeton.asgi.RefreshOnce(logins.asgi, it.tenant("acme"), logins.authenticate)
+                    jeton.asgi.RefreshOnce(logins.asgi, client.tenant("acme"), logins.authenticate)
                 ),
                 base_url="http://id",
             )
-            for it in clients
+            for client in clients
         ]
 
         async def ask(turn: int, token: str) -> Answer:
@@ -99,46 +99,48 @@ def test_an_asgi_server(nodes: Cluster, logins: Logins) -> None:
                 )
                 await asyncio.sleep(0.01 * (turn % 7))
                 lost.cancel()
-            answer = await web.post("/token", data=form(token), headers=credentials())
-            return answer.status_code, answer.json()
+            response = await web.post("/token", data=form(token), headers=credentials())
+            return response.status_code, response.json()
 
         token = logins.log_in()
         restarting = asyncio.create_task(asyncio.to_thread(nodes.replace_leader))
         for _ in range(3):
-            asked = [ask(turn, token) for turn in range(CALLERS)]
-            token = expect_one_successor(await asyncio.gather(*asked))["refresh_token"]
+            request = [ask(turn, token) for turn in range(CALLERS)]
+            token = expect_one_successor(await asyncio.gather(*request))["refresh_token"]
         await restarting
         assert logins.refreshed == 3
-        for it in [*webs, *clients]:
-            await (it.aclose() if isinstance(it, httpx.AsyncClient) else it.close())
+        for item in [*webs, *clients]:
+            await (item.aclose() if isinstance(item, httpx.AsyncClient) else item.close())
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_the_rules_with_asgi(nodes: Cluster, logins: Logins) -> None:
+def test_asgi_middleware_replays_only_matching_requests(nodes: Cluster, logins: Logins) -> None:
     async def whole(token: str, headers: dict[str, str], more: Any = ()) -> Answer:
         app = jeton.asgi.RefreshOnce(
             logins.asgi, client.tenant("acme"), logins.authenticate, grace=1.5
         )
         transport = httpx.ASGITransport(app)
         async with httpx.AsyncClient(transport=transport, base_url="http://id") as web:
-            answer = await web.post("/token", data=form(token) | dict(more), headers=headers)
-            return answer.status_code, answer.json()
+            response = await web.post("/token", data=form(token) | dict(more), headers=headers)
+            return response.status_code, response.json()
 
     client = jeton.Client(nodes.endpoints, timeout=60)
     loop = asyncio.new_event_loop()
-    expect_the_rules(lambda *asked: loop.run_until_complete(whole(*asked)), logins)
+    assert_replay_rules(lambda *request: loop.run_until_complete(whole(*request)), logins)
     loop.run_until_complete(client.close())
     loop.close()
 
 
-def test_the_path_is_that_of_the_application(logins: Logins) -> None:
-    """Also behind a proxy that serves it below another path, or below a mount."""
-    asked = []
+def test_token_path_is_relative_to_the_root_path(logins: Logins) -> None:
+    """A proxy or a mount may add a prefix to the path."""
+    requested = []
 
-    async def story() -> None:
+    async def scenario() -> None:
         app = jeton.asgi.RefreshOnce(
-            logins.asgi, jeton.Client().tenant("acme"), lambda it: asked.append(it.native["path"])
+            logins.asgi,
+            jeton.Client().tenant("acme"),
+            lambda request: requested.append(request.native["path"]),
         )
         for root in ("", "/api"):
             transport = httpx.ASGITransport(app, root_path=root)
@@ -146,8 +148,8 @@ def test_the_path_is_that_of_the_application(logins: Logins) -> None:
                 for path in (f"{root}/token", "/other/token"):
                     assert (await web.post(path, data=form("token"))).status_code == 401
 
-    asyncio.run(story())
-    assert asked == ["/token", "/api/token"]
+    asyncio.run(scenario())
+    assert requested == ["/token", "/api/token"]
 
 
 @pytest.fixture
@@ -156,30 +158,32 @@ def threads(nodes: Cluster) -> Iterator[jeton.sync.Client]:
         yield client
 
 
-def test_a_wsgi_server(threads: jeton.sync.Client, logins: Logins) -> None:
+def test_wsgi_middleware_refreshes_once(threads: jeton.sync.Client, logins: Logins) -> None:
     app = jeton.wsgi.RefreshOnce(
         logins.wsgi, threads.tenant("acme"), logins.authenticate, grace=1.5
     )
     with httpx.Client(transport=httpx.WSGITransport(app), base_url="http://id") as web:
 
         def ask(token: str, headers: dict[str, str], more: Any = ()) -> Answer:
-            answer = web.post("/token", data=form(token) | dict(more), headers=headers)
-            return answer.status_code, answer.json()
+            response = web.post("/token", data=form(token) | dict(more), headers=headers)
+            return response.status_code, response.json()
 
-        expect_the_rules(ask, logins)
-        token, before = logins.log_in(), logins.refreshed
+        assert_replay_rules(ask, logins)
+        token = logins.log_in()
+        before = logins.refreshed
         with ThreadPoolExecutor(CALLERS) as pool:
-            asked = [pool.submit(ask, token, credentials()) for _ in range(CALLERS)]
-            expect_one_successor([it.result() for it in asked])
+            request = [pool.submit(ask, token, credentials()) for _ in range(CALLERS)]
+            expect_one_successor([item.result() for item in request])
         assert logins.refreshed == before + 1
 
 
-def test_a_handler_of_ones_own(threads: jeton.sync.Client) -> None:
-    acme, token = threads.tenant("acme"), jeton.OpaqueToken().expose()
+def test_answer_refresh_replays_the_response(threads: jeton.sync.Client) -> None:
+    acme = threads.tenant("acme")
+    token = jeton.OpaqueToken().expose()
     assert acme.answer_refresh(token, "web", lambda: None) is None
     answers = [acme.answer_refresh(token, "web", lambda: {"access_token": "a"}) for _ in range(2)]
     assert answers == [{"access_token": "a"}] * 2
-    # Clients in other languages read the same.
+    # All client libraries share this stored format.
     place = f"refresh/{hashlib.sha256(token.encode()).hexdigest()[:32]}"
     stored = acme.single_flight(place, token, lambda _: b"")
     assert json.loads(stored.result) == {"client": "web", "answer": {"access_token": "a"}}
@@ -188,8 +192,10 @@ def test_a_handler_of_ones_own(threads: jeton.sync.Client) -> None:
         acme.answer_refresh(token, "web", lambda: None, grace=4000)
 
 
-def test_fastmcp(nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two replicas; some callers lose their answer, and the leader dies."""
+def test_fastmcp_refreshes_once_across_replicas(
+    nodes: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Uses two replicas, with lost responses and a leader failure."""
     pytest.importorskip("fastmcp")
     from fastmcp.server.auth.oauth_proxy import proxy
     from mcp_client import call, post, register
@@ -213,14 +219,15 @@ def test_fastmcp(nodes: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
             )
             for grace in (60, 60, 1)
         )
-        client, stranger = register(one), register(two)
+        client = register(one)
+        stranger = register(two)
         token = log_in(one, client, "alice")
 
         shown = form(token["refresh_token"])
         token = refresh_together(nodes, [one, two], client, token)
         assert post(two, "/token", stranger, **shown).status_code == 401
         assert "alice" in call(two, token).text
-        # A used token that comes after its grace ends the login.
+        # Reuse after the grace period counts as theft, and ends the login.
         shown = form(token["refresh_token"])
         token = post(hasty, "/token", client, **shown).json()
         assert "alice" in call(two, token).text

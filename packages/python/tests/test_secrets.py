@@ -1,4 +1,4 @@
-"""Tokens and secrets don't print themselves."""
+"""Redaction, comparison and validation of tokens and secrets."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TEXT = "tGzv3JOkF0XG5Qx2TlKWIA"
 GRANT = {"access_token": TEXT, "refresh_token": TEXT, "expires_in": 60}
 SECRETS: list[Any] = [
     jeton.OpaqueToken(TEXT),
-    jeton.RefreshToken._made(bytes(4), 1, bytes(16), 3, b"\x11" * 32, bytes(16)),
+    jeton.RefreshToken._from_parts(bytes(4), 1, bytes(16), 3, b"\x11" * 32, bytes(16)),
     jeton.Secret(TEXT),
     jeton.Pepper(TEXT.encode()),
     jeton.Grant(GRANT),
@@ -25,7 +25,7 @@ SECRETS: list[Any] = [
 
 
 @pytest.mark.parametrize("secret", SECRETS, ids=lambda secret: type(secret).__name__)
-def test_nothing_of_a_secret_is_shown(secret: Any) -> None:
+def test_secrets_are_redacted(secret: Any) -> None:
     shown = f"{secret} {secret!r} {secret:>40} {[secret]} {secret!s}"
     assert TEXT not in shown and "jrt_" not in shown and "ERER" not in shown
     with pytest.raises(TypeError, match="can't be pickled"):
@@ -33,14 +33,14 @@ def test_nothing_of_a_secret_is_shown(secret: Any) -> None:
     assert not hasattr(secret, "__dict__")
 
 
-def test_a_key_is_taken_as_databases_return_it() -> None:
+def test_key_can_be_any_byte_buffer() -> None:
     key = bytes(range(32, 64))
     assert secrets(memoryview(key)) == secrets([bytearray(key)]) == [key]  # type: ignore[arg-type]
     with pytest.raises(jeton.InvalidRequest):
         secrets(list(key))  # type: ignore[arg-type]
 
 
-def test_what_holds_a_token_shows_nothing_of_it() -> None:
+def test_results_redact_their_tokens() -> None:
     issued = jeton.Issued(
         token=jeton.OpaqueToken(TEXT),
         family=bytes(16),
@@ -54,12 +54,12 @@ def test_what_holds_a_token_shows_nothing_of_it() -> None:
     assert copy.deepcopy(issued) == issued
 
 
-def test_a_code_shows_nothing_of_its_key() -> None:
+def test_code_redacts_its_key() -> None:
     assert repr(jeton.Code("code", TEXT, {"client": TEXT}, TEXT)).count(TEXT) == 0
 
 
-def test_half_of_a_character_makes_no_token() -> None:
-    """JSON may have it."""
+def test_token_with_a_lone_surrogate_is_invalid() -> None:
+    """Parsed JSON can contain lone surrogates."""
     for text in ("\ud800" * 30, "jrt_" + "a" * 105 + "\ud800"):
         with pytest.raises(jeton.InvalidToken):
             jeton.tokens.parse_token(text)
@@ -72,7 +72,7 @@ def test_tokens_are_equal_by_their_text_and_kind() -> None:
     assert jeton.OpaqueToken() != jeton.OpaqueToken()
 
 
-def test_refusals_are_false_and_unwrap_makes_exceptions_of_them() -> None:
+def test_refusals_are_falsy_and_unwrap_raises_them() -> None:
     refusal = jeton.Refusal(jeton.RefusalCode.REVOKED, "it was revoked")
     assert not refusal and not jeton.Superseded(3, 1)
     with pytest.raises(jeton.Refused, match="it was revoked") as refused:
@@ -85,5 +85,5 @@ def test_a_random_opaque_token_never_begins_like_a_native_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     drawn = iter([base64.urlsafe_b64decode("jrt_") + bytes(29), bytes(32)])
-    monkeypatch.setattr("jeton.tokens.draw", lambda _: next(drawn))
+    monkeypatch.setattr("jeton.tokens.random_bytes", lambda _: next(drawn))
     assert jeton.OpaqueToken().expose() == "A" * 43

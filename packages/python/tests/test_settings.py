@@ -10,8 +10,8 @@ import jeton
 from jeton.sync import Client
 
 
-def wrong(**options: Any) -> list[str]:
-    """The fields that are named as wrong."""
+def invalid_fields(**options: Any) -> list[str]:
+    """Returns the names of the options that fail validation."""
     with pytest.raises(jeton.InvalidRequest) as error:
         Client(**options)
     return [violation.field for violation in error.value.violations]
@@ -39,54 +39,63 @@ def test_addresses() -> None:
         "[::1]7",
     ],
 )
-def test_what_is_no_address_is_named(endpoint: str) -> None:
-    assert wrong(endpoints=["ok", endpoint]) == ["endpoints[1]"]
+def test_invalid_address_is_reported(endpoint: str) -> None:
+    assert invalid_fields(endpoints=["ok", endpoint]) == ["endpoints[1]"]
 
 
-def test_whatever_is_wrong_is_named() -> None:
-    assert wrong(endpoints=[], timeout=0, keep_alive=1e9) == ["endpoints", "timeout", "keep_alive"]
+def test_all_invalid_options_are_reported() -> None:
+    assert invalid_fields(endpoints=[], timeout=0, keep_alive=1e9) == [
+        "endpoints",
+        "timeout",
+        "keep_alive",
+    ]
 
 
 def test_an_api_key_never_travels_in_clear() -> None:
-    Client(api_key="k")  # It doesn't leave this machine.
-    assert wrong(endpoints=["127.0.0.1", "10.0.0.1"], api_key="k") == ["api_key"]
-    assert wrong(endpoints="http://a", tls=True, api_key="k") == ["endpoints[0]"]
+    Client(api_key="k")  # Loopback needs no TLS.
+    assert invalid_fields(endpoints=["127.0.0.1", "10.0.0.1"], api_key="k") == ["api_key"]
+    assert invalid_fields(endpoints="http://a", tls=True, api_key="k") == ["endpoints[0]"]
     client = Client("https://node-1", api_key="a_key_of_many_letters")
     assert "letters" not in f"{client!r} {client._core.settings!r}"
 
 
-def test_a_key_is_taken_as_it_was_pasted(tmp_path: Path) -> None:
+def test_pasted_api_key_is_normalized(tmp_path: Path) -> None:
     for pasted in ("jkey_k", "jkey_k\n", "\ufeffjkey_k\r\n", '"jkey_k"', "Bearer jkey_k"):
         (tmp_path / "key").write_text(pasted, "utf-8")
         for client in (Client(api_key=pasted), Client(api_key_file=tmp_path / "key")):
             settings = client._core.settings
-            assert settings.shown(settings.addresses[0]).authorization == b"Bearer jkey_k"
+            assert settings.credentials(settings.addresses[0]).authorization == b"Bearer jkey_k"
     for other in ("", "\n", "two\nlines", "jkey_é"):
-        assert wrong(api_key=other) == ["api_key"]
+        assert invalid_fields(api_key=other) == ["api_key"]
 
 
-def test_files_that_are_no_good_are_named(tmp_path: Path) -> None:
+def test_invalid_files_are_reported(tmp_path: Path) -> None:
     (tmp_path / "text").write_text("no certificate")
-    text, missing = str(tmp_path / "text"), str(tmp_path / "missing")
-    for options, field, words in [
+    text = str(tmp_path / "text")
+    missing = str(tmp_path / "missing")
+    for options, field, message in [
         ({"api_key_file": missing}, "api_key_file", f"{missing}: No such file"),
-        ({"api_key_file": text}, "api_key_file", f"{text}: has letters"),
+        ({"api_key_file": text}, "api_key_file", f"{text}: is empty, too long or not"),
         ({"api_key_file": text, "api_key": "k"}, "api_key", "choose one"),
         ({"tls": jeton.Tls(missing)}, "tls", f"{missing}: No such file"),
         ({"tls": jeton.Tls(text)}, "tls", f"{text}: contains no certificate"),
-        ({"tls": jeton.Tls(certificate=text)}, "tls", f"{text}, key in it: are no certificate"),
+        ({"tls": jeton.Tls(certificate=text)}, "tls", f"{text}, key in it: are not a certificate"),
         ({"tls": jeton.Tls(key=text)}, "tls", "has a key and no certificate"),
     ]:
         with pytest.raises(jeton.InvalidRequest) as error:
             Client(**options)  # type: ignore[arg-type]
         (violation,) = error.value.violations
-        assert violation.field == field and words in violation.problem
+        assert violation.field == field and message in violation.problem
 
 
-def test_settings_are_taken_as_programs_have_them() -> None:
+def test_options_accept_common_python_types() -> None:
     settings = Client(tls=None, timeout=timedelta(seconds=2))._core.settings
     assert settings.encryption is None and settings.timeout == 2
-    assert wrong(endpoints=[7401], tls="yes", timeout="5s") == ["endpoints[0]", "tls", "timeout"]
+    assert invalid_fields(endpoints=[7401], tls="yes", timeout="5s") == [
+        "endpoints[0]",
+        "tls",
+        "timeout",
+    ]
 
 
 def test_a_family_may_be_given_in_hexadecimal_digits() -> None:
@@ -111,7 +120,7 @@ def test_a_call_has_a_deadline() -> None:
         Client().tenant("acme").position(timeout=0)
 
 
-def test_a_name_has_sixteen_bytes() -> None:
+def test_request_id_must_have_sixteen_bytes() -> None:
     with pytest.raises(jeton.InvalidRequest, match="request_id has 3 bytes"):
         Client().tenant("acme").delete_record("code", "k", request_id=b"abc")
 

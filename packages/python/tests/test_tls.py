@@ -1,4 +1,4 @@
-"""Connections that are encrypted, with certificates of both sides."""
+"""Connections with mutual TLS."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from pathlib import Path
 
 import grpc
 import pytest
-from faces import Face
 from fake_node import FakeNode, _Handlers
+from harnesses import Harness
 from nodes import pki
 
 import jeton
@@ -19,7 +19,7 @@ from jeton import Tls
 
 @pytest.fixture
 def encrypted(tmp_path: Path) -> Iterator[tuple[FakeNode, str]]:
-    """A node that wants to see a certificate, and shows one for `node.example`; and its address."""
+    """Provides a node with a certificate for `node.example` that requires client certificates."""
     pki(tmp_path, "authority")
     pki(tmp_path, "node", "node.example", "--to", "node")
     pki(tmp_path, "client", "client.example", "--to", "client")
@@ -38,24 +38,24 @@ def encrypted(tmp_path: Path) -> Iterator[tuple[FakeNode, str]]:
         server.stop(None).wait()
 
 
-def test_both_sides_show_who_they_are(
-    face: Face, encrypted: tuple[FakeNode, str], tmp_path: Path
+def test_mutual_tls_authenticates_both_sides(
+    harness: Harness, encrypted: tuple[FakeNode, str], tmp_path: Path
 ) -> None:
     node, endpoint = encrypted
     ca, certificate, key = (tmp_path / "client" / f"{name}.pem" for name in ("ca", "cert", "key"))
 
-    async def story(tls: Tls | ssl.SSLContext) -> None:
-        async with face.client(endpoint, tls=tls, api_key="the-key", timeout=2) as client:
+    async def scenario(tls: Tls | ssl.SSLContext) -> None:
+        async with harness.client(endpoint, tls=tls, api_key="the-key", timeout=2) as client:
             acme = client.tenant("acme")
             ids = [bytes([number]) * 16 for number in range(20)]
-            found = await face.together([lambda id=id: acme.get_family(id) for id in ids])
-            assert [jeton.unwrap(it).id for it in found] == ids
+            found = await harness.together([lambda id=id: acme.get_family(id) for id in ids])
+            assert [jeton.unwrap(item).id for item in found] == ids
 
-    face.run(story(Tls(ca, certificate, key, "node.example")))
+    harness.run(scenario(Tls(ca, certificate, key, "node.example")))
     assert node.metadata["authorization"] == "Bearer the-key"
     with pytest.raises(jeton.Unavailable, match=r"(?i)certificate"):
-        face.run(story(Tls(ca, certificate, key, "other.example")))
+        harness.run(scenario(Tls(ca, certificate, key, "other.example")))
     with pytest.raises(jeton.Unavailable, match=r"(?i)certificate"):
-        face.run(story(Tls(None, certificate, key, "node.example")))
+        harness.run(scenario(Tls(None, certificate, key, "node.example")))
     with pytest.raises(jeton.Unavailable):
-        face.run(story(Tls(ca, server_name="node.example")))
+        harness.run(scenario(Tls(ca, server_name="node.example")))

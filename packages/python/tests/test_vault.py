@@ -1,4 +1,4 @@
-"""The vault, where a refresh or its answer is not as it should be."""
+"""Vault behaviour with slow refreshes, malformed responses and storage failures."""
 
 from __future__ import annotations
 
@@ -9,19 +9,21 @@ from itertools import count
 from typing import Any
 
 import pytest
-from faces import Face, until
 from fake_node import FakeNode, v1
+from harnesses import Harness, until
 
 import jeton
 from jeton.sync import Client
 
 KEY = bytes(range(32))
 OLD = {"access_token": "a0", "refresh_token": "r0", "expires_in": 0}
-NOT_FOUND, VERSION_MISMATCH, HELD = 1, 11, 50
+NOT_FOUND = 1
+VERSION_MISMATCH = 11
+HELD = 50
 
 
-class Shelf:
-    """Answers as a cluster with one record and one lock."""
+class FakeStore:
+    """Simulates a cluster with one record and one lock."""
 
     def __init__(self) -> None:
         self.record: tuple[int, bytes] | None = None
@@ -31,8 +33,8 @@ class Shelf:
 
     def __call__(self, operation: Any) -> dict[str, Any] | None:
         kind = operation.WhichOneof("request")
-        answer = getattr(self, f"on_{kind}")(getattr(operation, kind))
-        return None if answer is None else {kind: answer}
+        response = getattr(self, f"on_{kind}")(getattr(operation, kind))
+        return None if response is None else {kind: response}
 
     def on_get_record(self, _: Any) -> Any:
         if self.record is None:
@@ -40,36 +42,36 @@ class Shelf:
         version, value = self.record
         return v1("GetRecordResponse")(record=v1("Record")(version=version, value=value))
 
-    def on_put_record(self, it: Any) -> Any:
-        if it.index_keys:  # The marker.
+    def on_put_record(self, request: Any) -> Any:
+        if request.index_keys:  # The marker.
             return v1("PutRecordResponse")(position=1)
         version = 0 if self.record is None else self.record[0]
-        if it.WhichOneof("when") is not None and it.version != version:
+        if request.WhichOneof("when") is not None and request.version != version:
             return v1("PutRecordResponse")(refusal=v1("Refusal")(code=VERSION_MISMATCH))
-        self.record = (version + 1, it.value)
+        self.record = (version + 1, request.value)
         return v1("PutRecordResponse")(position=9, version=version + 1)
 
-    def on_update_record(self, it: Any) -> Any:
+    def on_update_record(self, request: Any) -> Any:
         if self.record is None:
             return v1("UpdateRecordResponse")(refusal=v1("Refusal")(code=NOT_FOUND))
-        if it.version != self.record[0]:
+        if request.version != self.record[0]:
             return v1("UpdateRecordResponse")(refusal=v1("Refusal")(code=VERSION_MISMATCH))
-        self.record = (it.version + 1, it.value)
-        return v1("UpdateRecordResponse")(position=9, version=it.version + 1)
+        self.record = (request.version + 1, request.value)
+        return v1("UpdateRecordResponse")(position=9, version=request.version + 1)
 
-    def on_transact(self, it: Any) -> Any:
+    def on_transact(self, request: Any) -> Any:
         """A vault's put: it deletes the record, and creates it."""
         self.record = None
-        if (put := self.on_put_record(it.then[1].put_record)) is None:
+        if (put := self.on_put_record(request.then[1].put_record)) is None:
             return None
         answers = [{"delete_record": {"position": 9}}, {"put_record": put}]
         return v1("TransactResponse")(position=9, done={"answers": answers})
 
-    def on_acquire(self, it: Any) -> Any:
+    def on_acquire(self, request: Any) -> Any:
         if self.holder:
             return v1("AcquireResponse")(refusal=v1("Refusal")(code=HELD))
         self.holder = next(self._fences)
-        grant = v1("LockGrant")(fence=self.holder, ttl_ms=it.ttl_ms)
+        grant = v1("LockGrant")(fence=self.holder, ttl_ms=request.ttl_ms)
         return v1("AcquireResponse")(position=1, granted=grant)
 
     def on_renew(self, _: Any) -> Any:
@@ -79,55 +81,56 @@ class Shelf:
         self.holder = 0
         return v1("ReleaseResponse")(position=1)
 
-    def on_publish(self, it: Any) -> Any:
-        self.published, self.holder = (it.lease.fence, it.sealed_result), 0
+    def on_publish(self, request: Any) -> Any:
+        self.published = (request.lease.fence, request.sealed_result)
+        self.holder = 0
         return v1("PublishResponse")(position=1)
 
-    def on_await(self, it: Any) -> Any:
-        if self.published is not None and self.published[0] > it.after_fence:
+    def on_await(self, request: Any) -> Any:
+        if self.published is not None and self.published[0] > request.after_fence:
             fence, sealed = self.published
             return v1("AwaitResponse")(landed=v1("FlightResult")(fence=fence, sealed_result=sealed))
         return v1("AwaitResponse")(grounded=True)
 
 
 @pytest.fixture
-def shelf() -> Iterator[Shelf]:
+def fake_store() -> Iterator[FakeStore]:
     with FakeNode() as node:
-        made = Shelf()
-        node.answer = made
-        made.endpoint = node.endpoint  # type: ignore[attr-defined]
-        yield made
+        created = FakeStore()
+        node.answer = created
+        created.endpoint = node.endpoint  # type: ignore[attr-defined]
+        yield created
 
 
-def test_a_refresh_that_hangs_holds_up_nobody(
-    face: Face, shelf: Any, monkeypatch: pytest.MonkeyPatch
+def test_hanging_refresh_does_not_block_other_callers(
+    harness: Harness, fake_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jeton.vault._REFRESHING", 2.0)
+    monkeypatch.setattr("jeton.vault._REFRESH_TIMEOUT", 2.0)
     goes_on = False
 
     async def hang(old: jeton.Grant | None) -> dict[str, Any]:
         assert old is not None and old.refresh_token == "r0"
-        await until(face, lambda: goes_on)
+        await until(harness, lambda: goes_on)
         return {"access_token": "a1", "refresh_token": "r1", "expires_in": 3600}
 
-    async def story() -> None:
+    async def scenario() -> None:
         nonlocal goes_on
-        async with face.client(shelf.endpoint) as client:
+        async with harness.client(fake_store.endpoint) as client:
             vault = client.tenant("acme").vault(bytearray(KEY))
             await vault.put("host", OLD)
             began = time.monotonic()
             with pytest.raises(jeton.DeadlineExceeded) as error:
                 await vault.get("host", hang, timeout=0.5)
             assert time.monotonic() - began < 1.8 and not error.value.outcome_known
-            assert shelf.holder, "it may be answered yet"
-            await until(face, lambda: not shelf.holder)
+            assert fake_store.holder, "it may be answered yet"
+            await until(harness, lambda: not fake_store.holder)
             with pytest.raises(jeton.RefreshFailed, match="DeadlineExceeded"):
                 await vault.get("host", hang)
             goes_on = True
-            await until(face, lambda: shelf.record[0] == 2)
+            await until(harness, lambda: fake_store.record[0] == 2)
             assert (await vault.get("host", hang)).access_token == "a1"
 
-    face.run(story())
+    harness.run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -140,48 +143,48 @@ def test_a_refresh_that_hangs_holds_up_nobody(
     ],
     ids=["empty", "no number", "huge", "no JSON"],
 )
-def test_an_odd_answer_loses_no_token(shelf: Any, odd: dict[str, Any]) -> None:
+def test_malformed_response_loses_no_token(fake_store: Any, odd: dict[str, Any]) -> None:
     def refresh(old: jeton.Grant | None) -> dict[str, Any]:
         return {"access_token": "a1", "refresh_token": "r1", "scope": "all", **odd}
 
-    with Client(shelf.endpoint) as client:
+    with Client(fake_store.endpoint) as client:
         vault = client.tenant("acme").vault(KEY)
-        made, kept = (vault.get("host", refresh) for _ in range(2))
-        assert shelf.record[0] == 1 and not shelf.holder
-        for grant in (made, kept):
+        created, kept = (vault.get("host", refresh) for _ in range(2))
+        assert fake_store.record[0] == 1 and not fake_store.holder
+        for grant in (created, kept):
             assert (grant.access_token, grant.refresh_token, grant["scope"]) == ("a1", "r1", "all")
             assert grant.expires_at is None
 
 
-def test_an_answer_that_was_not_stored_outlasts_its_vault(
-    face: Face, shelf: Any, monkeypatch: pytest.MonkeyPatch
+def test_unsaved_grant_outlives_its_vault_object(
+    harness: Harness, fake_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jeton.vault._SAVING", 0.1)
+    monkeypatch.setattr("jeton.vault._SAVE_TIMEOUT", 0.1)
     shown = []
 
     async def refresh(old: Any) -> dict[str, Any]:
         shown.append(old.refresh_token)
         return {"access_token": "a1", "refresh_token": "r1"}
 
-    async def story() -> None:
-        async with face.client(shelf.endpoint) as client:
+    async def scenario() -> None:
+        async with harness.client(fake_store.endpoint) as client:
             acme = client.tenant("acme")
             await acme.vault(KEY).put("host", OLD)
-            shelf.on_update_record = lambda _: None
+            fake_store.on_update_record = lambda _: None
             with pytest.raises(jeton.RefreshFailed):
                 await acme.vault(KEY).get("host", refresh)
-            del shelf.on_update_record
-            shelf.published = None
+            del fake_store.on_update_record
+            fake_store.published = None
             assert (await acme.vault(KEY).get("host", refresh)).access_token == "a1"
             assert shown == ["r0"]
 
-    face.run(story())
+    harness.run(scenario())
 
 
 def test_a_vault_takes_its_key_under_both_released_names() -> None:
     acme = jeton.Client().tenant("acme")
     vaults = jeton.Vault(acme, key=KEY, margin=5), jeton.Vault(acme, keys=[KEY], margin=5)
-    assert {it._digest("host") for it in vaults} == {acme.vault(KEY)._digest("host")}
+    assert {vault._digest("host") for vault in vaults} == {acme.vault(KEY)._digest("host")}
 
 
 def test_a_grant_may_end_at_a_datetime() -> None:
@@ -191,27 +194,27 @@ def test_a_grant_may_end_at_a_datetime() -> None:
     assert jeton.Grant({"access_token": "a1", "expires_at": local}).expires_at == ends
 
 
-def test_a_grant_that_cannot_be_kept_is_handed_over(
-    shelf: Any, monkeypatch: pytest.MonkeyPatch
+def test_unsaved_grant_is_attached_to_the_error(
+    fake_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object) -> bytes:
         raise TypeError("it has no text")
 
-    monkeypatch.setattr("jeton.vault._text", fail)
-    with Client(shelf.endpoint) as client:
+    monkeypatch.setattr("jeton.vault._serialize_grant", fail)
+    with Client(fake_store.endpoint) as client:
         vault = client.tenant("acme").vault(KEY)
         with pytest.raises(jeton.RefreshFailed, match="no text") as error:
             vault.get("host", lambda _: {"access_token": "a1"})
         assert error.value.unsaved is not None and error.value.unsaved.access_token == "a1"
-        assert not shelf.holder, "the next one may try"
+        assert not fake_store.holder, "the next one may try"
 
 
 @pytest.mark.parametrize("step", ["acquire", "put_record", "release"])
 def test_putting_has_one_deadline_for_all_its_steps(
-    face: Face, shelf: Any, monkeypatch: pytest.MonkeyPatch, step: str
+    harness: Harness, fake_store: Any, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    async def story() -> None:
-        async with face.client(shelf.endpoint, timeout=30) as client:
+    async def scenario() -> None:
+        async with harness.client(fake_store.endpoint, timeout=30) as client:
             vault = client.tenant("acme").vault(KEY)
             began = time.monotonic()
             if step == "release":
@@ -221,5 +224,5 @@ def test_putting_has_one_deadline_for_all_its_steps(
                     await vault.put("host", OLD, timeout=0.5)
             assert time.monotonic() - began < 5
 
-    monkeypatch.setattr(shelf, f"on_{step}", lambda _: None)
-    face.run(story())
+    monkeypatch.setattr(fake_store, f"on_{step}", lambda _: None)
+    harness.run(scenario())

@@ -1,4 +1,4 @@
-"""Revocations as they happen, and a view that judges by them, at real nodes."""
+"""Watches and revocation views, against real nodes."""
 
 from __future__ import annotations
 
@@ -8,24 +8,24 @@ import time
 from typing import Any
 
 import pytest
-from faces import Face
+from harnesses import Harness
 from nodes import Cluster, free_port
-from test_operations import name, run_story
+from test_operations import name, run_scenario
 
 import jeton
 from jeton import Claims, unwrap
 from jeton.sync import Client
 
 
-def test_every_revocation_arrives_once_and_in_order(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
+def test_every_revocation_arrives_once_and_in_order(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         alice = name("alice")
-        made = unwrap(await acme.create_family(alice, "web"))
+        created = unwrap(await acme.create_family(alice, "web"))
         watcher = acme.watch(snapshot=True)
         first = await watcher.__anext__()
         assert isinstance(first, jeton.Snapshot)
         done = [
-            unwrap(await acme.revoke_family(made.family)).position,
+            unwrap(await acme.revoke_family(created.family)).position,
             unwrap(await acme.revoke_where(subject=alice, client="web")).position,
             unwrap(await acme.suspend(client=alice)).position,
             unwrap(await acme.resume(client=alice)).position,
@@ -41,28 +41,28 @@ def test_every_revocation_arrives_once_and_in_order(face: Face, nodes: Cluster) 
         assert [event.position for event in received] == done
         kinds = [change.kind for event in received for change in event.changes]
         assert kinds == ["family_revoked", "cutoff", "suspended", "resumed"]
-        assert received[0].changes[0].family == made.family
+        assert received[0].changes[0].family == created.family
 
         again = acme.watch(received[0].place)
         event = await again.__anext__()
         assert event == received[1], "a place is good at every node"
         again.close()
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
 def test_a_watch_that_ends_within_a_snapshot_continues_without_a_gap(
-    face: Face, nodes: Cluster
+    harness: Harness, nodes: Cluster
 ) -> None:
-    async def story(acme: jeton.Tenant) -> None:
-        done = {unwrap(await acme.revoke_where(subject=name(it))).position for it in "ab"}
+    async def scenario(acme: jeton.Tenant) -> None:
+        done = {unwrap(await acme.revoke_where(subject=name(item))).position for item in "ab"}
         watcher = acme.watch(snapshot=True)
         first = await watcher.__anext__()
         watcher.close()
         assert isinstance(first, jeton.Snapshot)
-        events = [it for it in first.events if it.position in done]
+        events = [event for event in first.events if event.position in done]
         assert len(events) == 2, "the events keep their positions"
-        # One that comes in any case, so that a watch without a snapshot doesn't wait.
+        # Add an event, so that a watch that wrongly skips the snapshot does not hang.
         done.add(unwrap(await acme.revoke_where(subject=name("c"))).position)
         for event in events:
             saved = jeton.Place(event.place.cluster, event.place.position, event.place.unix_ms)
@@ -70,13 +70,13 @@ def test_a_watch_that_ends_within_a_snapshot_continues_without_a_gap(
             again = await watcher.__anext__()
             watcher.close()
             assert isinstance(again, jeton.Snapshot)
-            assert done <= {it.position for it in again.events}
+            assert done <= {event.position for event in again.events}
             assert not watcher.why_left, "no node is blamed"
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_claims_are_taken_as_the_token_has_them() -> None:
+def test_claims_accept_jwt_string_values() -> None:
     family: Any = bytes(range(16))
     text: Any = {"family": family.hex(), "position": "7"}
     assert Claims("alice", "web", **text) == Claims("alice", "web", family=family, position=7)
@@ -95,19 +95,22 @@ def test_claims_are_taken_as_the_token_has_them() -> None:
         named: Any = {field: wrong}
         with pytest.raises(jeton.InvalidRequest) as error:
             Claims(**named)
-        assert [it.field for it in error.value.violations] == [field]
+        assert [violation.field for violation in error.value.violations] == [field]
 
 
-def test_a_view_judges_as_the_cluster_does(face: Face, nodes: Cluster) -> None:
-    async def story(acme: jeton.Tenant) -> None:
-        alice, bob, sid, jti = name("alice"), name("bob"), name("sid"), name("jti")
+def test_view_agrees_with_check_access(harness: Harness, nodes: Cluster) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
+        alice = name("alice")
+        bob = name("bob")
+        sid = name("sid")
+        jti = name("jti")
         session = unwrap(await acme.create_session(sid, bob))
         kept = unwrap(await acme.create_family(alice, "app"))
-        made = unwrap(await acme.create_family(alice, "web"))
+        created = unwrap(await acme.create_family(alice, "web"))
         tokens = [
-            Claims(alice, "web", position=made.position, family=made.family),
+            Claims(alice, "web", position=created.position, family=created.family),
             Claims(alice, "app", position=kept.position, family=kept.family),
-            Claims(alice, "web", jti=jti, position=made.position),
+            Claims(alice, "web", jti=jti, position=created.position),
             Claims(bob, "web", session=sid, position=session.position),
             Claims(alice, "web", issued_at=time.time() - 60),
             Claims(bob, "app", device="laptop", position=session.position),
@@ -116,9 +119,9 @@ def test_a_view_judges_as_the_cluster_does(face: Face, nodes: Cluster) -> None:
 
         async def compare(position: int, active: str) -> None:
             await view.fresh(position, timeout=10)
-            judged = [view.check(it) for it in tokens]
+            judged = [view.check(token) for token in tokens]
             assert judged == unwrap(await acme.check_access(tokens))
-            assert "".join("x" if it else "." for it in judged) == active
+            assert "".join("x" if result else "." for result in judged) == active
 
         async with acme.view() as view:
             await compare(0, "xxxxxxx")
@@ -132,18 +135,20 @@ def test_a_view_judges_as_the_cluster_does(face: Face, nodes: Cluster) -> None:
             await compare(held.position, ".x....x")
             free = unwrap(await acme.resume(subject=bob))
             await compare(free.position, ".x...xx")
-            asked = unwrap(await acme.require_reauthentication(bob))
-            await compare(asked.position, ".x....x")
+            request = unwrap(await acme.require_reauthentication(bob))
+            await compare(request.position, ".x....x")
         async with acme.view() as view:  # From a snapshot alone.
-            await compare(asked.position, ".x....x")
+            await compare(request.position, ".x....x")
 
-    run_story(face, nodes, story)
+    run_scenario(harness, nodes, scenario)
 
 
-def test_a_view_that_is_cut_off_calls_nothing_active(face: Face, mortal_nodes: Cluster) -> None:
+def test_disconnected_view_reports_no_token_as_active(
+    harness: Harness, private_nodes: Cluster
+) -> None:
     token = Claims("alice", "web", position=1 << 40)
 
-    async def story(acme: jeton.Tenant) -> None:
+    async def scenario(acme: jeton.Tenant) -> None:
         strict = acme.view(max_staleness=1)
         trusting = acme.view(max_staleness=1, on_stale="allow")
         assert strict.check(token).stale, "there was no snapshot yet"
@@ -152,7 +157,7 @@ def test_a_view_that_is_cut_off_calls_nothing_active(face: Face, mortal_nodes: C
         assert strict.check(token)
         revoked = unwrap(await acme.revoke_where(subject="bob"))
         await trusting.fresh(revoked.position)
-        for node in mortal_nodes.nodes:
+        for node in private_nodes.nodes:
             node.signal(signal.SIGSTOP)
         deadline = time.monotonic() + 20
         while strict.check(token):
@@ -160,20 +165,20 @@ def test_a_view_that_is_cut_off_calls_nothing_active(face: Face, mortal_nodes: C
         assert strict.staleness is not None and strict.staleness > 1
         assert strict.check(token) == jeton.Access(active=False, stale=True)
         assert trusting.check(token) and not trusting.check(Claims("bob", "web", position=1))
-        for node in mortal_nodes.nodes:
+        for node in private_nodes.nodes:
             node.signal(signal.SIGCONT)
         await strict.fresh(timeout=30)
         assert strict.check(token)
         strict.close()
         trusting.close()
 
-    run_story(face, mortal_nodes, story)
+    run_scenario(harness, private_nodes, scenario)
 
 
-def test_a_block_that_gets_no_fresh_view_leaves_none_behind() -> None:
+def test_view_is_closed_if_entering_it_fails() -> None:
     endpoint = f"127.0.0.1:{free_port()}"
 
-    async def story() -> None:
+    async def scenario() -> None:
         client = jeton.Client(endpoint, timeout=0.2)
         view = client.tenant("acme").view()
         with pytest.raises(jeton.DeadlineExceeded):
@@ -181,18 +186,19 @@ def test_a_block_that_gets_no_fresh_view_leaves_none_behind() -> None:
         assert view._watcher._is_closed
         await client.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     client = Client(endpoint, timeout=0.2)
     view = client.tenant("acme").view()
     with pytest.raises(jeton.DeadlineExceeded), view:
         pytest.fail("it is not fresh")
-    assert view._it._watcher._is_closed
+    assert view._inner._watcher._is_closed
     client.close()
 
 
-def test_a_stale_view_may_ask(nodes: Cluster) -> None:
+def test_stale_view_falls_back_to_the_cluster(nodes: Cluster) -> None:
     with Client(nodes.endpoints) as client:
-        acme, alice = client.tenant("acme"), name("alice")
+        acme = client.tenant("acme")
+        alice = name("alice")
         view = acme.view(max_staleness=0.001, on_stale="ask")
         token = Claims(alice, "web", position=acme.position())
         assert view.check(token).stale and view.check_or_ask(token)

@@ -41,10 +41,11 @@ pytestmark = [pytest.mark.always, pytest.mark.xdist_group("nodes")]
 
 
 class Pause:
-    """Where a slow request waits until the others are done."""
+    """A barrier that holds a slow request until other requests have finished."""
 
     def __init__(self) -> None:
-        self.reached, self.over = threading.Event(), threading.Event()
+        self.reached = threading.Event()
+        self.over = threading.Event()
 
     def __call__(self) -> None:
         self.reached.set()
@@ -55,7 +56,7 @@ pauses: dict[str, Pause] = {}
 
 
 def act(session: Any, user: str, action: str, asked: dict[str, str]) -> dict[str, Any]:
-    """What all three applications do."""
+    """The request handler that all three test applications share."""
     if action == "login":
         session[user] = asked["as"]
         session["cart"] = ["tea"]
@@ -72,7 +73,7 @@ def act(session: Any, user: str, action: str, asked: dict[str, str]) -> dict[str
     elif action == "remember":
         session.permanent = True
     elif action == "forget":
-        # Logs out, and leaves a word behind.
+        # Log out, and then store a message in the session.
         del session[user]
         session["flash"] = "bye"
     elif action == "logout":
@@ -84,9 +85,10 @@ def act(session: Any, user: str, action: str, asked: dict[str, str]) -> dict[str
 
 def starlette_app(tenant: jeton.Tenant) -> Starlette:
     async def answer(request: Request) -> JSONResponse:
-        session, asked = request.session, dict(request.query_params)
+        session = request.session
+        requested = dict(request.query_params)
         action = request.path_params["action"]
-        return JSONResponse(await asyncio.to_thread(act, session, "user_id", action, asked))
+        return JSONResponse(await asyncio.to_thread(act, session, "user_id", action, requested))
 
     app = Starlette(routes=[Route("/{action}", answer)])
     app.add_middleware(SessionMiddleware, tenant=tenant)
@@ -105,7 +107,8 @@ def flask_app(tenant: jeton.sync.Tenant) -> flask.Flask:
 
 
 def django_answer(request: Any, action: str) -> JsonResponse:
-    session, asked = request.session, request.GET.dict()
+    session = request.session
+    requested = request.GET.dict()
     # As django.contrib.auth does it.
     if action == "login":
         session.cycle_key()
@@ -113,7 +116,7 @@ def django_answer(request: Any, action: str) -> JsonResponse:
         session.get(SESSION_KEY)
         session.flush()
         return JsonResponse({})
-    return JsonResponse(act(session, SESSION_KEY, action, asked))
+    return JsonResponse(act(session, SESSION_KEY, action, requested))
 
 
 urlpatterns = [path("<action>", django_answer)]
@@ -134,20 +137,20 @@ def django_app(tenant: jeton.sync.Tenant) -> WSGIHandler:
 
 
 class Site(ABC):
-    """An application, and browsers that go there."""
+    """A test application with simulated browsers."""
 
     logout = "logout"
 
     @abstractmethod
     def ask(self, url: str, cookies: dict[str, str]) -> httpx.Response:
-        """An answer. Browsers send these cookies."""
+        """Sends a request with the given cookies, and returns the response."""
 
     def visit(self, url: str, cookies: dict[str, str]) -> dict[str, Any]:
-        """The session after a request. The browser keeps the cookies that it is given."""
-        answer = self.ask(url, cookies)
-        assert answer.status_code == 200, answer.text
-        cookies |= answer.cookies
-        return dict(answer.json())
+        """Sends a request, stores the response's cookies, and returns the session."""
+        response = self.ask(url, cookies)
+        assert response.status_code == 200, response.text
+        cookies |= response.cookies
+        return dict(response.json())
 
 
 class ThreadedSite(Site):
@@ -162,7 +165,7 @@ class ThreadedSite(Site):
 
 
 class AsyncSite(Site):
-    """An event loop in a thread of its own."""
+    """An ASGI site whose event loop runs in a separate thread."""
 
     def __init__(self, endpoints: list[str]) -> None:
         self._client = jeton.Client(endpoints, timeout=60)
@@ -184,8 +187,8 @@ class AsyncSite(Site):
             ) as web:
                 return await web.get(url)
 
-        answer: httpx.Response = self._run(work)
-        return answer
+        response: httpx.Response = self._run(work)
+        return response
 
     def close(self) -> None:
         self._run(self._client.close)
@@ -197,9 +200,9 @@ class AsyncSite(Site):
 @pytest.fixture(params=["starlette", "flask", "django"])
 def site(request: pytest.FixtureRequest, nodes: Cluster) -> Iterator[Site]:
     if request.param == "starlette":
-        made = AsyncSite(nodes.endpoints)
-        yield made
-        made.close()
+        created = AsyncSite(nodes.endpoints)
+        yield created
+        created.close()
         return
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
         app = {"flask": flask_app, "django": django_app}[request.param]
@@ -210,9 +213,7 @@ def user(session: dict[str, Any]) -> str | None:
     return session.get("user_id", session.get(SESSION_KEY))
 
 
-def test_a_logout_during_a_slow_request_stays_one(
-    site: Site, rounds: Callable[[int, int], int]
-) -> None:
+def test_slow_request_cannot_undo_a_logout(site: Site, rounds: Callable[[int, int], int]) -> None:
     with ThreadPoolExecutor(1) as pool:
         for turn in range(rounds(200, 20)):
             browser: dict[str, str] = {}
@@ -229,7 +230,7 @@ def test_a_logout_during_a_slow_request_stays_one(
                 assert user(site.visit("/me", dict(cookies))) is None, turn
 
 
-def test_requests_keep_what_others_have_changed(site: Site) -> None:
+def test_concurrent_session_changes_are_merged(site: Site) -> None:
     browser: dict[str, str] = {}
     site.visit("/login?as=alice", browser)
     pause = pauses["changed"] = Pause()
@@ -246,7 +247,7 @@ def test_requests_keep_what_others_have_changed(site: Site) -> None:
     assert user(site.visit("/me", browser)) == "bob" and user(site.visit("/me", planted)) is None
 
 
-def test_a_new_key_brings_no_session_back(nodes: Cluster) -> None:
+def test_key_rotation_cannot_undo_a_logout(nodes: Cluster) -> None:
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
         django_app(client.tenant("acme"))
         from jeton.django import SessionStore
@@ -257,7 +258,7 @@ def test_a_new_key_brings_no_session_back(nodes: Cluster) -> None:
         others = [SessionStore(session.session_key) for _ in range(3)]
         assert {other[SESSION_KEY] for other in others} == {"alice"}
         for other in others:
-            # Requests of one page may do this at the same time.
+            # Several requests from one page may rotate the key concurrently.
             other.cycle_key()
         session = others[0]
         slow = SessionStore(session.session_key)
@@ -268,12 +269,13 @@ def test_a_new_key_brings_no_session_back(nodes: Cluster) -> None:
 
 
 @pytest.mark.parametrize("was_replaced", [False, True])
-def test_a_new_key_undoes_no_revocation(nodes: Cluster, was_replaced: bool) -> None:
+def test_key_rotation_cannot_undo_a_revocation(nodes: Cluster, was_replaced: bool) -> None:
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
         django_app(client.tenant("acme"))
         from jeton.django import SessionStore
 
-        session, name = SessionStore(), jeton.OpaqueToken().expose()
+        session = SessionStore()
+        name = jeton.OpaqueToken().expose()
         session[SESSION_KEY] = name
         session.create()
         slow = SessionStore(session.session_key)
@@ -286,7 +288,7 @@ def test_a_new_key_undoes_no_revocation(nodes: Cluster, was_replaced: bool) -> N
         assert SESSION_KEY not in SessionStore(slow.session_key)
 
 
-def test_logout_everywhere_ends_them(site: Site, nodes: Cluster) -> None:
+def test_log_out_ends_all_web_sessions(site: Site, nodes: Cluster) -> None:
     browser: dict[str, str] = {}
     name = jeton.OpaqueToken().expose()
     site.visit(f"/login?as={name}", browser)
@@ -312,18 +314,19 @@ def test_a_cookie_of_flask_follows_its_settings(nodes: Cluster) -> None:
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
         app = flask_app(client.tenant("acme"))
         app.config.update(SESSION_COOKIE_SECURE=True, SESSION_COOKIE_PARTITIONED=True)
-        site, browser = ThreadedSite(app), dict[str, str]()
+        site = ThreadedSite(app)
+        browser = dict[str, str]()
         given = []
         for action in ("login?as=alice", "me", "remember", "me"):
-            answer = site.ask(f"/{action}", browser)
-            browser |= answer.cookies
-            given.append(answer.headers.get("set-cookie", ""))
-        assert ["Partitioned" in it for it in given] == [True, False, True, False]
-        assert ["Expires" in it for it in given] == [False, False, True, False]
+            response = site.ask(f"/{action}", browser)
+            browser |= response.cookies
+            given.append(response.headers.get("set-cookie", ""))
+        assert ["Partitioned" in item for item in given] == [True, False, True, False]
+        assert ["Expires" in item for item in given] == [False, False, True, False]
         assert user(site.visit("/me", browser)) == "alice"
 
 
-def test_sessions_may_be_set_to_last_longer_than_they_can(
+def test_excessive_session_lifetime_is_capped(
     nodes: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:

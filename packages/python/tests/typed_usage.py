@@ -1,4 +1,4 @@
-"""Programs of users, for type checkers: never run."""
+"""Usage examples that are type-checked, but never run."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ async def asynchronous(token: str) -> None:
         acme = client.tenant("acme")
         if issued := await acme.refresh(token, "web"):
             respond(issued.token.expose())
-        answer = await acme.get_family(b"", at_least=3)
-        if isinstance(answer, jeton.Refusal):
-            respond(answer.message)
+        response = await acme.get_family(b"", at_least=3)
+        if isinstance(response, jeton.Refusal):
+            respond(response.message)
         else:
-            respond(answer.subject)
+            respond(response.subject)
         respond(jeton.unwrap(await acme.consume("code", "k")).value.decode())
         async for family in acme.list_families(subject="alice"):
             respond(family.client)

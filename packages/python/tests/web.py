@@ -1,4 +1,4 @@
-"""Web servers on loopback, and browsers that go there."""
+"""Runs test web servers on loopback."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SERVERS = Path(__file__).parent / "servers"
 
 @contextmanager
 def script(name: str, port: int, *arguments: str, log: Path) -> Iterator[None]:
-    """A process of one of the servers beside this file, once its port is open."""
+    """Starts a script from `servers/`, and waits until its port is open."""
     command = [sys.executable, str(SERVERS / name), str(port), *arguments]
     with log.open("ab") as output:
         process = subprocess.Popen(command, stdout=output, stderr=output, stdin=subprocess.DEVNULL)
@@ -39,7 +39,7 @@ def script(name: str, port: int, *arguments: str, log: Path) -> Iterator[None]:
 
 @contextmanager
 def serving(app: Any) -> Iterator[str]:
-    """The address of an ASGI application, which runs in a thread."""
+    """Serves an ASGI application in a thread, and yields its URL."""
     import uvicorn
 
     with socket.create_server(("127.0.0.1", 0), backlog=256) as listener:
@@ -55,7 +55,7 @@ def serving(app: Any) -> Iterator[str]:
 
 @contextmanager
 def answering(answer: Callable[[str, bytes], bytes]) -> Iterator[str]:
-    """The address of a server whose answers, as JSON, a function makes of path and body."""
+    """Serves the JSON that a function returns for each path and body, and yields the URL."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -71,7 +71,7 @@ def answering(answer: Callable[[str, bytes], bytes]) -> Iterator[str]:
             self.wfile.write(content)
 
         def log_message(self, format: str, *args: object) -> None:
-            """Says nothing."""
+            """Suppresses request logging."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     thread = threading.Thread(target=server.serve_forever)

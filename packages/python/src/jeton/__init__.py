@@ -7,11 +7,11 @@ async with jeton.Client("10.0.0.1:7401, 10.0.0.2:7401") as client:
         respond(issued.token.expose())
 ```
 
-`jeton.sync` has the same for threads. An answer that is a "no" is a `Refusal`, and false; no
-answer at all is an exception, an `Error`.
+`jeton.sync` provides a blocking client. If the cluster refuses a call, the call returns a falsy
+`Refusal`. If the call fails, it raises an `Error`.
 """
 
-from jeton._operations.asker import Listing
+from jeton._operations.base import Listing
 from jeton._operations.families import Code, IdempotencyKey, Refreshed
 from jeton._transport.identity import Tls
 from jeton._version import __version__

@@ -1,4 +1,4 @@
-"""The rules that adapters share: whose fault a refusal is, and how long anything can last."""
+"""Refusal handling and lifetime limits shared by the framework adapters."""
 
 from __future__ import annotations
 
@@ -13,27 +13,27 @@ LIFETIME_MAX = 400 * 86_400
 """The longest lifetime that the cluster accepts, in seconds."""
 
 
-def accepted(answer: T | Refusal | Superseded) -> T | None:
-    """The answer of a strict tenant. None: `invalid_grant`, the user has to sign in again.
+def accepted(result: T | Refusal | Superseded) -> T | None:
+    """Returns a successful result, or None if the adapter should respond with `invalid_grant`.
 
-    Raises `Refused` for a limit of the cluster, which signing in again doesn't cure.
+    Raises `Refused` if a cluster limit was reached, because signing in again would not help.
     """
-    if isinstance(answer, Refusal) and answer.code is RefusalCode.LIMIT_REACHED:
-        raise Refused(answer)
-    return None if isinstance(answer, (Refusal, Superseded)) else answer
+    if isinstance(result, Refusal) and result.code is RefusalCode.LIMIT_REACHED:
+        raise Refused(result)
+    return None if isinstance(result, (Refusal, Superseded)) else result
 
 
 def is_replayed(code: Record, grace: float) -> bool:
-    """Whether a code was exchanged so long ago that this is no client that asks twice."""
+    """Returns whether a code was consumed too long ago for this request to be a retry."""
     return code.consumed_at is not None and time() - code.consumed_at.timestamp() >= grace
 
 
-def shortened(duration: Seconds) -> float:
-    """Applications may be set to more than the cluster accepts: ten years, for example."""
+def clamp_lifetime(duration: Seconds) -> float:
+    """Returns a duration in seconds, capped at the longest lifetime that the cluster accepts."""
     return min(ms(duration) / 1000, LIFETIME_MAX)
 
 
 def family_lifetimes(lifetime: Seconds | None, idle: Seconds | None) -> dict[str, Any]:
-    """The arguments of `create_family`. Without a lifetime, a family has the tenant's longest."""
-    is_longest = lifetime is None or shortened(lifetime) == LIFETIME_MAX
-    return {"lifetime": None if is_longest else lifetime, "idle": idle and shortened(idle)}
+    """Returns lifetime arguments for `create_family`. None selects the tenant's maximum."""
+    is_longest = lifetime is None or clamp_lifetime(lifetime) == LIFETIME_MAX
+    return {"lifetime": None if is_longest else lifetime, "idle": idle and clamp_lifetime(idle)}

@@ -1,4 +1,4 @@
-"""The clock that leases and views go by."""
+"""The monotonic clock for lease expiry and view staleness."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import time
 
 
 def uptime() -> float:
-    """Seconds since some moment, with those during which the machine was suspended.
+    """Returns monotonic seconds, including time during which the machine was suspended.
 
-    Other machines continued meanwhile: a lease may have ended, and tokens may be revoked. Without
-    `CLOCK_BOOTTIME`, it depends on the system whether suspended time counts.
+    Leases expire and tokens are revoked during that time, too. Without `CLOCK_BOOTTIME`, whether
+    suspended time counts depends on the operating system.
     """
     if hasattr(time, "CLOCK_BOOTTIME"):
         return time.clock_gettime(time.CLOCK_BOOTTIME)

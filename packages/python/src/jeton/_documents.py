@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Keys = bytes | str | Sequence[bytes | str]
-"""The key of a storage, or the new one and those that it replaces: the first stores, all read."""
+"""An encryption key, or a list for key rotation: the first key encrypts, and all keys decrypt."""
 
-_GONE = (
+_ABSENT_CODES = (
     RefusalCode.NOT_FOUND,
     RefusalCode.REVOKED,
     RefusalCode.EXPIRED,
@@ -29,41 +29,44 @@ _GONE = (
 
 
 def secrets(keys: Keys) -> list[bytes]:
-    """The keys of a storage: at least 16 random bytes each. Raises `InvalidRequest`."""
-    given: list[Any] = list(keys) if is_list(keys) else [keys]
-    return [long_enough(key, "key") for key in given or [b""]]
+    """Returns the keys as a list. Raises `InvalidRequest` if a key has fewer than 16 bytes."""
+    key_list: list[Any] = list(keys) if is_list(keys) else [keys]
+    return [long_enough(key, "key") for key in key_list or [b""]]
 
 
 def seal(
     tenant: Sealer, kind: str, key: str | bytes, value: Mapping[str, Any], opener: Secret
 ) -> bytes:
-    """A document as a record's value."""
+    """Serializes and encrypts a document for use as a record's value."""
     return tenant.seal_value(kind, key, json.dumps(value).encode(), [opener])
 
 
-def opened(
+def open_document(
     tenant: Sealer, kind: str, key: str | bytes, record: Record, opener: Secret, *older: Secret
 ) -> dict[str, Any]:
-    """The document that a record has. Raises `SealError` if none of the secrets opens it."""
+    """Decrypts and parses a record's value. Raises `SealError` if no secret matches."""
     try:
         value: dict[str, Any] = json.loads(tenant.open_value(kind, key, record.value, opener))
     except SealError:
         if not older:
             raise
-        return opened(tenant, kind, key, record, *older)
+        return open_document(tenant, kind, key, record, *older)
     return value
 
 
-def found(answer: T | Refusal) -> T | None:
-    """A record that was read or changed. None: there is none, or what it belonged to has ended."""
-    if not isinstance(answer, Refusal):
-        return answer
-    if answer.code in _GONE:
+def result_or_none(result: T | Refusal) -> T | None:
+    """Returns the result, or None if the record is missing, expired, revoked or suspended.
+
+    Raises `Refused` for any other refusal.
+    """
+    if not isinstance(result, Refusal):
+        return result
+    if result.code in _ABSENT_CODES:
         return None
-    raise Refused(answer)
+    raise Refused(result)
 
 
 def has_ended(family: Family) -> bool:
-    """Whether it has ended for good. A suspended family must still be found, to be revoked."""
-    by = None if family.dead is None else family.dead.revoked
-    return not family.is_active and (by is None or by.cause != Cause.SUSPENSION)
+    """Returns whether a family has ended permanently. A suspended family can still be revoked."""
+    revocation = None if family.dead is None else family.dead.revoked
+    return not family.is_active and (revocation is None or revocation.cause != Cause.SUSPENSION)

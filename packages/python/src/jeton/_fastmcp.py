@@ -1,8 +1,8 @@
-"""What FastMCP's OAuth proxy needs with several replicas. It has no public hooks for either.
+"""Patches FastMCP's OAuth proxy to work with several replicas.
 
-It refreshes a user's upstream token at its token endpoint, and also while it checks a request. Only
-the latter has a lock, and only within one process. It also treats a storage that fails during that
-check as a user who isn't logged in.
+The proxy refreshes upstream tokens at its token endpoint and while authenticating requests. Only
+the second path takes a lock, and that lock is process-local. The proxy also treats a storage
+failure during authentication as a logged-out user. No public hook changes either behaviour.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from jeton.tenant import Tenant
 from jeton.tokens import digest
 
 _failures: ContextVar[list[Error]] = ContextVar("jeton.fastmcp")
-"""The errors that FastMCP has caught during the check of this request."""
-patience: ContextVar[float | None] = ContextVar("jeton.patience", default=None)
-"""The timeout of the store's calls. During a refresh, giving up would lose the new token."""
+"""Errors that FastMCP swallowed while authenticating the current request."""
+storage_timeout: ContextVar[float | None] = ContextVar("jeton.patience", default=None)
+"""Overrides the store's timeout during a refresh, when a timeout would lose the new token."""
 
 
 @contextmanager
-def noting_failures() -> Iterator[None]:
-    """Notes an error for the check that is running, if there is one."""
+def record_failures() -> Iterator[None]:
+    """Records an `Error` for the request being authenticated, if any, and re-raises it."""
     try:
         yield
     except Error as error:
@@ -38,19 +38,20 @@ def noting_failures() -> Iterator[None]:
 
 
 def replicate(proxy: Any, tenant: Tenant) -> None:
-    """Makes all replicas share one lock for each upstream token, and fail if their storage does."""
-    load, exchange = proxy.load_access_token, proxy.exchange_refresh_token
+    """Makes replicas share one lock per upstream token, and propagate storage failures."""
+    load = proxy.load_access_token
+    exchange = proxy.exchange_refresh_token
 
     @asynccontextmanager
     async def lock(token_id: str) -> AsyncIterator[None]:
-        with noting_failures():
+        with record_failures():
             lease = unwrap(await tenant.acquire(f"fastmcp/{digest(token_id).hex()}", wait=TIMEOUT))
-            before = patience.set(max(60.0, tenant._seconds(None)))
+            before = storage_timeout.set(max(60.0, tenant._timeout_seconds(None)))
             try:
                 # Once the exchange has begun, it continues even if the lease is lost.
                 yield
             finally:
-                patience.reset(before)
+                storage_timeout.reset(before)
                 await give_back(lease)
 
     async def load_or_fail(token: str) -> Any:
@@ -61,7 +62,7 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
             raise failures[0]
         return found
 
-    async def exchange_in_turn(client: Any, refresh_token: Any, scopes: list[str]) -> Any:
+    async def exchange_with_lock(client: Any, refresh_token: Any, scopes: list[str]) -> Any:
         # FastMCP has found this token in its storage, so it is one of its JWTs.
         claims = json.loads(urlsafe_b64decode(refresh_token.token.split(".")[1] + "=="))
         mapping = await proxy._jti_mapping_store.get(key=claims["jti"])
@@ -70,4 +71,4 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
 
     proxy._get_refresh_lock = lock
     proxy.load_access_token = load_or_fail
-    proxy.exchange_refresh_token = exchange_in_turn
+    proxy.exchange_refresh_token = exchange_with_lock

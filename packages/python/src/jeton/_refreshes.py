@@ -1,11 +1,11 @@
-"""Refreshes of one's own authorization server: each is done once, and its answer repeated safely.
+"""Makes refreshes idempotent for an authorization server that stores its own tokens.
 
-A server that rotates refresh tokens logs users out if two tabs refresh at once, or if a phone loses
-the answer. Here the first caller with a token has the server refresh it. Callers that present the
-same token within its grace, as the same client, with the same key, and for the same scope and
-resource, get the same answer. After that the server sees a used token, and treats it as stolen.
+A server that rotates refresh tokens logs users out if two tabs refresh at once, or if a response is
+lost. This module forwards only the first request for a token. Requests within the grace period get
+the same response if their client, key, scope and resource match. Later requests reach the server,
+which treats the spent token as stolen.
 
-It is a single flight, and the cluster can't read its result:
+Each refresh is a single flight with an encrypted result:
 
 ```text
  lock    `refresh/` and the token's digest in hexadecimal digits
@@ -13,7 +13,7 @@ It is a single flight, and the cluster can't read its result:
          sealed under the token
 ```
 
-Clients in other languages keep the same: `conformance/vectors/refresh-answers.json`.
+All client libraries use this format: see `conformance/vectors/refresh-answers.json`.
 """
 
 from __future__ import annotations
@@ -36,68 +36,72 @@ if TYPE_CHECKING:
     from jeton.tenant import Tenant
 
 GRACE = 30.0
-"""How long an answer is repeated."""
+"""Default number of seconds for which a response is replayed."""
 _GRACE_MAX = 3600.0
 TIMEOUT = 20.0
-"""How long a caller waits for another one's answer, and for its own to be stored."""
+"""Timeout in seconds for awaiting another caller's response, and for storing a response."""
 FORM_BYTES_MAX = 64 * 1024
-"""The longest request that is looked at."""
+"""Maximum size of a request body that the middleware parses."""
 
 Answer = dict[str, Any]
-"""A token endpoint's answer (RFC 6749 section 5.1)."""
+"""A token endpoint's response (RFC 6749 section 5.1)."""
 Response = tuple[int, list[tuple[str, str]], bytes]
 """Status, headers and body."""
 
 _HEADERS = {"content-type": "application/json", "cache-control": "no-store", "pragma": "no-cache"}
-_USED_WORDS = "this refresh token was used by another client, or for another key, scope or resource"
-_USED = {"error": "invalid_grant", "error_description": _USED_WORDS}
+_MISMATCH_DESCRIPTION = (
+    "this refresh token was used by another client, or for another key, scope or resource"
+)
+_MISMATCH_ERROR = {"error": "invalid_grant", "error_description": _MISMATCH_DESCRIPTION}
 
 
 @dataclass(frozen=True, slots=True)
-class Presented:
+class PresentedRefresh:
     """A refresh token, and the client that presents it."""
 
     token: str = field(repr=False)
     client: str
     """The client, as the server has authenticated it."""
     key: str = ""
-    """The thumbprint of the key that the client has proved to have. Empty: none."""
+    """The thumbprint of the client's proof-of-possession key, or empty."""
     asked: str | None = None
-    """What the request asks for: see `asked_in`. None: that is not known."""
+    """The requested scopes and resources in canonical form, or None if unknown."""
 
     @property
     def secret(self) -> str:
-        """Seals the answer. Anybody can present a token that is too short for a single flight."""
+        """The response's encryption secret: the token, padded to the minimum length."""
         return self.token.ljust(16, "\0")
 
     @property
     def lock(self) -> str:
-        """Under which it is refreshed."""
+        """The name of the lock that serializes refreshes of this token."""
         return f"refresh/{digest(self.secret).hex()}"
 
-    def result(self, answer: Mapping[str, Any]) -> bytes:
-        """What is kept of an answer."""
+    def result(self, response: Mapping[str, Any]) -> bytes:
+        """Serializes a response together with the client, key and scope that it belongs to."""
         key = {"key": self.key} if self.key else {}
-        asked = {} if self.asked is None else {"asked": self.asked}
-        value = {"client": self.client, **key, **asked, "answer": dict(answer)}
+        request = {} if self.asked is None else {"asked": self.asked}
+        value = {"client": self.client, **key, **request, "answer": dict(response)}
         return json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=str).encode()
 
-    def answer_in(self, result: bytes) -> Answer | None:
-        """The answer that was kept. None: it was for another client, key, scope or resource."""
-        kept = json.loads(result)
-        is_same = (kept["client"], kept.get("key", "")) == (self.client, self.key)
-        asks_same = self.asked is None or kept.get("asked", self.asked) == self.asked
-        return kept["answer"] if is_same and asks_same else None
+    def stored_response(self, result: bytes) -> Answer | None:
+        """Returns the stored response, or None if client, key, scope or resource differ."""
+        stored = json.loads(result)
+        is_same = (stored["client"], stored.get("key", "")) == (self.client, self.key)
+        asks_same = self.asked is None or stored.get("asked", self.asked) == self.asked
+        return stored["answer"] if is_same and asks_same else None
 
 
-def asked_in(form: Mapping[str, str]) -> str:
-    """The scopes and resources that a form asks for, as one text in which order is no matter."""
+def canonical_scope(form: Mapping[str, str]) -> str:
+    """Returns a form's scopes and resources as a sorted, canonical string."""
     names = ("resource", "scope")
-    return " ".join(sorted(f"{name}={it}" for name in names for it in form.get(name, "").split()))
+    return " ".join(
+        sorted(f"{name}={item}" for name in names for item in form.get(name, "").split())
+    )
 
 
 class Refreshes:
-    """Does each refresh of a tenant once, and repeats its answer within `grace`."""
+    """Executes each refresh once, and replays its response within `grace`."""
 
     def __init__(
         self, tenant: Tenant, grace: Seconds = GRACE, timeout: Seconds | None = None
@@ -105,58 +109,70 @@ class Refreshes:
         self._tenant = tenant
         self._grace = ms(grace) / 1000
         if not 0 < self._grace <= _GRACE_MAX:
-            words = f"is {self._grace} s: give more than nothing, and at most an hour"
-            raise invalid("grace", words)
-        self._timeout = TIMEOUT if timeout is None else tenant._seconds(timeout)
+            message = f"is {self._grace} s: it must be positive, and at most an hour"
+            raise invalid("grace", message)
+        self._timeout = TIMEOUT if timeout is None else tenant._timeout_seconds(timeout)
 
-    async def join(self, shown: Presented) -> Lease | bytes:
-        """The result that a token has got, or the lock: then the server refreshes it now."""
-        secret = encoded(shown.secret)
+    async def join(self, presented: PresentedRefresh) -> Lease | bytes:
+        """Returns the token's stored result, or a lease if this caller must refresh the token."""
+        secret = encoded(presented.secret)
         found = await flight.join(
-            self._tenant, shown.lock, secret, ttl=TTL, after=0, timeout=self._timeout
+            self._tenant, presented.lock, secret, ttl=TTL, after=0, timeout=self._timeout
         )
         return found if isinstance(found, Lease) else found.result
 
-    async def land(self, shown: Presented, lease: Lease, answer: Mapping[str, Any]) -> None:
-        """Stores the answer for callers that present the token again."""
-        secret, result = encoded(shown.secret), shown.result(answer)
+    async def land(
+        self, presented: PresentedRefresh, lease: Lease, response: Mapping[str, Any]
+    ) -> None:
+        """Stores the response for callers that present the token again."""
+        secret = encoded(presented.secret)
+        result = presented.result(response)
         await flight.land(self._tenant, lease, secret, result, self._grace, self._timeout)
 
     async def answer(
-        self, shown: Presented, refresh: Callable[[], Awaitable[Mapping[str, Any] | None]]
+        self,
+        presented: PresentedRefresh,
+        refresh: Callable[[], Awaitable[Mapping[str, Any] | None]],
     ) -> Answer | None:
         """See `Tenant.answer_refresh`."""
-        found = await self.join(shown)
+        found = await self.join(presented)
         if not isinstance(found, Lease):
-            return shown.answer_in(found)
+            return presented.stored_response(found)
         lease = found
 
-        async def whole() -> Answer | None:
+        async def refresh_and_publish() -> Answer | None:
             try:
                 if (answer := await refresh()) is None:
                     return None
-                await self.land(shown, lease, answer)
+                await self.land(presented, lease, answer)
                 return dict(answer)
             finally:
                 await give_back(lease)
 
         core = self._tenant._core
-        # Threads can't be interrupted, and may hold what only they can use.
-        return await (core.state.shelter.run(whole, inf) if core.runtime.loop() else whole())
+        # Blocking callers cannot be cancelled, and may rely on thread-local state.
+        return await (
+            core.state.shelter.run(refresh_and_publish, inf)
+            if core.runtime.loop()
+            else refresh_and_publish()
+        )
 
     async def respond(
-        self, shown: Presented, endpoint: Callable[[], Awaitable[tuple[int, bytes]]]
+        self, presented: PresentedRefresh, endpoint: Callable[[], Awaitable[tuple[int, bytes]]]
     ) -> Response | None:
-        """The same over HTTP. None: `endpoint` was called, and its own response is to be sent."""
+        """Handles an HTTP refresh.
+
+        Returns None if `endpoint` ran and its response should be sent.
+        """
         is_called = False
 
         async def refresh() -> Answer | None:
             nonlocal is_called
             is_called = True
-            return _tokens(*await endpoint())
+            return _parse_token_response(*await endpoint())
 
         try:
-            answer = await self.answer(shown, refresh)
+            response = await self.answer(presented, refresh)
         except Error as error:
             # The endpoint's own errors are passed on.
             if is_called:
@@ -165,30 +181,30 @@ class Refreshes:
             return _response(503, {"error": "temporarily_unavailable"})
         if is_called:
             return None
-        return _response(400, _USED) if answer is None else _response(200, answer)
+        return _response(400, _MISMATCH_ERROR) if response is None else _response(200, response)
 
 
 @dataclass(frozen=True, slots=True)
 class TokenRequest:
-    """A request for a refresh, whose client is to be authenticated."""
+    """A refresh request, as passed to the `authenticate` callback."""
 
     headers: Mapping[str, str] = field(repr=False)
-    """By their names in lower case."""
+    """HTTP headers, keyed by lowercase name."""
     form: Mapping[str, str] = field(repr=False)
-    """The parameters in its body. Several values of `resource` are joined by spaces."""
+    """The form parameters. Multiple `resource` values are joined by spaces."""
     native: Any = field(repr=False)
-    """The scope of ASGI, or the environment of WSGI."""
+    """The ASGI scope or the WSGI environment."""
 
-    def presented(self, who: str | tuple[str, str]) -> Presented:
-        """What was presented, by a client that is known now."""
+    def presented(self, who: str | tuple[str, str]) -> PresentedRefresh:
+        """Combines the request's token and scope with the authenticated client."""
         client, key = (who, "") if isinstance(who, str) else who
-        return Presented(self.form["refresh_token"], client, key, asked_in(self.form))
+        return PresentedRefresh(self.form["refresh_token"], client, key, canonical_scope(self.form))
 
 
 def refresh_request(headers: Mapping[str, str], body: bytes, native: Any) -> TokenRequest | None:
-    """A request that asks for a refresh. None: it asks for something else, or makes no sense.
+    """Parses a refresh request. Returns None for other grants and malformed requests.
 
-    What could be read in two ways is none: the server might refresh another token than this one.
+    Ambiguous requests also return None, because the server might read a different token from them.
     """
     kind = headers.get("content-type", "").partition(";")[0].strip().lower()
     if kind != "application/x-www-form-urlencoded":
@@ -199,24 +215,26 @@ def refresh_request(headers: Mapping[str, str], body: bytes, native: Any) -> Tok
         return None
     # RFC 8707 lets a client repeat this one parameter.
     if resources := [value for name, value in pairs if name == "resource"]:
-        pairs = [it for it in pairs if it[0] != "resource"] + [("resource", " ".join(resources))]
+        pairs = [pair for pair in pairs if pair[0] != "resource"] + [
+            ("resource", " ".join(resources))
+        ]
     form = dict(pairs)
     if len(form) != len(pairs) or form.get("grant_type") != "refresh_token":
         return None
     return TokenRequest(headers, form, native) if form.get("refresh_token") else None
 
 
-def _tokens(status: int, body: bytes) -> Answer | None:
-    """The answer that a server has given. None: it has refused, or failed."""
+def _parse_token_response(status: int, body: bytes) -> Answer | None:
+    """Parses a successful token response. Returns None for any other response."""
     if status != 200:
         return None
     try:
-        answer = json.loads(body)
+        response = json.loads(body)
     except ValueError:
         return None
-    return answer if isinstance(answer, dict) and "access_token" in answer else None
+    return response if isinstance(response, dict) and "access_token" in response else None
 
 
-def _response(status: int, answer: Answer) -> Response:
-    body = json.dumps(answer).encode()
+def _response(status: int, response: Answer) -> Response:
+    body = json.dumps(response).encode()
     return status, [*_HEADERS.items(), ("content-length", str(len(body)))], body

@@ -1,13 +1,12 @@
-"""Everything that clients seal, and only clients can open.
+"""Client-side encryption (sealing) of values that the cluster must not read.
 
 ```text
  key  = HKDF-SHA256(secret, salt = context, info) (32)
  seal = nonce (24) ‖ XChaCha20-Poly1305(key, nonce, aad, plain)
 ```
 
-What is sealed differs by its secret, context and info: `docs/reference/seal.md`, `records.md` and
-`locks.md` of the repository have layouts and vectors. Lengths stand before texts, so that no two
-places share their bytes.
+Each use has its own secret, context and info. See `docs/reference/seal.md`, `records.md` and
+`locks.md` for layouts and test vectors. Strings are length-prefixed, so contexts are unambiguous.
 """
 
 from __future__ import annotations
@@ -29,14 +28,14 @@ KEY_BYTES = 32
 _TAG_BYTES = 16
 _WRAP_BYTES = NONCE_BYTES + KEY_BYTES + _TAG_BYTES
 OPENERS_MAX = 9
-"""A record's own key and its index keys."""
+"""Maximum openers per record: one for its key, and one for each index key."""
 
-_CONSTANTS = struct.unpack("<4I", b"expand 32-byte k")
-_WORD = (1 << 32) - 1
+_CHACHA_CONSTANTS = struct.unpack("<4I", b"expand 32-byte k")
+_UINT32_MASK = (1 << 32) - 1
 
 
-def draw(size: int) -> bytes:
-    """Random bytes: all secrets, names and nonces are from here."""
+def random_bytes(size: int) -> bytes:
+    """Returns secure random bytes. All secrets, IDs and nonces come from this function."""
     return os.urandom(size)
 
 
@@ -46,31 +45,29 @@ def derive(secret: bytes, context: bytes, info: bytes) -> bytes:
 
 
 def hchacha20(key: bytes, nonce: bytes) -> bytes:
-    """The key that XChaCha20 makes of a key and the first 16 bytes of a nonce.
+    """Derives the XChaCha20 subkey from a key and the first 16 bytes of a nonce.
 
-    It is the state of ChaCha20 after its rounds. A block of ChaCha20 is that state
-    plus the one it began with, whose first and last rows are known here: what is
-    left after taking them away is it.
+    The subkey is the first and last row of the ChaCha20 state after its rounds. A keystream block
+    is that state plus the initial state, so subtracting the known initial rows recovers the subkey.
     """
     block = Cipher(ChaCha20(key, nonce), mode=None).encryptor().update(bytes(64))
-    words = struct.unpack("<16I", block)
-    rows = zip(words[:4] + words[12:], _CONSTANTS + struct.unpack("<4I", nonce), strict=True)
-    return struct.pack("<8I", *[(after - before) & _WORD for after, before in rows])
+    message = struct.unpack("<16I", block)
+    rows = zip(
+        message[:4] + message[12:], _CHACHA_CONSTANTS + struct.unpack("<4I", nonce), strict=True
+    )
+    return struct.pack("<8I", *[(after - before) & _UINT32_MASK for after, before in rows])
 
 
 def encrypt(key: bytes, nonce: bytes, plain: bytes, aad: bytes) -> bytes:
-    """XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha-03): the nonce, and what it encrypts."""
+    """Returns the nonce and the XChaCha20-Poly1305 ciphertext (draft-irtf-cfrg-xchacha-03)."""
     cipher = ChaCha20Poly1305(hchacha20(key, nonce[:16]))
     return nonce + cipher.encrypt(b"\0\0\0\0" + nonce[16:], plain, aad)
 
 
 def decrypt(key: bytes, sealed: bytes, aad: bytes) -> bytes:
-    """Opens what `encrypt` made.
-
-    Raises `SealError`.
-    """
+    """Authenticates and decrypts a sealed value. Raises `SealError` on failure."""
     if len(sealed) < NONCE_BYTES + _TAG_BYTES:
-        raise SealError("this is no seal: it is too short")
+        raise SealError("the sealed value is too short")
     nonce = sealed[:NONCE_BYTES]
     cipher = ChaCha20Poly1305(hchacha20(key, nonce[:16]))
     try:
@@ -82,12 +79,12 @@ def decrypt(key: bytes, sealed: bytes, aad: bytes) -> bytes:
 
 
 def text(value: str) -> bytes:
-    """A text with its length before it."""
+    """Encodes a string as UTF-8 with a two-byte length prefix."""
     data = encoded(value)
     return len(data).to_bytes(2, "big") + data
 
 
-def _versioned(seal: bytes, version: int) -> bytes:
+def _strip_version(seal: bytes, version: int) -> bytes:
     if seal[:1] != bytes([version]):
         found = seal[0] if seal else "none"
         raise SealError(f"the seal has version {found}, this client knows {version} here")
@@ -96,59 +93,60 @@ def _versioned(seal: bytes, version: int) -> bytes:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Seal:
-    """How one token's successor, or one flight's result, is sealed."""
+    """Encryption parameters for a token's successor or a single flight's result."""
 
     version: int
     key: bytes
     aad: bytes
 
     def close(self, plain: bytes) -> bytes:
-        """Seals it."""
-        return bytes([self.version]) + encrypt(self.key, draw(NONCE_BYTES), plain, self.aad)
+        """Encrypts `plain` with a random nonce, and prepends the format version."""
+        return bytes([self.version]) + encrypt(self.key, random_bytes(NONCE_BYTES), plain, self.aad)
 
     def open(self, sealed: bytes) -> bytes:
-        """Opens what `close` made. Raises `SealError`."""
-        return decrypt(self.key, _versioned(sealed, self.version), self.aad)
+        """Authenticates and decrypts a sealed value. Raises `SealError` on failure."""
+        return decrypt(self.key, _strip_version(sealed, self.version), self.aad)
 
 
 def native(tenant: str, family: bytes, generation: int, client: str, secret: bytes) -> Seal:
-    """For a successor's secret, under that of the presented token."""
+    """Returns the seal for a native successor, keyed by the presented token's secret."""
     context = text(tenant) + family + generation.to_bytes(8, "big")
     return Seal(1, derive(secret, context, b"jeton/seal/1"), context + text(client))
 
 
 def opaque(tenant: str, digest: bytes, client: str, presented: bytes) -> Seal:
-    """For a successor's text, under the presented one."""
+    """Returns the seal for an opaque successor, keyed by the presented token."""
     context = text(tenant) + digest
     return Seal(2, derive(presented, context, b"jeton/seal/2"), context + text(client))
 
 
 def flight(tenant: str, lock: str, fence: int, secret: bytes) -> Seal:
-    """For the result of a single flight, under its secret."""
+    """Returns the seal for a single flight's result, keyed by the flight's secret."""
     context = text(tenant) + text(lock)
     return Seal(1, derive(secret, context, b"jeton/flight/1"), context + fence.to_bytes(8, "big"))
 
 
 def seal_record(context: bytes, openers: list[bytes], plain: bytes, random: bytes) -> bytes:
-    """Seals a record's value for the holders of its openers.
+    """Encrypts a record's value with a data key, and wraps that key for each opener.
 
-    `random` has a data key, and a nonce for each opener and the value.
+    `random` contains the data key, one nonce per opener, and the value's nonce.
     """
-    data_key, nonces = random[:KEY_BYTES], random[KEY_BYTES:]
+    data_key = random[:KEY_BYTES]
+    nonces = random[KEY_BYTES:]
     sealed = bytearray((1, len(openers)))
-    for place, opener in enumerate(openers):
-        nonce = nonces[place * NONCE_BYTES : (place + 1) * NONCE_BYTES]
+    for index, opener in enumerate(openers):
+        nonce = nonces[index * NONCE_BYTES : (index + 1) * NONCE_BYTES]
         sealed += encrypt(derive(opener, context, b"jeton/record/1"), nonce, data_key, context)
     sealed += encrypt(data_key, nonces[-NONCE_BYTES:], plain, context)
     return bytes(sealed)
 
 
 def open_record(context: bytes, opener: bytes, sealed: bytes) -> bytes:
-    """Opens what `seal_record` made."""
-    rest = _versioned(sealed, 1)
+    """Authenticates and decrypts a sealed value. Raises `SealError` on failure."""
+    rest = _strip_version(sealed, 1)
     wraps = rest[0] * _WRAP_BYTES if rest else 0
     if len(rest) < 1 + wraps + NONCE_BYTES + _TAG_BYTES:
-        raise SealError(f"this is no sealed value: it has {len(sealed)} bytes")
+        raise SealError(f"the sealed value is too short: it has {len(sealed)} bytes")
     key = derive(opener, context, b"jeton/record/1")
     for at in range(1, 1 + wraps, _WRAP_BYTES):
         try:

@@ -1,4 +1,4 @@
-"""Concurrent equal calls of one process share one request."""
+"""Coalesces identical concurrent calls within a process into one request."""
 
 from __future__ import annotations
 
@@ -14,41 +14,41 @@ T = TypeVar("T")
 
 
 @dataclass(slots=True)
-class _Question:
-    over: Signal
-    answers: list[Any] = field(default_factory=list)
-    """The answer, unless the work has failed."""
+class _InFlightCall:
+    done: Signal
+    results: list[Any] = field(default_factory=list)
+    """Contains the result once the call has succeeded."""
 
 
 class Sharing:
-    """The requests that are under way, by the keys of their calls."""
+    """Tracks in-flight calls by key."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._questions: dict[Hashable, _Question] = {}
+        self._in_flight: dict[Hashable, _InFlightCall] = {}
 
     async def share(
         self, key: Hashable, work: Callable[[], Awaitable[T]], timeout: float
     ) -> tuple[T, bool]:
-        """The answer to `work`, which one of all concurrent callers with the same key runs.
+        """Runs `work` once for all concurrent callers with the same key.
 
-        Also returns whether another caller ran it. Only that caller gets a failure: the next one
-        tries.
+        Returns the result, and whether another caller produced it. An exception reaches only the
+        caller that ran `work`, and the next waiter then retries.
         """
         deadline = monotonic() + timeout
         while True:
-            own = _Question(self._runtime.signal())
-            question = self._questions.setdefault(key, own)
-            if question is own:
+            own = _InFlightCall(self._runtime.signal())
+            call = self._in_flight.setdefault(key, own)
+            if call is own:
                 try:
-                    own.answers.append(await work())
-                    return own.answers[0], False
+                    own.results.append(await work())
+                    return own.results[0], False
                 finally:
-                    del self._questions[key]
-                    own.over.set()
-            if not await question.over.wait(deadline - monotonic()):
-                error = DeadlineExceeded("the deadline passed while another caller was asking")
+                    del self._in_flight[key]
+                    own.done.set()
+            if not await call.done.wait(deadline - monotonic()):
+                error = DeadlineExceeded("the deadline passed while waiting for an identical call")
                 error.outcome_known = False
                 raise error
-            if question.answers:
-                return question.answers[0], True
+            if call.results:
+                return call.results[0], True

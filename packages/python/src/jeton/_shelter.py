@@ -1,14 +1,8 @@
-"""Work that has to be finished: another server has answered, and only this process has the answer.
+"""Shields work from cancellation, such as saving a token that exists only in this process.
 
-| what ends | what becomes of the work |
-|---|---|
-| its caller, by a deadline or interrupted | it continues |
-| the client, by `close` | that waits for it |
-| the event loop, as `asyncio.run` ends it | so does that |
-| the interpreter | it waits for threads |
-| the process, by SIGTERM | that is put off, unless the program handles SIGTERM by itself |
-
-None of them waits for longer than `PATIENCE`.
+Shielded work continues if its caller times out or is cancelled. `Client.close`, the end of
+`asyncio.run` and interpreter exit all wait for it. SIGTERM is deferred, unless the program has its
+own handler. Each of these waits is limited to `SHUTDOWN_TIMEOUT`.
 """
 
 from __future__ import annotations
@@ -22,13 +16,13 @@ from contextlib import suppress
 from time import monotonic, sleep
 from typing import Any, TypeVar
 
-from jeton._transport.runtime import PATIENCE, Runtime, Signal
+from jeton._transport.runtime import SHUTDOWN_TIMEOUT, Runtime, Signal
 from jeton.errors import DeadlineExceeded
 
 T = TypeVar("T")
 
 _unfinished: set[Signal] = set()
-"""Of all shelters of this process."""
+"""Completion signals of all shielded work in this process."""
 
 
 class Shelter:
@@ -41,17 +35,17 @@ class Shelter:
     async def run(
         self,
         work: Callable[[], Coroutine[Any, Any, T]],
-        seconds: float = PATIENCE,
+        seconds: float = SHUTDOWN_TIMEOUT,
         late: Callable[[T], Coroutine[Any, Any, None]] | None = None,
     ) -> T:
-        """The result of work that continues to its end, even if its caller is interrupted.
+        """Runs `work` to completion, even if the caller is cancelled, and returns its result.
 
-        Raises `DeadlineExceeded` if it takes longer. A later result is passed to `late`.
+        Raises `DeadlineExceeded` after `seconds`. A result that arrives later is passed to `late`.
         """
         done = self._runtime.signal()
         outcome: Future[T] = Future()
 
-        async def whole() -> None:
+        async def run_and_report() -> None:
             try:
                 result = await work()
             except BaseException as error:
@@ -69,13 +63,13 @@ class Shelter:
 
         self._unfinished.add(done)
         _unfinished.add(done)
-        self._runtime.start(whole, "jeton-shelter", lasting=True)
+        self._runtime.start(run_and_report, "jeton-shelter", shielded=True)
         try:
             await done.wait(seconds)
         finally:
             is_late = outcome.cancel()
         if is_late:
-            overdue = DeadlineExceeded("the deadline passed; the work goes on")
+            overdue = DeadlineExceeded("the deadline passed; the work continues in the background")
             overdue.outcome_known = False
             raise overdue
         if (error := outcome.exception()) is not None:
@@ -83,28 +77,28 @@ class Shelter:
         return outcome.result()
 
     async def settle(self) -> None:
-        """Waits until nothing is unfinished."""
-        end = monotonic() + PATIENCE
-        while (left := end - monotonic()) > 0 and (unfinished := list(self._unfinished)):
-            await unfinished[0].wait(left)
+        """Waits for all shielded work, for at most `SHUTDOWN_TIMEOUT`."""
+        end = monotonic() + SHUTDOWN_TIMEOUT
+        while (remaining := end - monotonic()) > 0 and (unfinished := list(self._unfinished)):
+            await unfinished[0].wait(remaining)
 
 
-_is_ending = False
+_is_terminating = False
 
 
-def put_off_termination() -> None:
-    """Has SIGTERM wait for what is unfinished, where it would end this process on the spot."""
-    # Only the main thread may ask for signals.
+def defer_sigterm() -> None:
+    """Installs a SIGTERM handler that waits for shielded work, unless a handler already exists."""
+    # Only the main thread can install signal handlers.
     with suppress(ValueError):
         if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
             signal.signal(signal.SIGTERM, _terminate)
 
 
 def _terminate(number: int, _: object) -> None:
-    """Ends this process: at once if nothing is unfinished, or at the second signal."""
-    global _is_ending
-    if _unfinished and not _is_ending:
-        _is_ending = True
+    """Terminates the process after shielded work finishes, or immediately on a second signal."""
+    global _is_terminating
+    if _unfinished and not _is_terminating:
+        _is_terminating = True
         threading.Thread(target=_terminate_later, name="jeton-ending", daemon=True).start()
     else:
         signal.signal(number, signal.SIG_DFL)
@@ -112,14 +106,14 @@ def _terminate(number: int, _: object) -> None:
 
 
 def _terminate_later() -> None:
-    end = monotonic() + PATIENCE
+    end = monotonic() + SHUTDOWN_TIMEOUT
     while _unfinished and monotonic() < end:
         sleep(0.01)
     os.kill(os.getpid(), signal.SIGTERM)
 
 
 def forked() -> None:
-    """What is unfinished is the other process's."""
-    global _is_ending
+    """Discards the parent's pending work after a fork."""
+    global _is_terminating
     _unfinished.clear()
-    _is_ending = False
+    _is_terminating = False

@@ -1,8 +1,7 @@
-"""Sessions of web applications, which a slow request can't bring back after a logout.
+"""Web session storage in which a slow request cannot undo a logout.
 
-A request reads a session, works for a while, and writes back what it has changed: nothing else, and
-only as long as there is that session. So it undoes neither a logout nor what other requests have
-changed meanwhile. What one of them has removed stays removed.
+A request writes back only the values it changed, and only if the session still exists. Changes and
+removals by concurrent requests are preserved.
 
 ```text
  record  kind `web/session`, key = digest of the cookie, value = {name: its JSON text},
@@ -10,7 +9,7 @@ changed meanwhile. What one of them has removed stays removed.
  root    the user: "log out everywhere" ends their sessions, too
 ```
 
-When another user logs in, the cookie changes: one that an attacker has planted is worth nothing.
+The cookie changes whenever the user does, which prevents session fixation.
 """
 
 from __future__ import annotations
@@ -20,20 +19,20 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from jeton import _documents as documents
-from jeton._adapters import LIFETIME_MAX, shortened
+from jeton._adapters import LIFETIME_MAX, clamp_lifetime
 from jeton.model import Refusal, RefusalCode, Roots, Seconds, unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import OpaqueToken, Secret
 from jeton.transactions import When
 
 _KIND = "web/session"
-_REPLACED = "web/replaced"
-"""Ids of sessions that continue under another one."""
-_IN_PROGRESS = 60.0
-"""The longest that a request takes."""
+_ROTATED_KIND = "web/replaced"
+"""The record kind that marks session IDs as rotated."""
+_REQUEST_DURATION_MAX = 60.0
+"""The assumed maximum duration of a request, in seconds."""
 
 Parts = Mapping[str, str]
-"""What a session holds: each value as a text."""
+"""A session's serialized values, by name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,14 +40,17 @@ class Session:
     """A session as a request has read it."""
 
     id: str = field(repr=False)
-    """What the cookie has."""
+    """The cookie's value."""
     version: int
     parts: Parts = field(repr=False)
     user: str
 
 
 class Values(dict[str, Any]):
-    """What an application sees of a session. A suspension hides it, so this notes a logout."""
+    """The application's session dictionary.
+
+    It records logouts explicitly, because a suspended session already appears empty.
+    """
 
     def __init__(
         self, cookie: str | None, read: Session | None, user: str, loads: Callable[[str], Any]
@@ -83,17 +85,17 @@ class Sessions:
         self._idle = idle
 
     async def read(self, id: str) -> Session | None:
-        """A session. None: it has ended, or never was."""
-        record = documents.found(await self._tenant.get_record(_KIND, id))
+        """Returns a session, or None if it does not exist or is not active."""
+        record = documents.result_or_none(await self._tenant.get_record(_KIND, id))
         if record is None:
             return None
-        parts = documents.opened(self._tenant, _KIND, id, record, Secret(id))
+        parts = documents.open_document(self._tenant, _KIND, id, record, Secret(id))
         return Session(id, record.version, parts, record.roots.subject)
 
     async def create(
         self, parts: Parts, user: str, id: str = "", lifetime: Seconds | None = None
     ) -> Session:
-        """A new session."""
+        """Creates a session, with a random ID unless `id` is given."""
         name = id or OpaqueToken().expose()
         version = unwrap(await self._put(name, None, parts, user, lifetime))
         return Session(name, version, parts, user)
@@ -101,10 +103,7 @@ class Sessions:
     async def change(
         self, session: Session, parts: Parts, user: str, lifetime: Seconds | None = None
     ) -> Session | None:
-        """Keeps what a request has changed since it has read a session.
-
-        None: the session has ended meanwhile, and stays so.
-        """
+        """Merges a request's changes into the stored session. Returns None if it has ended."""
         old = session.parts
         removed = old.keys() - parts.keys()
         changed = {name: text for name, text in parts.items() if old.get(name) != text}
@@ -114,45 +113,48 @@ class Sessions:
             for name, text in changed.items():
                 if name in now.parts or name not in old:
                     new[name] = text
-            answer = await self._put(session.id, now.version, new, user, lifetime)
-            if not isinstance(answer, Refusal):
-                return Session(session.id, answer, new, user)
-            if answer.code is not RefusalCode.VERSION_MISMATCH:
-                return documents.found(answer)
+            response = await self._put(session.id, now.version, new, user, lifetime)
+            if not isinstance(response, Refusal):
+                return Session(session.id, response, new, user)
+            if response.code is not RefusalCode.VERSION_MISMATCH:
+                return documents.result_or_none(response)
             now = await self.read(session.id)
         return None
 
     async def end(self, id: str) -> bool:
-        """Ends a session. False: it had ended before."""
+        """Deletes a session, and returns whether it existed."""
         return unwrap(await self._tenant.delete_record(_KIND, id)).existed
 
     async def replace(self, id: str, user: str) -> bool:
-        """Ends a session that continues under another id. False: it was ended before.
+        """Retires a session ID during rotation. Returns False if the session had ended.
 
-        Requests may do this at the same time: that another one has replaced it is no end, unless
-        its `user` was revoked since.
+        A concurrent rotation of the same ID also succeeds, unless `user` was revoked since.
         """
         step = self._tenant.step
         done = await self._tenant.transact(
             step.delete_record(_KIND, id),
-            step.put_record(_REPLACED, id, b"", lifetime=_IN_PROGRESS, roots=Roots(subject=user)),
+            step.put_record(
+                _ROTATED_KIND, id, b"", lifetime=_REQUEST_DURATION_MAX, roots=Roots(subject=user)
+            ),
             when=[When.record_exists(_KIND, id)],
         )
         if unwrap(done).unmet is None:
             return True
-        return documents.found(await self._tenant.get_record(_REPLACED, id)) is not None
+        return (
+            documents.result_or_none(await self._tenant.get_record(_ROTATED_KIND, id)) is not None
+        )
 
-    async def keep(
+    async def save(
         self, values: Values, parts: Parts, user: str, *, renew: bool = False
     ) -> str | None:
-        """Stores what a request changed, and returns its cookie.
+        """Saves a request's changes, and returns the cookie value to set.
 
-        A text is the new one, an empty text deletes it, and None keeps it. With `renew` a changed
-        session's cookie is returned, too.
+        An empty string deletes the cookie, and None leaves it unchanged. With `renew`, the cookie
+        is also returned if only the session's values changed.
         """
         if (session := values.read) is None:
             if values.cookie and (parts or values.is_logged_out):
-                # A suspension may hide the session that this browser leaves.
+                # Delete the browser's previous session, which a suspension may be hiding.
                 await self.end(values.cookie)
             return (await self.create(parts, user)).id if parts else None
         if not parts:
@@ -160,7 +162,7 @@ class Sessions:
         if session.user == user:
             changed = parts != session.parts and await self.change(session, parts, user)
             return session.id if changed and renew else None
-        # A session that was logged out meanwhile isn't continued as another user's.
+        # Do not carry data over to the new user if the session was logged out meanwhile.
         if not await self.end(session.id) and session.user:
             return None
         return (await self.create(parts, user)).id
@@ -168,19 +170,19 @@ class Sessions:
     async def _put(
         self, id: str, version: int | None, parts: Parts, user: str, lifetime: Seconds | None
     ) -> int | Refusal:
-        answer = await self._tenant.put_record(
+        response = await self._tenant.put_record(
             _KIND,
             id,
             documents.seal(self._tenant, _KIND, id, parts, Secret(id)),
             absent=version is None,
             version=version,
-            lifetime=shortened(self._lifetime if lifetime is None else lifetime),
-            idle=None if self._idle is None else shortened(self._idle),
+            lifetime=clamp_lifetime(self._lifetime if lifetime is None else lifetime),
+            idle=None if self._idle is None else clamp_lifetime(self._idle),
             roots=Roots(subject=user),
         )
-        return answer if isinstance(answer, Refusal) else answer.version
+        return response if isinstance(response, Refusal) else response.version
 
 
-def named(user: object) -> str:
-    """The subject of a user's id, which may be the number 0. Empty: nobody has logged in."""
+def subject_of(user: object) -> str:
+    """Converts a user ID, which may be 0, to a subject. None becomes an empty string."""
     return "" if user is None else str(user)

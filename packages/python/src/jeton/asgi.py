@@ -1,4 +1,4 @@
-"""For an authorization server of your own with Starlette, FastAPI or any other ASGI framework."""
+"""ASGI middleware that makes the refreshes of your own authorization server idempotent."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
 App = Callable[[Scope, Receive, Send], Awaitable[None]]
 Client = str | tuple[str, str] | None
-"""A client's id, or that and the thumbprint of the key that it has proved to have."""
+"""A client ID, a pair of ID and key thumbprint, or None if authentication failed."""
 
 
 class RefreshOnce:
-    """Calls your token endpoint once for each refresh token, and repeats its answer.
+    """Calls your token endpoint once for each refresh token, and repeats its response.
 
     Callers that present the same token within `grace`, as the same client, with the same key, and
-    for the same scope and resource, get the same answer. All else goes to your application.
+    for the same scope and resource, get the same response. Other requests pass through.
 
     ```python
     app.add_middleware(RefreshOnce, tenant=acme, authenticate=authenticate)
@@ -42,13 +42,15 @@ class RefreshOnce:
         path: str = "/token",
         grace: Seconds = GRACE,
     ) -> None:
-        """Protects the token endpoint at `path`.
+        """Wraps the token endpoint at `path`.
 
-        * `authenticate`: returns the id of the client that has sent a request, once the client has
-          proved it. With DPoP or mutual TLS it returns a pair: the id and the key's thumbprint.
-          None: your endpoint refuses the request. Your endpoint finds the result in the scope,
-          as `jeton.client`, so that it need not check an assertion twice.
-        * `grace`: how long an answer is repeated. Your endpoint sees a token that is used later.
+        * `authenticate`: authenticates a request, and returns the client ID. With DPoP or mutual
+          TLS, it returns the ID and the key thumbprint. If it returns None, the request is
+          forwarded for your endpoint to reject. The result is stored as `jeton.client` in the
+          scope, so that an assertion need not be checked twice.
+        * `grace`: how long a response is replayed. Later requests reach your endpoint.
+
+        Raises `InvalidRequest` unless `grace` is positive and at most an hour.
         """
         self._app = app
         self._authenticate = authenticate
@@ -56,34 +58,38 @@ class RefreshOnce:
         self._refreshes = Refreshes(tenant.strict(), grace)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answers a refresh, and passes on all else."""
-        # Behind a proxy or below a mount, the path may begin with that of the application.
+        """Handles refresh requests, and forwards all other requests to the application."""
+        # Behind a proxy or under a mount, the path may include the application's root path.
         paths = self._path, scope.get("root_path", "") + self._path
         if (scope["type"], scope.get("method")) != ("http", "POST") or scope["path"] not in paths:
             return await self._app(scope, receive, send)
-        read, form = await _read(receive)
-        headers = {name.decode("latin-1"): it.decode("latin-1") for name, it in scope["headers"]}
+        messages, form = await _read_body(receive)
+        headers = {
+            name.decode("latin-1"): header.decode("latin-1") for name, header in scope["headers"]
+        }
         request = None if form is None else refresh_request(headers, form, scope)
-        who: Client = None
+        identity: Client = None
         if request is not None:
             found = self._authenticate(request)
-            who = await found if isawaitable(found) else found
-        if request is None or who is None:
-            return await self._app(scope, _again(read, receive), send)
+            identity = await found if isawaitable(found) else found
+        if request is None or identity is None:
+            return await self._app(scope, _replay_messages(messages, receive), send)
         sent: list[Message] = []
-        # What is repeated has to be readable here.
-        plain = [it for it in scope["headers"] if it[0] != b"accept-encoding"]
-        known = {**scope, "headers": plain, "jeton.client": who}
+        # Disable compression, so that the response can be parsed and stored.
+        plain = [header for header in scope["headers"] if header[0] != b"accept-encoding"]
+        inner_scope = {**scope, "headers": plain, "jeton.client": identity}
 
-        async def keep(message: Message) -> None:
+        async def buffer_message(message: Message) -> None:
             sent.append(message)
 
         async def endpoint() -> tuple[int, bytes]:
-            await self._app(known, _again(read, _never), keep)
-            status = next(it["status"] for it in sent if it["type"] == "http.response.start")
-            return status, b"".join(it.get("body", b"") for it in sent)
+            await self._app(inner_scope, _replay_messages(messages, _block_forever), buffer_message)
+            status = next(
+                event["status"] for event in sent if event["type"] == "http.response.start"
+            )
+            return status, b"".join(event.get("body", b"") for event in sent)
 
-        if repeated := await self._refreshes.respond(request.presented(who), endpoint):
+        if repeated := await self._refreshes.respond(request.presented(identity), endpoint):
             status, texts, body = repeated
             pairs = [(name.encode(), value.encode()) for name, value in texts]
             sent = [
@@ -94,33 +100,33 @@ class RefreshOnce:
             await send(message)
 
 
-async def _read(receive: Receive) -> tuple[list[Message], bytes | None]:
-    """What has come, and the body that it is. None: it is too long, or the client is gone."""
-    read: list[Message] = []
+async def _read_body(receive: Receive) -> tuple[list[Message], bytes | None]:
+    """Returns the received messages and the body, which is None if oversized or incomplete."""
+    messages: list[Message] = []
     body = b""
     while True:
-        read.append(await receive())
-        if read[-1]["type"] != "http.request":
-            return read, None
-        body += read[-1].get("body", b"")
+        messages.append(await receive())
+        if messages[-1]["type"] != "http.request":
+            return messages, None
+        body += messages[-1].get("body", b"")
         if len(body) > FORM_BYTES_MAX:
-            return read, None
-        if not read[-1].get("more_body", False):
-            return read, body
+            return messages, None
+        if not messages[-1].get("more_body", False):
+            return messages, body
 
 
-def _again(read: list[Message], rest: Receive) -> Receive:
-    """Brings what has come once more, and then the rest."""
-    left = iter(read)
+def _replay_messages(messages: list[Message], rest: Receive) -> Receive:
+    """Returns a `receive` function that replays buffered messages, then delegates to `rest`."""
+    remaining = iter(messages)
 
     async def receive() -> Message:
-        message = next(left, None)
+        message = next(remaining, None)
         return await rest() if message is None else message
 
     return receive
 
 
-async def _never() -> Message:
-    """Hides that the client has left: the answer is also for the one that asks again."""
+async def _block_forever() -> Message:
+    """Blocks forever to hide a client disconnect, because a retry still needs the response."""
     gone: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
     return await gone

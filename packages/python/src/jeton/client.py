@@ -1,4 +1,4 @@
-"""The client: one for a whole process."""
+"""The asyncio client, and the state that both client classes use."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from jeton.errors import encoded, invalid
 from jeton.locks import Keeper
 from jeton.model import Seconds
 from jeton.tenant import Tenant
-from jeton.vault import _Memory
+from jeton.vault import _VaultState
 from jeton.view import RevocationView
 from jeton.watching import Watcher
 
 
 class State:
-    """What belongs to one event loop. All threads share one."""
+    """The connections and background work of one event loop, or of a blocking client."""
 
     def __init__(self, runtime: Runtime, settings: Settings) -> None:
         self._runtime = runtime
@@ -39,16 +39,16 @@ class State:
         self.views: weakref.WeakSet[RevocationView] = weakref.WeakSet()
 
     async def finish(self) -> None:
-        """Ends all connections, once nothing needs them that has to be finished."""
+        """Waits for shielded work, and then closes all connections."""
         try:
             await self.shelter.settle()
         except BaseException:
-            self._runtime.start(self.finish, "jeton-closing", lasting=True)
+            self._runtime.start(self.finish, "jeton-closing", shielded=True)
             raise
         self.close()
 
     def close(self) -> None:
-        """Ends all connections."""
+        """Closes all connections."""
         for watcher in list(self.watchers):
             watcher.close()
         self.keeper.close()
@@ -56,33 +56,33 @@ class State:
 
 
 class Core:
-    """What all tenants of a client share."""
+    """The state that all tenants of a client share."""
 
     def __init__(self, runtime: Runtime, settings: Settings) -> None:
         self.runtime = runtime
         self.settings = settings
         self.states: dict[AbstractEventLoop | None, State] = {}
-        self.vaults: dict[tuple[str, bytes], _Memory] = {}
-        """By tenant and secret: a program may make a new `Vault` for each request."""
+        self.vaults: dict[tuple[str, bytes], _VaultState] = {}
+        """Vault state by tenant and secret, because programs may create a `Vault` per request."""
         self._is_closed = False
         _cores.add(self)
 
     @property
     def state(self) -> State:
-        """What belongs to the running event loop."""
+        """The state for the running event loop, created on first use."""
         self.notice_fork()
         loop = self.runtime.loop()
         state = self.states.get(loop)
-        return self._begin(loop) if state is None else state
+        return self._create_state(loop) if state is None else state
 
     def notice_fork(self) -> None:
-        """Does what the hook below does, where none has run: uWSGI forks without telling Python."""
-        if os.getpid() != _process:
-            with _noticing:
-                if os.getpid() != _process:
-                    _forked()
+        """Detects forks that bypass `os.register_at_fork`, such as uWSGI's."""
+        if os.getpid() != _owner_pid:
+            with _fork_lock:
+                if os.getpid() != _owner_pid:
+                    _after_fork()
 
-    def _begin(self, loop: AbstractEventLoop | None) -> State:
+    def _create_state(self, loop: AbstractEventLoop | None) -> State:
         for other in list(self.states):
             if other is not None and other.is_closed():
                 self.states.pop(other, None)
@@ -92,17 +92,17 @@ class Core:
         return state
 
     def tenant(self, name: str) -> Tenant:
-        """The operations of one tenant."""
+        """Validates a tenant name, and returns a handle for the tenant."""
         if not 0 < len(encoded(name, "tenant")) <= 256:
             raise invalid("tenant", "has to have 1 to 256 bytes")
         return Tenant(self, name)
 
     async def connect(self) -> None:
-        """Connects to any endpoint that answers."""
+        """Connects to any reachable endpoint."""
         await self.state.router.connect(monotonic() + self.settings.timeout)
 
     async def close(self) -> None:
-        """Ends all connections, once nothing needs them that has to be finished."""
+        """Waits for shielded work, and then closes all connections."""
         here = self.state
         self._is_closed = True
         for loop, state in list(self.states.items()):
@@ -111,20 +111,20 @@ class Core:
         deadline = monotonic() + self.settings.timeout
         try:
             for memory in list(self.vaults.values()):
-                await memory.save_leftovers(deadline)
+                await memory.save_pending_grants(deadline)
         finally:
             await here.finish()
 
 
 _cores: weakref.WeakSet[Core] = weakref.WeakSet()
-_process = os.getpid()
-"""Whose connections there are."""
-_noticing = threading.Lock()
+_owner_pid = os.getpid()
+"""The ID of the process that owns the connections."""
+_fork_lock = threading.Lock()
 
 
-def _forked() -> None:
-    """Connections belong to the process that made them."""
-    global _process
+def _after_fork() -> None:
+    """Drops the parent's connections after a fork, and restarts views."""
+    global _owner_pid
     forked()
     views: list[RevocationView] = []
     for core in list(_cores):
@@ -133,18 +133,18 @@ def _forked() -> None:
         core.states = {}
         for memory in core.vaults.values():
             memory.running.clear()
-    # Other threads may call from here on.
-    _process = os.getpid()
+    # Updating the PID lets other threads proceed past `notice_fork`.
+    _owner_pid = os.getpid()
     for view in views:
-        view._forked()
+        view._after_fork()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forked)
+    os.register_at_fork(after_in_child=_after_fork)
 
 
 class Options:
-    """How a client is set up, whichever way it waits."""
+    """The constructor shared by the asyncio and blocking clients."""
 
     _new_runtime: type[Runtime]
 
@@ -162,28 +162,28 @@ class Options:
         only_endpoints: bool = False,
         prefer_leader: bool | None = None,
     ) -> None:
-        """Connects with its first call, or as `with` begins.
+        """Creates a client, which connects on its first call or on entering a `with` block.
 
-        * `endpoints`: client addresses of the nodes, `host:port`. Any will do: with several, the
-          client changes to the next one when the current one fails.
-        * `tls`: encrypts everything. `True` trusts the system's authorities. An `ssl.SSLContext`
-          must be the client's own: from then on it offers HTTP/2 only, which others can't use.
-        * `api_key`: authenticates a client without a certificate: over TLS, or within this machine.
-        * `api_key_file`: the same with the key in a file, which is read for each connection.
-        * `timeout`: how many seconds a call may take by default, with all retries.
-        * `connect_timeout`: how long one node may take to accept a connection.
-        * `attempt_timeout`: how long the first attempt at a call may take before it is repeated at
-          another node, under the same name. After each that took all its time, the next one may
-          take twice as long.
-        * `keep_alive`: how often a node that owes answers is asked for a sign of life, and how
-          long that may take.
-        * `only_endpoints`: connects to `endpoints` alone. Else also to the other members of the
-          cluster, whose addresses the client learns from a node's status.
-        * `prefer_leader`: `None`: calls go to the nearest of `endpoints`, and to the leader if it
-          is about as near: a read takes two thirds of the time there. `False`: the leader gets no
-          preference. `True`: calls always go to the leader, however far away it is.
+        * `endpoints`: the client addresses of any nodes, as `host:port`. The client fails over
+          between them.
+        * `tls`: enables TLS. `True` trusts the system's CAs. Do not share an `ssl.SSLContext` with
+          other libraries, because the client restricts it to HTTP/2.
+        * `api_key`: authenticates the client without a certificate. Requires TLS, except on
+          loopback.
+        * `api_key_file`: a file with the API key, reread for each connection.
+        * `timeout`: the default timeout of a call, including retries.
+        * `connect_timeout`: the timeout for connecting to one node.
+        * `attempt_timeout`: the timeout of the first attempt, after which the call is retried on
+          another node with the same request ID. It doubles after each timeout.
+        * `keep_alive`: the ping interval and ping timeout while responses are pending.
+        * `only_endpoints`: disables the discovery of other cluster members.
+        * `prefer_leader`: `None` uses the nearest endpoint, or the leader if it is about as near,
+          because reads take a third less time there. `False` gives the leader no preference. `True`
+          always uses the leader.
+
+        Durations are seconds or `timedelta`s. Raises `InvalidRequest` if an option is invalid.
         """
-        settings = Settings.of(
+        settings = Settings.from_options(
             endpoints,
             tls,
             api_key,
@@ -193,7 +193,8 @@ class Options:
             attempt_timeout=attempt_timeout,
             keep_alive=keep_alive,
         )
-        settings.members, settings.prefer_leader = not only_endpoints, prefer_leader
+        settings.members = not only_endpoints
+        settings.prefer_leader = prefer_leader
         self._core = Core(self._new_runtime(), settings)
 
     def __repr__(self) -> str:
@@ -201,29 +202,32 @@ class Options:
 
 
 class Client(Options):
-    """A client of one cluster, for asyncio. `jeton.sync.Client` is the same for threads.
+    """An asyncio client of one cluster. For blocking calls, use `jeton.sync.Client`.
 
     ```python
     async with jeton.Client("10.0.0.1:7401, 10.0.0.2:7401, 10.0.0.3:7401") as client:
         acme = client.tenant("acme").strict()
     ```
 
-    Everything that is outstanding at the same time travels together on one stream: use one client
-    for the whole process, from as many tasks as you like. Each event loop has its own connection.
+    Concurrent calls are batched on one stream, so share one client among all tasks of a process.
+    Each event loop has its own connection.
     """
 
     _new_runtime = AsyncRuntime
 
     def tenant(self, name: str) -> Tenant:
-        """The operations of one tenant. Doesn't check that it exists."""
+        """Returns a handle for a tenant, without checking that the tenant exists.
+
+        Raises `InvalidRequest` unless the name has 1 to 256 bytes.
+        """
         return self._core.tenant(name)
 
     async def connect(self) -> None:
-        """Connects to any endpoint that answers. Raises `Unavailable`."""
+        """Connects to any reachable endpoint. Raises `Unavailable` if there is none."""
         await self._core.connect()
 
     async def close(self) -> None:
-        """Ends all connections, once no refresh of a vault is under way any more."""
+        """Waits up to 60 s for running token refreshes, and then closes all connections."""
         await self._core.close()
 
     async def __aenter__(self) -> Client:

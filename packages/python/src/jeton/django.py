@@ -7,7 +7,7 @@ JETON_SESSIONS = Client("127.0.0.1:7401").tenant("default").strict()
 ```
 
 Sessions end with `logout`, and with `tenant.log_out(subject)`, where the subject is the user's
-primary key. A request that began before can't bring them back: Django answers it with 400.
+primary key. A request that began before can't restore them: Django responds with 400.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from django.contrib.sessions.backends.base import CreateError, SessionBase, Upda
 from django.contrib.sessions.exceptions import SessionInterrupted
 
 from jeton._transport.blocking import run
-from jeton._web_sessions import Session, Sessions, named
+from jeton._web_sessions import Session, Sessions, subject_of
 from jeton.model import Refused
 
 
@@ -30,36 +30,41 @@ class SessionStore(SessionBase):
 
     def __init__(self, session_key: str | None = None) -> None:
         super().__init__(session_key)
-        self._sessions = Sessions(settings.JETON_SESSIONS._it)
-        self._read: Session | None = None
-        """The session as it was when this request has read it."""
-        self._missed: str | None = None
-        """The key under which this request has found nothing. A suspension may hide its session."""
+        self._sessions = Sessions(settings.JETON_SESSIONS._inner)
+        self._loaded_session: Session | None = None
+        """The session as this request last read or wrote it."""
+        self._missing_key: str | None = None
+        """The session key that was not found. Its session may only be suspended."""
 
     def load(self) -> dict[str, Any]:
-        """What a session holds."""
+        """Returns the session's data, or an empty dictionary if the session has ended."""
         key = self.session_key
-        self._read = run(self._sessions.read(key)) if key else None
-        if self._read is None:
-            self._missed, self._session_key = key, None
+        self._loaded_session = run(self._sessions.read(key)) if key else None
+        if self._loaded_session is None:
+            self._missing_key = key
+            self._session_key = None
             return {}
         json = self.serializer()
-        return {name: json.loads(it.encode("latin-1")) for name, it in self._read.parts.items()}
+        return {
+            name: json.loads(value.encode("latin-1"))
+            for name, value in self._loaded_session.parts.items()
+        }
 
     def exists(self, session_key: str) -> bool:
-        """Whether there is such a session."""
+        """Returns whether an active session has this key."""
         return run(self._sessions.read(session_key)) is not None
 
     def create(self) -> None:
-        """A new session, with a new key."""
+        """Creates a session with a new key."""
         self._session_key = self._get_new_session_key()  # type: ignore[attr-defined]
         self.save(must_create=True)
         self.modified = True
 
     def cycle_key(self) -> None:
-        """Continues under a new key. A session that was logged out meanwhile stays so."""
+        """Rotates the session key. Raises `SessionInterrupted` after a concurrent logout."""
         data = self._get_session()  # type: ignore[attr-defined]
-        key, user = self.session_key, "" if self._read is None else self._read.user
+        key = self.session_key
+        user = "" if self._loaded_session is None else self._loaded_session.user
         self.create()
         self._session_cache = data
         if key and not run(self._sessions.replace(key, user)) and user:
@@ -67,43 +72,46 @@ class SessionStore(SessionBase):
             raise SessionInterrupted("the session has ended meanwhile")
 
     async def acycle_key(self) -> None:
-        """As `cycle_key`."""
+        """Rotates the session key. Raises `SessionInterrupted` after a concurrent logout."""
         await sync_to_async(self.cycle_key)()
 
     def save(self, must_create: bool = False) -> None:
-        """Keeps what was changed. Raises `UpdateError` if the session has ended meanwhile."""
+        """Saves the changed values. Raises `UpdateError` if the session has ended meanwhile."""
         key = self.session_key
         if key is None:
             return self.create()
         data = self._get_session(no_load=must_create)  # type: ignore[attr-defined]
         json = self.serializer()
         parts = {name: json.dumps(value).decode("latin-1") for name, value in data.items()}
-        user, age = named(data.get(SESSION_KEY)), max(1, self.get_expiry_age())
+        user = subject_of(data.get(SESSION_KEY))
+        age = max(1, self.get_expiry_age())
         if must_create:
             try:
-                self._read = run(self._sessions.create(parts, user, key, age))
+                self._loaded_session = run(self._sessions.create(parts, user, key, age))
             except Refused as error:
                 raise CreateError from error
             return
-        if self._read is None or self._read.id != key:
-            self._read = run(self._sessions.read(key))
-        if self._read is not None:
-            self._read = run(self._sessions.change(self._read, parts, user, age))
-        if self._read is None:
+        if self._loaded_session is None or self._loaded_session.id != key:
+            self._loaded_session = run(self._sessions.read(key))
+        if self._loaded_session is not None:
+            self._loaded_session = run(
+                self._sessions.change(self._loaded_session, parts, user, age)
+            )
+        if self._loaded_session is None:
             raise UpdateError
-        # Else the next save of this request would undo what others have changed.
-        now = self._read.parts
+        # Merge concurrent changes, so that a second save by this request does not undo them.
+        now = self._loaded_session.parts
         for name in [name for name in data if name not in now]:
             del data[name]
         changed = {name: text for name, text in now.items() if parts.get(name) != text}
-        data.update({name: json.loads(it.encode("latin-1")) for name, it in changed.items()})
+        data.update({name: json.loads(value.encode("latin-1")) for name, value in changed.items()})
 
     def delete(self, session_key: str | None = None) -> None:
         """Ends a session."""
-        key = (self.session_key or self._missed) if session_key is None else session_key
+        key = (self.session_key or self._missing_key) if session_key is None else session_key
         if key is not None:
             run(self._sessions.end(key))
 
     @classmethod
     def clear_expired(cls) -> None:
-        """The cluster does that by itself."""
+        """Does nothing, because the cluster removes expired sessions."""

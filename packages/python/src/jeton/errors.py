@@ -1,7 +1,7 @@
-"""What can go wrong with a call, by what a caller can do about it.
+"""The library's exceptions.
 
-A *refusal* is no error, but an answer of the cluster: a `Refusal`. For an exception instead, call
-`unwrap`. An error means that there was no answer.
+An exception means that a call failed without a decision. If the cluster decides against a call, the
+call returns a `Refusal`, which `unwrap` converts to an exception.
 """
 
 from __future__ import annotations
@@ -11,28 +11,28 @@ from typing import Any, NamedTuple
 
 
 class Violation(NamedTuple):
-    """A field that is wrong."""
+    """An invalid field of a request."""
 
     field: str
-    """Its path, as in the request: `token.family_id`."""
+    """The field's path, such as `token.family_id`."""
     problem: str
-    """What is wrong and what to do. Never the value."""
+    """A description of the problem and its remedy. It never contains a secret."""
 
 
 class Error(Exception):
-    """A call gave no answer."""
+    """The base class of the library's exceptions."""
 
     reason = "FAILED"
-    """For programs: upper case, stable. Those of the server stand in its reference of requests."""
+    """A stable, machine-readable cause. See `docs/reference/requests.md` for the server's."""
     retriable = False
     """Whether the same call may succeed later."""
     outcome_known = True
-    """Whether it certainly did not happen. If not, it may have happened, or may still."""
+    """True if the call certainly had no effect. If False, it may have, or may still take effect."""
     request_id: bytes | None = None
-    """The name under which it was tried. Give it to the same call, and nothing happens twice."""
+    """The ID of a failed write. Retry with this `request_id` to apply the write at most once."""
 
     def __reduce__(self) -> tuple[Callable[..., Error], tuple[Any, ...], dict[str, Any]]:
-        # Other processes get it, as from a pool of workers. Some are made of more than their words.
+        # Worker pools pickle exceptions. Bypass `__init__`, whose signature varies by subclass.
         return _unpickled, (type(self), *self.args), self.__dict__
 
 
@@ -41,93 +41,89 @@ def _unpickled(kind: type[Error], *args: Any) -> Error:
 
 
 class InvalidRequest(Error, ValueError):
-    """The request itself is wrong; nothing happened. Repair it."""
+    """An argument is invalid. Correct it before you retry."""
 
     reason = "INVALID_REQUEST"
 
     def __init__(self, violations: Iterable[Violation]) -> None:
         self.violations = list(violations)
-        """Every field that was found wrong."""
+        """The invalid fields."""
         super().__init__("; ".join(f"{field} {problem}" for field, problem in self.violations))
 
 
 def invalid(field: str, problem: str) -> InvalidRequest:
-    """The error for one wrong field."""
+    """Returns an `InvalidRequest` for one field."""
     return InvalidRequest([Violation(field, problem)])
 
 
 def mistyped(field: str, value: object, wanted: str) -> InvalidRequest:
-    """The error for a value of the wrong type."""
+    """Returns an `InvalidRequest` for a value of the wrong type."""
     return invalid(field, f"has the type {type(value).__name__}: pass {wanted}")
 
 
 def encoded(text: str, field: str = "text") -> bytes:
-    """A text in UTF-8.
-
-    Raises `InvalidRequest` if it has half of a character, as JSON from anywhere may, or is no text,
-    as a database's numbers.
-    """
+    """Encodes a string as UTF-8. Raises `InvalidRequest` for lone surrogates and other types."""
     try:
         return text.encode()
     except UnicodeEncodeError:
-        raise invalid(field, "has half of a character: send UTF-8") from None
+        raise invalid(field, "contains a lone surrogate: pass valid Unicode") from None
     except AttributeError:
         raise mistyped(field, text, "a str") from None
 
 
 def as_bytes(value: str | bytes, field: str) -> bytes:
-    """Bytes as they are, or a text in UTF-8. Raises `InvalidRequest` for anything else."""
+    """Converts a buffer or a string to bytes. Raises `InvalidRequest` for other types."""
     try:
-        # `bytes` alone makes zeros of a number.
+        # `memoryview` rejects integers, which `bytes` would turn into zero bytes.
         return encoded(value, field) if isinstance(value, str) else bytes(memoryview(value))
     except TypeError:
         raise mistyped(field, value, "bytes or a str") from None
 
 
 class DeadlineExceeded(Error, TimeoutError):
-    """The deadline came before there was an answer."""
+    """The call timed out. If `outcome_known` is False, it may have taken effect."""
 
     reason = "DEADLINE_EXCEEDED"
     retriable = True
 
 
 class Unavailable(Error, ConnectionError):
-    """No node could be reached; nothing happened."""
+    """No node could be reached. The call had no effect."""
 
     reason = "UNREACHABLE"
     retriable = True
 
 
 class Overloaded(Error):
-    """Faster than a limit allows; nothing happened."""
+    """The call exceeded a rate or capacity limit."""
 
     reason = "OVERLOADED"
     retriable = True
     retry_after: float | None = None
-    """Seconds to wait, if the cluster named them."""
+    """Seconds to wait before retrying, if the cluster specified a delay."""
 
 
 class Denied(Error):
-    """This client may not do that."""
+    """The client's credentials are missing, invalid or lack the required role."""
 
     reason = "DENIED"
 
 
 class ProtocolError(Error):
-    """The answer makes no sense: a bug there or here, or different versions."""
+    """The response is malformed, because of a bug or incompatible versions."""
 
     reason = "MALFORMED_RESPONSE"
     outcome_known = False
 
 
 class SealError(Error, ValueError):
-    """What was sealed doesn't open: it was changed, or it is for others."""
+    """Decryption failed, because the value was altered or the secret is wrong."""
 
     reason = "SEAL_UNREADABLE"
     outcome_known = False
 
 
 class LeaseLost(Error):
-    """The lease has ended: another one may have the lock."""
+    """The lease has ended, and another caller may hold the lock."""
 
     reason = "LEASE_LOST"

@@ -10,18 +10,18 @@ from flask.sessions import SessionInterface, SessionMixin
 
 from jeton._adapters import LIFETIME_MAX
 from jeton._transport.blocking import run
-from jeton._web_sessions import Sessions, Values, named
+from jeton._web_sessions import Sessions, Values, subject_of
 from jeton.sync import Tenant
 
 _json = TaggedJSONSerializer()
 
 
-class _Data(Values, SessionMixin):
-    """What `flask.session` is."""
+class _FlaskSession(Values, SessionMixin):
+    """The object behind `flask.session`."""
 
 
 class JetonSessions(SessionInterface):
-    """Keeps `flask.session` in Jeton.
+    """Stores `flask.session` in Jeton.
 
     ```python
     app.session_interface = JetonSessions(Client("127.0.0.1:7401").tenant("default").strict())
@@ -33,32 +33,36 @@ class JetonSessions(SessionInterface):
     """
 
     def __init__(self, tenant: Tenant, *, user: str = "user_id") -> None:
-        """Keeps sessions in this tenant.
+        """Stores sessions in `tenant`.
 
-        `user` is the name in the session under which you keep the user, for Flask-Login `_user_id`.
-        When that changes, the cookie does, and `tenant.log_out` ends the session.
+        `user` is the session key that holds the user's ID, such as Flask-Login's `_user_id`. The
+        cookie is rotated when that ID changes, and `tenant.log_out` with that ID ends the session.
         """
-        self._tenant = tenant._it
+        self._tenant = tenant._inner
         self._user = user
 
     def _sessions(self, app: Flask) -> Sessions:
         return Sessions(self._tenant, idle=app.permanent_session_lifetime)
 
-    def open_session(self, app: Flask, request: Request) -> _Data:
-        """The session of a request."""
+    def open_session(self, app: Flask, request: Request) -> _FlaskSession:
+        """Loads the request's session, or returns an empty one.
+
+        Raises `Error` if the call fails.
+        """
         cookie = request.cookies.get(self.get_cookie_name(app))
         read = run(self._sessions(app).read(cookie)) if cookie else None
-        return _Data(cookie, read, self._user, _json.loads)
+        return _FlaskSession(cookie, read, self._user, _json.loads)
 
     def save_session(self, app: Flask, session: SessionMixin, response: Response) -> None:
-        """Keeps what a request has changed."""
-        assert isinstance(session, _Data)
+        """Saves the changed values, and updates the cookie. Raises `Error` if the call fails."""
+        assert isinstance(session, _FlaskSession)
         parts = {name: _json.dumps(value) for name, value in session.items()}
-        user = named(session.get(self._user))
-        # A browser has to know when a session becomes permanent.
-        name, before = "_permanent", {} if session.read is None else session.read.parts
+        user = subject_of(session.get(self._user))
+        # Resend the cookie when `permanent` changes, because its expiry changes, too.
+        name = "_permanent"
+        before = {} if session.read is None else session.read.parts
         renew = parts.get(name) != before.get(name)
-        new = run(self._sessions(app).keep(session, parts, user, renew=renew))
+        new = run(self._sessions(app).save(session, parts, user, renew=renew))
         if session.read is not None or parts:
             response.vary.add("Cookie")
         if new is None:

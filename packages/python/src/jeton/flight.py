@@ -1,4 +1,4 @@
-"""Single flight across processes: one of all concurrent callers does the work for all.
+"""Single flight across processes: one caller does the work, and shares the result.
 
 The cluster passes the result on and can't read it: it is sealed under a secret that only these
 callers know, for example the expired token that all of them hold.
@@ -13,7 +13,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from jeton import _sealing as sealing
-from jeton._operations.asker import given, unless_refused
+from jeton._operations.base import required, result_or_refusal
 from jeton._wire import messages as m
 from jeton.errors import DeadlineExceeded, Error, invalid, mistyped
 from jeton.locks import Guard, Lease, acquire, give_back
@@ -22,8 +22,8 @@ from jeton.model import RefusalCode, Refused, Seconds, ms, unwrap
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
 
-_PUBLISHING = 600.0
-"""How long publishing continues in the background."""
+_PUBLISH_TIMEOUT = 600.0
+"""Timeout in seconds for publishing a result in the background."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,11 +31,11 @@ class Landed:
     """The result of a single flight."""
 
     result: bytes = field(repr=False)
-    """What the work gave."""
+    """The bytes that the work function returned."""
     fence: int
-    """Its flight: a caller that finds it stale requests one `after` it."""
+    """The flight's fencing token. Pass it as `after` to request a newer result."""
     shared: bool
-    """Whether another one did the work."""
+    """Whether another caller did the work."""
 
 
 async def fly(
@@ -50,33 +50,37 @@ async def fly(
     timeout: Seconds | None,
 ) -> Landed:
     """See `Tenant.single_flight`."""
-    # Wrong arguments are found before the work is done.
+    # Validate arguments before doing the work.
     result_ttl = ms(result_ttl, "result_ttl") / 1000
-    found = await join(tenant, lock, secret, ttl=ttl, after=after, timeout=tenant._seconds(timeout))
-    if isinstance(found, Landed):
-        return found
+    outcome = await join(
+        tenant, lock, secret, ttl=ttl, after=after, timeout=tenant._timeout_seconds(timeout)
+    )
+    if isinstance(outcome, Landed):
+        return outcome
     try:
-        async with Guard(found):
-            result = await work(found)
+        async with Guard(outcome):
+            result = await work(outcome)
             if not isinstance(result, bytes | bytearray | memoryview):
                 raise mistyped("result", result, "bytes")
-            is_late = not found.is_held and not found._is_released
-            error = await land(tenant, found, secret, result, result_ttl, tenant._seconds(None))
+            is_late = not outcome.is_held and not outcome._is_released
+            error = await land(
+                tenant, outcome, secret, result, result_ttl, tenant._timeout_seconds(None)
+            )
     finally:
-        await give_back(found)
+        await give_back(outcome)
     if error is not None and error.reason in ("INVALID_REQUEST", "TOO_LARGE"):
         raise invalid("result", f"can't be shared with the other callers: {error}")
     if error is not None and is_late:
-        found.check()
-    return Landed(result, found.fence, shared=False)
+        outcome.check()
+    return Landed(result, outcome.fence, shared=False)
 
 
 async def join(
     tenant: Tenant, lock: str, secret: bytes, *, ttl: Seconds, after: int, timeout: float
 ) -> Landed | Lease:
-    """The result of another one's flight, or the lock: then the work is the caller's.
+    """Returns another caller's result, or a lease if this caller must do the work.
 
-    They `land` with its result, or give the lock back.
+    The holder of the lease must call `land` or release the lease.
     """
     deadline = monotonic() + timeout
 
@@ -84,47 +88,52 @@ async def join(
         return await await_landing(tenant, lock, secret, after, wait, deadline)
 
     while True:
-        left = deadline - monotonic()
-        if left <= 0:
+        remaining = deadline - monotonic()
+        if remaining <= 0:
             raise DeadlineExceeded("no caller finished the work before the deadline")
-        lease = await acquire(tenant, lock, ttl=ttl, timeout=left)
+        lease = await acquire(tenant, lock, ttl=ttl, timeout=remaining)
         if isinstance(lease, Lease):
             try:
-                # Another flight may have landed between the asking and the grant.
-                seen = await landed(0.0)
+                # The previous holder may have published a result before this lock was granted.
+                published = await landed(0.0)
             except BaseException:
                 await give_back(lease)
                 raise
-            if seen is None:
+            if published is None:
                 return lease
             await give_back(lease)
-            return seen
+            return published
         if lease.code is not RefusalCode.HELD:
             raise Refused(lease)
-        # The rest is for the way there and back.
-        seen = await landed(max(0.0, (deadline - monotonic()) * 0.9))
-        if seen is not None:
-            return seen
+        # Reserve a tenth of the time for the round trip.
+        published = await landed(max(0.0, (deadline - monotonic()) * 0.9))
+        if published is not None:
+            return published
 
 
 async def await_landing(
     tenant: Tenant, lock: str, secret: bytes, after: int, wait: float, deadline: float
 ) -> Landed | None:
-    """The result of a later flight than `after`. None: no caller works, or the wait is over."""
-    ends, pace = monotonic() + wait, wait + tenant._core.settings.attempt_timeout
+    """Waits for a result newer than `after`. Returns None on timeout, or if no flight runs."""
+    ends = monotonic() + wait
+    attempt_timeout = wait + tenant._core.settings.attempt_timeout
 
     def rest() -> bytes:
-        left = max(0.0, ends - monotonic())
-        return m.AwaitRequest(lock=lock, after_fence=after, wait_ms=ms(left)).encode()
+        remaining = max(0.0, ends - monotonic())
+        return m.AwaitRequest(lock=lock, after_fence=after, wait_ms=ms(remaining)).encode()
 
     timeout = max(0.001, deadline - monotonic())
-    answer = await tenant._ask(m.AWAIT, m.AwaitRequest(), timeout, pace=pace, rest=rest)
-    seen = unwrap(unless_refused(answer, lambda: answer.landed))
-    if seen is None:
-        given(answer.flying or answer.grounded, "outcome")
+    response = await tenant._request(
+        m.AWAIT, m.AwaitRequest(), timeout, attempt_timeout=attempt_timeout, rest=rest
+    )
+    published = unwrap(result_or_refusal(response, lambda: response.landed))
+    if published is None:
+        required(response.flying or response.grounded, "outcome")
         return None
-    result = sealing.flight(tenant.name, lock, seen.fence, secret).open(seen.sealed_result)
-    return Landed(result, seen.fence, shared=True)
+    result = sealing.flight(tenant.name, lock, published.fence, secret).open(
+        published.sealed_result
+    )
+    return Landed(result, published.fence, shared=True)
 
 
 async def land(
@@ -132,8 +141,8 @@ async def land(
 ) -> Error | None:
     """Publishes a result for the waiting callers, and releases the lock in the same step.
 
-    The work is done, and its result is valid even if they don't receive it: so an error is
-    returned, not raised. After `timeout`, publishing continues in the background with the lock.
+    Errors are returned instead of raised, because the result stays valid for this caller. After
+    `timeout`, publishing continues in the background, with the lock still held.
     """
     sealed = sealing.flight(tenant.name, lease.lock, lease.fence, secret).close(result)
     request = m.PublishRequest(
@@ -144,8 +153,8 @@ async def land(
 
     async def publish() -> None:
         try:
-            answer = await tenant._ask(m.PUBLISH, request, _PUBLISHING)
-            unwrap(unless_refused(answer, lambda: None))
+            response = await tenant._request(m.PUBLISH, request, _PUBLISH_TIMEOUT)
+            unwrap(result_or_refusal(response, lambda: None))
         except Error as error:
             errors.append(error)
             with suppress(Error):
@@ -154,7 +163,7 @@ async def land(
             lease._end()
             done.set()
 
-    # The lease is still renewed, but `give_back` and `Guard` leave it alone from here on.
+    # Keep renewing the lease, but make `give_back` and `Guard` ignore it.
     lease._is_released = True
     tenant._core.runtime.start(publish, "jeton-publishing")
     await done.wait(timeout)

@@ -1,4 +1,4 @@
-"""Storage for py-key-value, and so for FastMCP: all replicas have what one has put.
+"""A replicated storage backend for py-key-value and FastMCP.
 
 ```python
 store = JetonStore(client.tenant("default").strict(), key)
@@ -13,10 +13,10 @@ The cluster sees neither keys nor values:
  names, records = HMAC-SHA-256(the store's key, `jeton/kv/1/` and `names` or `records`)
 ```
 
-One more record, which only the right keys open, shows why a process with a wrong key finds nothing.
+A check record, which only the correct keys decrypt, lets a process detect that its key is wrong.
 
-A revoked record leaves its key free. So each task stores a value with the position at which it has
-read it, and the cluster refuses the value if the tenant was revoked since.
+A slow request must not recreate a revoked value. So each write carries the position at which its
+task read the value, and the cluster refuses the write if the tenant was revoked since.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from key_value.aio.protocols import AsyncKeyValue
 
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX
-from jeton._fastmcp import noting_failures, patience
+from jeton._fastmcp import record_failures, storage_timeout
 from jeton.errors import Overloaded, SealError, invalid
 from jeton.model import Record, listed, unwrap
 from jeton.tenant import Tenant
@@ -50,20 +50,24 @@ from jeton.transactions import Step, When
 
 _KIND = "kv"
 VALUE_BYTES_MAX = 256 * 1024
-"""The largest value, sealed."""
+"""Maximum size of a value after encryption."""
 _READS_MAX = 1_000
-"""How many of its latest reads a task remembers."""
+"""Maximum number of read positions remembered per task."""
 _LOOKUPS_MAX = 100
-"""How often a lookup begins again because its value has moved to another key."""
-_OTHER_KEY = "values that were stored with another key: give the same key everywhere, or [new, old]"
-_MAY_BE_WRONG = "a JetonStore's secret may be wrong: the tenant %r has %s, or name each application"
+"""Maximum lookup attempts for a value that concurrent key rotation keeps moving."""
+_KEY_MISMATCH_MESSAGE = (
+    "values that were stored with another key: give the same key everywhere, or [new, old]"
+)
+_KEY_MISMATCH_WARNING = (
+    "a JetonStore's secret may be wrong: the tenant %r has %s, or name each application"
+)
 
 
 class JetonStore(AsyncKeyValue):
-    """An `AsyncKeyValue` that is replicated. See the module.
+    """A replicated, encrypted `AsyncKeyValue`.
 
-    Every later read, through any node, sees what was put before. Of many concurrent deletions of a
-    key, exactly one returns `True`.
+    Reads through any node see all earlier writes. Of several concurrent deletions of a key, exactly
+    one returns True. Methods raise `jeton.Error` if a call to the cluster fails.
     """
 
     def __init__(
@@ -74,20 +78,24 @@ class JetonStore(AsyncKeyValue):
         default_collection: str = "default_collection",
         application: str = "",
     ) -> None:
-        """Keeps everything sealed under `key`: at least 16 random bytes, the same in all processes.
+        """Creates a store encrypted with `key`: at least 16 random bytes, equal in all processes.
 
-        To replace it, give a list: the first one stores, all read. The client stays yours: it
-        connects by itself, and you close it.
+        To rotate the key, pass a list: the first key encrypts, and all keys decrypt. The store does
+        not close the tenant's client.
 
-        If the tenant's values have another key, the store logs a warning: they may belong to
-        another application. If it names its `application`, and that application's values have
-        another key, calls raise `SealError`.
+        If the tenant has values under another key, the store only logs a warning, because they may
+        belong to another application. If `application` is set and its values use another key, calls
+        raise `SealError`.
         """
         secrets = documents.secrets(key)
         self.default_collection = default_collection
         self._tenant = tenant.strict()
-        self._peppers = [Pepper(hmac.digest(it, b"jeton/kv/1/names", "sha256")) for it in secrets]
-        self._openers = [Secret(hmac.digest(it, b"jeton/kv/1/records", "sha256")) for it in secrets]
+        self._peppers = [
+            Pepper(hmac.digest(secret, b"jeton/kv/1/names", "sha256")) for secret in secrets
+        ]
+        self._openers = [
+            Secret(hmac.digest(secret, b"jeton/kv/1/records", "sha256")) for secret in secrets
+        ]
         self._check_key = digest(f"jeton/kv/1/check{application}")
         self._application = application
         self._is_checked = False
@@ -107,51 +115,55 @@ class JetonStore(AsyncKeyValue):
         """Leaves the client open, as other stores do with a client that they were given."""
 
     async def get(self, key: str, *, collection: str | None = None) -> dict[str, Any] | None:
-        """A value; `None`: there is none, or it has expired."""
+        """Returns a value, or None if it is missing or has expired."""
         return (await self.ttl(key, collection=collection))[0]
 
     async def ttl(
         self, key: str, *, collection: str | None = None
     ) -> tuple[dict[str, Any] | None, float | None]:
-        """A value, and in how many seconds it ends. `None`: never."""
-        with noting_failures():
-            return await self._get(collection, key, self._own_reads())
+        """Returns a value and its remaining seconds, or None for a missing value or expiry."""
+        with record_failures():
+            return await self._get(collection, key, self._task_reads())
 
-    def _own_reads(self) -> dict[bytes, int]:
-        """The positions at which this task has found values, by their records' keys."""
+    def _task_reads(self) -> dict[bytes, int]:
+        """Returns the positions of the current task's reads, by record key."""
         task = current_task()
         return {} if task is None else self._reads.setdefault(task, {})
 
     async def _get(
         self, collection: str | None, key: str, reads: dict[bytes, int], lookups: int = 1
     ) -> tuple[dict[str, Any] | None, float | None]:
-        await self._check()
-        places = list(zip(self._digests(collection, key), self._openers, strict=True))
-        reads.pop(places[0][0], None)
-        for place, opener in places:
-            read = await self._tenant.get_record(_KIND, place, timeout=patience.get())
-            if (record := documents.found(read)) is None:
+        await self._verify_key()
+        locations = list(zip(self._digests(collection, key), self._openers, strict=True))
+        reads.pop(locations[0][0], None)
+        for record_key, opener in locations:
+            read = await self._tenant.get_record(_KIND, record_key, timeout=storage_timeout.get())
+            if (record := documents.result_or_none(read)) is None:
                 continue
-            reads[places[0][0]] = record.read.position
+            reads[locations[0][0]] = record.read.position
             if len(reads) > _READS_MAX:
                 del reads[next(iter(reads))]
-            left = None
+            remaining = None
             if record.expires_at is not None:
-                left = max(0.0, (record.expires_at - datetime.now(timezone.utc)).total_seconds())
-            value = self._open(place, record, opener)
-            if place != places[0][0]:
-                # It may last longer than the old key, and another process may change it meanwhile.
+                remaining = max(
+                    0.0, (record.expires_at - datetime.now(timezone.utc)).total_seconds()
+                )
+            value = self._open(record_key, record, opener)
+            if record_key != locations[0][0]:
+                # Re-encrypt with the new key, unless another process has changed the value
+                # meanwhile.
                 sealed = self._seal(collection, key, value)
                 when = When.record_version(
-                    _KIND, place, record.version, created=record.created_position
+                    _KIND, record_key, record.version, created=record.created_position
                 )
                 await self._put(collection, key, sealed, None, when, expires_at=record.expires_at)
-            return value, left
-        if len(places) > 1:
-            # It may have moved meanwhile. A transaction sees all places at once, but needs a step.
-            absent = [When.record_absent(_KIND, place) for place, _ in places]
+            return value, remaining
+        if len(locations) > 1:
+            # The value may have moved between the reads. Check all keys atomically, in a
+            # transaction with a no-op step.
+            absent = [When.record_absent(_KIND, record_key) for record_key, _ in locations]
             nothing = self._tenant.step.delete_record(_KIND, "no record has this key")
-            if not await self._together(nothing, when=absent):
+            if not await self._transact(nothing, when=absent):
                 if lookups == _LOOKUPS_MAX:
                     raise Overloaded("a value keeps moving: give all processes the same first key")
                 return await self._get(collection, key, reads, lookups + 1)
@@ -165,31 +177,32 @@ class JetonStore(AsyncKeyValue):
         collection: str | None = None,
         ttl: SupportsFloat | None = None,
     ) -> None:
-        """Keeps a value in place of the one that was there, for ever or for `ttl` seconds.
+        """Stores a value, permanently or for `ttl` seconds, capped at 400 days.
 
-        A `ttl` of over 400 days is shortened to that.
+        Raises `InvalidTTLError`, `SerializationError` or `ValueTooLargeError` for invalid input.
         """
         await self.put_many([key], [value], collection=collection, ttl=ttl)
 
     async def delete(self, key: str, *, collection: str | None = None) -> bool:
         """Deletes a value. Returns whether there was one."""
-        await self._check()
-        # In one step: another process may move it from one place to the other.
-        places = self._digests(collection, key)
-        removals = (self._tenant.step.delete_record(_KIND, place) for place in places)
-        return any(answer.existed for answer in await self._together(*removals))
+        await self._verify_key()
+        # Delete under all keys atomically, because another process may be moving the value.
+        locations = self._digests(collection, key)
+        removals = (self._tenant.step.delete_record(_KIND, record_key) for record_key in locations)
+        return any(response.existed for response in await self._transact(*removals))
 
     async def get_many(
         self, keys: Sequence[str], *, collection: str | None = None
     ) -> list[dict[str, Any] | None]:
-        """The values of these keys, in order."""
+        """Returns the values of `keys` in order, with None for missing values."""
         return [value for value, _ in await self.ttl_many(keys, collection=collection)]
 
     async def ttl_many(
         self, keys: Sequence[str], *, collection: str | None = None
     ) -> list[tuple[dict[str, Any] | None, float | None]]:
-        """The same with the seconds that each has left."""
-        reads, keys = self._own_reads(), listed(keys, "keys")
+        """Returns the value and remaining seconds of each key, in order."""
+        reads = self._task_reads()
+        keys = listed(keys, "keys")
         return list(await gather(*(self._get(collection, key, reads) for key in keys)))
 
     async def put_many(
@@ -200,15 +213,15 @@ class JetonStore(AsyncKeyValue):
         collection: str | None = None,
         ttl: SupportsFloat | None = None,
     ) -> None:
-        """Keeps several values. Nothing is kept if one of them can't be."""
+        """Stores several values. All are validated first, but the writes are not atomic."""
         if len(keys) != len(values):
             raise invalid("keys", f"has {len(keys)} keys and {len(values)} values")
         lifetime = _lifetime(ttl)
         pairs = zip(listed(keys, "keys"), values, strict=True)
         sealed = [(key, self._seal(collection, key, value)) for key, value in pairs]
-        await self._check()
-        reads = self._own_reads()
-        await gather(*(self._put(collection, *it, lifetime, reads=reads) for it in sealed))
+        await self._verify_key()
+        reads = self._task_reads()
+        await gather(*(self._put(collection, *item, lifetime, reads=reads) for item in sealed))
 
     async def _put(
         self,
@@ -221,23 +234,23 @@ class JetonStore(AsyncKeyValue):
         reads: Mapping[bytes, int] | None = None,
     ) -> None:
         """Stores a sealed value, in place of one that was stored with an older key."""
-        place, *older = self._digests(collection, key)
+        record_key, *older = self._digests(collection, key)
         step = self._tenant.step
         put = (step if older else self._tenant).put_record(
-            *(_KIND, place, value),
+            *(_KIND, record_key, value),
             lifetime=lifetime,
             expires_at=expires_at,
-            authenticated_at=reads.get(place) if reads else None,
-            timeout=None if older else patience.get(),
+            authenticated_at=reads.get(record_key) if reads else None,
+            timeout=None if older else storage_timeout.get(),
         )
         if not older:
             unwrap(await put)
             return
-        removals = (step.delete_record(_KIND, it) for it in older)
-        await self._together(put, *removals, when=when)
+        removals = (step.delete_record(_KIND, older_key) for older_key in older)
+        await self._transact(put, *removals, when=when)
 
-    async def _together(self, *steps: Step, when: Sequence[When] = ()) -> tuple[Any, ...]:
-        done = await self._tenant.transact(*steps, when=when, timeout=patience.get())
+    async def _transact(self, *steps: Step, when: Sequence[When] = ()) -> tuple[Any, ...]:
+        done = await self._tenant.transact(*steps, when=when, timeout=storage_timeout.get())
         return unwrap(done).answers
 
     async def delete_many(self, keys: Sequence[str], *, collection: str | None = None) -> int:
@@ -245,27 +258,31 @@ class JetonStore(AsyncKeyValue):
         keys = listed(keys, "keys")
         return sum(await gather(*(self.delete(key, collection=collection) for key in keys)))
 
-    async def _check(self) -> None:
-        """Reports it if the tenant's values were stored with a key that is missing here."""
+    async def _verify_key(self) -> None:
+        """Warns or raises if the tenant's values were encrypted with an unknown key."""
         if self._is_checked:
             return
-        place = self._check_key
-        record = documents.found(await self._tenant.get_record(_KIND, place))
-        if record is not None and not self._opens(record, self._openers):
+        record_key = self._check_key
+        record = documents.result_or_none(await self._tenant.get_record(_KIND, record_key))
+        if record is not None and not self._can_decrypt(record, self._openers):
             if self._application:
-                raise SealError(f"{self._application!r} has {_OTHER_KEY}")
+                raise SealError(f"{self._application!r} has {_KEY_MISMATCH_MESSAGE}")
             # Concurrent first calls log only once.
             if not self._is_checked:
-                logging.getLogger("jeton").warning(_MAY_BE_WRONG, self._tenant.name, _OTHER_KEY)
-        elif record is None or not self._opens(record, self._openers[:1]):
-            # The first process of all, or the first one with a new key. If another one is faster,
-            # it has stored the same.
-            value = self._tenant.seal_value(_KIND, place, b"", self._openers)
+                logging.getLogger("jeton").warning(
+                    _KEY_MISMATCH_WARNING, self._tenant.name, _KEY_MISMATCH_MESSAGE
+                )
+        elif record is None or not self._can_decrypt(record, self._openers[:1]):
+            # Write the check record on first use, or after key rotation. Losing a race is harmless,
+            # because the winner writes an equivalent record.
+            value = self._tenant.seal_value(_KIND, record_key, b"", self._openers)
             version = None if record is None else record.version
-            await self._tenant.put_record(_KIND, place, value, absent=not record, version=version)
+            await self._tenant.put_record(
+                _KIND, record_key, value, absent=not record, version=version
+            )
         self._is_checked = True
 
-    def _opens(self, record: Record, openers: Sequence[Secret]) -> bool:
+    def _can_decrypt(self, record: Record, openers: Sequence[Secret]) -> bool:
         for opener in openers:
             with suppress(SealError):
                 self._tenant.open_value(_KIND, self._check_key, record.value, opener)
@@ -273,32 +290,34 @@ class JetonStore(AsyncKeyValue):
         return False
 
     def _digests(self, collection: str | None, key: str) -> list[bytes]:
-        """The keys that a value's record may have: the first is that of new ones."""
-        place = json.dumps([collection or self.default_collection, key], separators=(",", ":"))
-        return [pepper.digest(place) for pepper in self._peppers]
+        """Returns a value's record key under each encryption key, newest first."""
+        record_key = json.dumps([collection or self.default_collection, key], separators=(",", ":"))
+        return [pepper.digest(record_key) for pepper in self._peppers]
 
     def _seal(self, collection: str | None, key: str, value: Mapping[str, Any]) -> bytes:
         if not isinstance(value, Mapping) or not all(isinstance(name, str) for name in value):
-            raise SerializationError(f"a value is a mapping of texts, not {type(value).__name__}")
+            raise SerializationError(
+                f"expected a mapping with string keys, not {type(value).__name__}"
+            )
         try:
             text = json.dumps(dict(value), separators=(",", ":"))
         except (TypeError, ValueError, RecursionError) as error:
-            raise SerializationError(f"the value is no JSON: {error}") from None
-        place = self._digests(collection, key)[0]
-        sealed = self._tenant.seal_value(_KIND, place, text.encode(), self._openers[:1])
+            raise SerializationError(f"the value is not JSON-serializable: {error}") from None
+        record_key = self._digests(collection, key)[0]
+        sealed = self._tenant.seal_value(_KIND, record_key, text.encode(), self._openers[:1])
         if len(sealed) > VALUE_BYTES_MAX:
             raise ValueTooLargeError(len(sealed), VALUE_BYTES_MAX, collection, key)
         return sealed
 
-    def _open(self, place: bytes, record: Record, opener: Secret) -> dict[str, Any]:
+    def _open(self, record_key: bytes, record: Record, opener: Secret) -> dict[str, Any]:
         try:
-            return documents.opened(self._tenant, _KIND, place, record, opener)
+            return documents.open_document(self._tenant, _KIND, record_key, record, opener)
         except SealError as error:
             raise DeserializationError(f"the value can't be read: {error}") from None
 
 
 def _lifetime(ttl: SupportsFloat | None) -> float | None:
-    """How long the cluster keeps a value with this lifetime in seconds."""
+    """Validates a TTL, and clamps it to the range that the cluster accepts."""
     if ttl is None:
         return None
     try:

@@ -1,15 +1,15 @@
-"""Locks that are held: renewed by the client, and known to be lost before another caller gets them.
+"""Distributed locks with leases that the client renews automatically.
 
 ```text
  sent ──────────────── ttl × (1 − 2ε) ─────────────▶ own deadline: lost
-   └─▶ cluster: granted or renewed ─────────── ttl ───────────────▶ the next one may have it
+   └─▶ cluster: granted or renewed ─────────── ttl ───────────────▶ lock is free
 ```
 
-The holder counts from the moment it *sent* what was granted, by its own monotonic clock, a little
-short: ε = 2 % for its clock and ε for the leader's. Where the system has such a clock, it also
-counts while the machine is suspended. A holder that was paused finds on waking that its deadline
-has passed. It may still do what it had decided before the pause: so send the fence along, and have
-the guarded resource refuse a smaller one than it has seen.
+A lease expires locally before the cluster can grant the lock again. The holder measures from when
+it sent the request, and allows ε = 2 % drift each for its own clock and the leader's. Where
+supported, the clock includes system suspend. A paused holder may still act on a decision from
+before the pause. So send the fencing token with each request, and make the protected resource
+reject older tokens.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 
 from jeton import _sealing as sealing
 from jeton._clock import uptime
-from jeton._operations.asker import given, unless_refused
+from jeton._operations.base import required, result_or_refusal
 from jeton._wire import messages as m
 from jeton._wire.codec import Operation
 from jeton.errors import Error, LeaseLost
@@ -35,203 +35,210 @@ if TYPE_CHECKING:
     from jeton.tenant import Tenant
 
 TTL = 15.0
-"""How long a lease lasts by default."""
-_SHARE = 0.96
-_RENEW_PART = 3
-_ALONG_PART = 6
-_PACE_PART = 6
-_AGAIN_PART = 30
-_OLD_PART = 10
-_RENEWED_AT_ONCE = 256
-_LOOK_EVERY = 1.0
-_TIDY = 5.0
-"""How long releasing an unused lease may take."""
+"""The default lease duration in seconds."""
+_USABLE_TTL_FRACTION = 0.96
+_RENEW_INTERVAL_DIVISOR = 3
+_BATCH_WINDOW_DIVISOR = 6
+_ATTEMPT_TIMEOUT_DIVISOR = 6
+_RETRY_DELAY_DIVISOR = 30
+_GRANT_AGE_DIVISOR = 10
+_RENEW_BATCH_MAX = 256
+_POLL_INTERVAL = 1.0
+_CLEANUP_TIMEOUT = 5.0
+"""Timeout in seconds for releasing a lease or withdrawing a request during cleanup."""
 
 
 class Lease:
-    """A lock that is held. The client renews it until it is released or no longer referenced."""
+    """A lease on a lock. The client renews it until it is released or garbage-collected."""
 
     def __init__(self, tenant: Tenant, name: m.LeaseName, ttl: float, sent: float) -> None:
         self._tenant = tenant
         self._name = name
         self._ttl = ttl
-        self._until = sent + ttl * _SHARE
-        self._due = sent + ttl / _RENEW_PART
+        self._until = sent + ttl * _USABLE_TTL_FRACTION
+        self._renew_at = sent + ttl / _RENEW_INTERVAL_DIVISOR
         self._lock = threading.Lock()
-        self._over = tenant._core.runtime.signal()
+        self._ended_signal = tenant._core.runtime.signal()
         self._is_over = False
         self._is_released = False
 
     def __repr__(self) -> str:
-        left = max(0.0, self._until - uptime())
-        return f"Lease({self.lock!r}, fence={self.fence}, left={left:.1f})"
+        remaining = max(0.0, self._until - uptime())
+        return f"Lease({self.lock!r}, fence={self.fence}, left={remaining:.1f})"
 
     @property
     def lock(self) -> str:
-        """Which lock."""
+        """The lock's name."""
         return self._name.lock
 
     @property
     def holder(self) -> str:
-        """The holder."""
+        """The holder's name."""
         return self._name.holder
 
     @property
     def fence(self) -> int:
-        """Larger than that of every grant of this lock before.
+        """The fencing token, which increases with each grant of the lock.
 
-        Send it along with each request that must not come late, and have it refused there if a
-        larger one was seen.
+        Send it to the protected resource, which should reject tokens below the highest it has seen.
         """
         return self._name.fence
 
     @property
     def is_held(self) -> bool:
-        """Whether it may be acted on now."""
+        """Whether the lease is still valid."""
         return not self._is_over and uptime() < self._until
 
     def check(self) -> None:
-        """Raises `LeaseLost` unless it may be acted on now."""
+        """Raises `LeaseLost` if the lease has expired or was released."""
         if not self.is_held:
-            raise LeaseLost(f"the lease of {self.lock} has ended: another one may have the lock")
+            raise LeaseLost(f"the lease of {self.lock} has ended: another caller may hold it")
 
     async def lost(self) -> None:
-        """Waits until it must not be acted on any more."""
+        """Waits until the lease expires or is released."""
         while self.is_held:
-            # Waiting itself stands still while the machine is suspended.
-            await self._over.wait(min(self._until - uptime(), _LOOK_EVERY))
+            # Poll, because timers do not advance while the machine is suspended.
+            await self._ended_signal.wait(min(self._until - uptime(), _POLL_INTERVAL))
 
     async def release(self, *, timeout: Seconds | None = None) -> bool:
-        """Gives the lock back. False: the lease had ended before."""
-        # From here on the holder must not act on it, however long the release takes.
+        """Releases the lock. Returns False if the lease had already ended.
+
+        Raises `Error` if the call fails.
+        """
+        # Invalidate the lease locally first, because the release may be slow.
         self._is_released = True
         self._end()
         request = m.ReleaseRequest(lease=self._name)
         try:
-            answer = await self._tenant._ask(m.RELEASE, request, timeout)
+            response = await self._tenant._request(m.RELEASE, request, timeout)
         except CancelledError:
-            _tidy(self._tenant, m.RELEASE, request)
+            _clean_up(self._tenant, m.RELEASE, request)
             raise
-        if answer.refusal is not None and answer.refusal.code is RefusalCode.LOST:
+        if response.refusal is not None and response.refusal.code is RefusalCode.LOST:
             return False
-        return unwrap(unless_refused(answer, lambda: True))
+        return unwrap(result_or_refusal(response, lambda: True))
 
-    def _renewed(self, sent: float) -> None:
-        """The cluster has renewed it, on what was sent then. What was lost meanwhile stays so."""
+    def _extend(self, sent: float) -> None:
+        """Extends the lease from the time the renewal was sent, unless it has already expired."""
         with self._lock:
             if self.is_held:
-                self._until = max(self._until, sent + self._ttl * _SHARE)
-            self._due = sent + self._ttl / _RENEW_PART
+                self._until = max(self._until, sent + self._ttl * _USABLE_TTL_FRACTION)
+            self._renew_at = sent + self._ttl / _RENEW_INTERVAL_DIVISOR
 
     def _end(self) -> None:
         self._is_over = True
-        self._over.set()
+        self._ended_signal.set()
 
     async def _renew_first(self, timeout: float) -> bool:
-        """Renews a grant of unknown age: it is unknown how much of it is left."""
+        """Renews a grant whose remaining time is unknown. Returns whether it is still held."""
         sent = uptime()
         if await _send_renewal([self], timeout):
             return False
-        self._until = sent + self._ttl * _SHARE
-        self._due = sent + self._ttl / _RENEW_PART
+        self._until = sent + self._ttl * _USABLE_TTL_FRACTION
+        self._renew_at = sent + self._ttl / _RENEW_INTERVAL_DIVISOR
         return self.is_held
 
 
 class Keeper:
-    """Keeps all leases of a client: one command for each tenant and interval.
+    """Renews a client's leases, batched by tenant.
 
-    It holds them weakly: one that is no longer referenced is not renewed.
+    Leases are referenced weakly, so a garbage-collected lease is no longer renewed.
     """
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
         self._leases: list[weakref.ref[Lease]] = []
         self._lock = threading.Lock()
-        self._runs = False
-        self._more = runtime.signal()
+        self._is_running = False
+        self._wakeup = runtime.signal()
         self._cancel: Cancel = lambda: None
 
     def take(self, lease: Lease) -> None:
-        """Keeps one more."""
+        """Starts renewing a lease."""
         with self._lock:
             self._leases.append(weakref.ref(lease))
-            begins, self._runs = not self._runs, True
+            begins = not self._is_running
+            self._is_running = True
             if begins:
-                # The one before may belong to an event loop that is over.
-                self._more = self._runtime.signal()
-            more = self._more
+                # The previous signal may belong to a closed event loop.
+                self._wakeup = self._runtime.signal()
+            wakeup = self._wakeup
         if begins:
-            self._cancel = self._runtime.start(partial(self._run, more), "jeton-leases")
-        more.set()
+            self._cancel = self._runtime.start(partial(self._run, wakeup), "jeton-leases")
+        wakeup.set()
 
     def close(self) -> None:
-        """Keeps none any more."""
+        """Stops renewing all leases."""
         with self._lock:
             self._leases.clear()
-        self._more.set()
+        self._wakeup.set()
         self._cancel()
 
-    async def _run(self, more: Signal) -> None:
+    async def _run(self, wakeup: Signal) -> None:
         try:
             while True:
-                more.clear()
+                wakeup.clear()
                 pause = self._renew_due()
                 if pause is None:
                     return
-                await more.wait(pause)
+                await wakeup.wait(pause)
         finally:
             with self._lock:
-                # Another one may have begun when this one had nothing left to keep.
-                if self._more is more:
-                    self._runs = False
+                # A new renewal loop may have started after this one ran out of leases.
+                if self._wakeup is wakeup:
+                    self._is_running = False
 
     def _renew_due(self) -> float | None:
-        """Sends what is due; returns when to look again, `None` when no lease is left."""
+        """Starts due renewals. Returns the seconds until the next, or None without leases."""
         now = uptime()
         with self._lock:
             held = [lease for ref in self._leases if (lease := ref()) is not None and lease.is_held]
             self._leases = [weakref.ref(lease) for lease in held]
-            self._runs = bool(held)
+            self._is_running = bool(held)
         if not held:
             return None
-        if min(lease._due for lease in held) <= now:
+        if min(lease._renew_at for lease in held) <= now:
             tenants: dict[str, list[Lease]] = {}
             for lease in held:
-                if lease._due <= now + lease._ttl / _ALONG_PART:
-                    # Not again before this renewal has come back, or the lease is over.
-                    lease._due = lease._until
+                if lease._renew_at <= now + lease._ttl / _BATCH_WINDOW_DIVISOR:
+                    # Prevent a second renewal while this one is in flight.
+                    lease._renew_at = lease._until
                     tenants.setdefault(lease._tenant.name, []).append(lease)
             for leases in tenants.values():
-                for at in range(0, len(leases), _RENEWED_AT_ONCE):
-                    renew = partial(self._renew, leases[at : at + _RENEWED_AT_ONCE])
+                for at in range(0, len(leases), _RENEW_BATCH_MAX):
+                    renew = partial(self._renew, leases[at : at + _RENEW_BATCH_MAX])
                     self._runtime.start(renew, "jeton-renewal")
-        return max(0.0, min(lease._due for lease in held) - uptime())
+        return max(0.0, min(lease._renew_at for lease in held) - uptime())
 
     async def _renew(self, leases: list[Lease]) -> None:
         """Renews leases of one tenant."""
         sent = uptime()
         timeout = min(lease._until for lease in leases) - sent
-        pace = min(lease._ttl for lease in leases) / _PACE_PART
+        attempt_timeout = min(lease._ttl for lease in leases) / _ATTEMPT_TIMEOUT_DIVISOR
         try:
-            lost = await _send_renewal(leases, max(0.001, timeout), pace)
+            lost = await _send_renewal(leases, max(0.001, timeout), attempt_timeout)
         except Error:
-            # They end at their own deadline. Until then it is tried again.
+            # Retry until the leases expire locally.
             for lease in leases:
-                lease._due = uptime() + lease._ttl / _AGAIN_PART
+                lease._renew_at = uptime() + lease._ttl / _RETRY_DELAY_DIVISOR
         else:
-            for place, lease in enumerate(leases):
-                if place in lost:
+            for index, lease in enumerate(leases):
+                if index in lost:
                     lease._end()
                 else:
-                    lease._renewed(sent)
-        self._more.set()
+                    lease._extend(sent)
+        self._wakeup.set()
 
 
-async def _send_renewal(leases: list[Lease], timeout: float, pace: float = 0.0) -> list[int]:
-    """Returns the places of the leases that were lost."""
+async def _send_renewal(
+    leases: list[Lease], timeout: float, attempt_timeout: float = 0.0
+) -> list[int]:
+    """Renews leases, and returns the indexes of those that were lost."""
     request = m.RenewRequest(leases=[lease._name for lease in leases])
-    answer = await leases[0]._tenant._ask(m.RENEW, request, timeout, pace=pace)
-    return unwrap(unless_refused(answer, lambda: answer.lost))
+    response = await leases[0]._tenant._request(
+        m.RENEW, request, timeout, attempt_timeout=attempt_timeout
+    )
+    return unwrap(result_or_refusal(response, lambda: response.lost))
 
 
 async def acquire(
@@ -244,61 +251,66 @@ async def acquire(
     timeout: Seconds | None = None,
 ) -> Lease | Refusal:
     """See `Tenant.acquire`."""
-    ttl_ms, wait_s = ms(ttl, "ttl"), ms(wait, "wait") / 1000
-    extra = tenant._seconds(timeout)
+    ttl_ms = ms(ttl, "ttl")
+    wait_s = ms(wait, "wait") / 1000
+    extra = tenant._timeout_seconds(timeout)
     ends = uptime() + wait_s
-    name = holder or sealing.draw(16).hex()
+    name = holder or sealing.random_bytes(16).hex()
     while True:
-        asked = uptime()
-        left = max(0.0, ends - asked)
-        request = m.AcquireRequest(lock=lock, holder=name, ttl_ms=ttl_ms, wait_ms=ms(left))
-        answer = await _ask_for(tenant, request, left, extra)
-        if answer.refusal is not None:
-            if answer.refusal.code is RefusalCode.LOST and uptime() < ends:
+        sent_at = uptime()
+        remaining = max(0.0, ends - sent_at)
+        request = m.AcquireRequest(lock=lock, holder=name, ttl_ms=ttl_ms, wait_ms=ms(remaining))
+        response = await _send_acquire(tenant, request, remaining, extra)
+        if response.refusal is not None:
+            if response.refusal.code is RefusalCode.LOST and uptime() < ends:
                 continue
-            return Refusal.of(answer.refusal)
-        grant = given(answer.granted, "grant")
+            return Refusal.of(response.refusal)
+        grant = required(response.granted, "grant")
         lease_name = m.LeaseName(lock=lock, holder=name, fence=grant.fence)
-        lease = Lease(tenant, lease_name, grant.ttl_ms / 1000, asked)
-        is_old = grant.waited or uptime() - asked > lease._ttl / _OLD_PART
+        lease = Lease(tenant, lease_name, grant.ttl_ms / 1000, sent_at)
+        is_old = grant.waited or uptime() - sent_at > lease._ttl / _GRANT_AGE_DIVISOR
         try:
             if not is_old or await lease._renew_first(extra):
                 tenant._core.state.keeper.take(lease)
                 return lease
         except BaseException:
-            _tidy(tenant, m.RELEASE, m.ReleaseRequest(lease=lease_name))
+            _clean_up(tenant, m.RELEASE, m.ReleaseRequest(lease=lease_name))
             raise
         if uptime() >= ends:
             return Refusal(RefusalCode.LOST, "the lease had ended when its grant came")
 
 
-async def _ask_for(
+async def _send_acquire(
     tenant: Tenant, request: m.AcquireRequest, wait: float, extra: float
 ) -> m.AcquireResponse:
-    """Asks once, and withdraws the request if the caller is gone before the answer."""
-    request_id = sealing.draw(16)
-    # An attempt lasts as long as the wait: asking again would only find the same place.
-    pace = wait + tenant._core.settings.attempt_timeout
+    """Sends an acquire request, and withdraws it on cancellation or an unknown outcome."""
+    request_id = sealing.random_bytes(16)
+    # One attempt covers the whole wait, because a retry would keep the same queue position.
+    attempt_timeout = wait + tenant._core.settings.attempt_timeout
     try:
-        return await tenant._ask(m.ACQUIRE, request, wait + extra, request_id, pace=pace)
+        return await tenant._request(
+            m.ACQUIRE, request, wait + extra, request_id, attempt_timeout=attempt_timeout
+        )
     except BaseException as error:
         if not isinstance(error, Error) or not error.outcome_known:
-            _tidy(tenant, m.WITHDRAW, m.WithdrawRequest(lock=request.lock, acquire_id=request_id))
+            _clean_up(
+                tenant, m.WITHDRAW, m.WithdrawRequest(lock=request.lock, acquire_id=request_id)
+            )
         raise
 
 
-def _tidy(tenant: Tenant, operation: Operation[Any, Any], request: Any) -> None:
-    """Ends the wait or lease of a caller that is gone. If that fails, it ends by itself."""
+def _clean_up(tenant: Tenant, operation: Operation[Any, Any], request: Any) -> None:
+    """Releases or withdraws in the background. On failure, the lease or wait simply expires."""
 
     async def work() -> None:
         with suppress(Error):
-            await tenant._ask(operation, request, _TIDY)
+            await tenant._request(operation, request, _CLEANUP_TIMEOUT)
 
     tenant._core.runtime.start(work, "jeton-withdrawal")
 
 
 class Held(AbstractAsyncContextManager[Lease]):
-    """A lock that is held for as long as a block runs. See `Tenant.lock`."""
+    """A context manager that holds a lock. See `Tenant.lock`."""
 
     def __init__(
         self,
@@ -331,17 +343,16 @@ class Held(AbstractAsyncContextManager[Lease]):
 
 
 async def give_back(lease: Lease) -> None:
-    """Releases a lease, and ignores errors: it ends by itself, too."""
+    """Releases a lease. Errors are ignored, because the lease expires anyway."""
     with suppress(Error):
         if not lease._is_released:
-            await lease.release(timeout=_TIDY)
+            await lease.release(timeout=_CLEANUP_TIMEOUT)
 
 
 class Guard(AbstractAsyncContextManager[None]):
-    """A block that must not continue once a lease is lost.
+    """A context manager that raises `LeaseLost` if a lease is lost during its block.
 
-    Its caller is interrupted where it waits, if it can be. Otherwise the end of the block raises
-    the error.
+    An asyncio task is interrupted at an `await`. A thread gets the error at the end of the block.
     """
 
     def __init__(self, lease: Lease) -> None:
@@ -364,7 +375,7 @@ class Guard(AbstractAsyncContextManager[None]):
         self, kind: type[BaseException] | None, error: object, traceback: object
     ) -> None:
         self._cancel()
-        # From 3.11 on, Python counts cancellations: another one may have come, too.
+        # Python 3.11 and later count cancellations, so an unrelated one can be propagated.
         caller = self._interrupted
         is_own = caller is not None and (sys.version_info < (3, 11) or caller.uncancel() == 0)
         is_cancelled = kind is not None and issubclass(kind, CancelledError)

@@ -12,17 +12,17 @@ back = await provider.approve(request.query_params["request"], "alice")
 return RedirectResponse(back or "/too-late", 303)
 ```
 
-| what | is kept as |
+| item | storage |
 |---|---|
 | client | record `mcp/client`, which ends when it is no longer used |
 | login under way | record `mcp/request` |
-| code | record `mcp/code`, with a grant, to which all that is made from it belongs |
+| code | record `mcp/code`, with a grant that all derived tokens inherit |
 | refresh token | a family of native tokens, whose payload has scopes and resource |
 | access token | record `mcp/access`, which belongs to its family, user and client |
 
 Keys are digests. Values of records are sealed under the provider's key, or under the token.
 
-Other providers, FastMCP's for example, get `refresh_once`.
+For other providers, such as FastMCP's, use `refresh_once`.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ from mcp.server.auth.provider import AuthorizationParams, TokenError, construct_
 from mcp.shared.auth import OAuthClientInformationFull, OAuthToken
 
 from jeton import _documents as documents
-from jeton._adapters import accepted, family_lifetimes, is_replayed, shortened
+from jeton._adapters import accepted, clamp_lifetime, family_lifetimes, is_replayed
 from jeton._fastmcp import replicate
 from jeton._operations.families import Code
-from jeton._refreshes import Presented, Refreshes, asked_in
-from jeton._sealing import draw
+from jeton._refreshes import PresentedRefresh, Refreshes, canonical_scope
+from jeton._sealing import random_bytes
 from jeton.errors import SealError
 from jeton.locks import Lease, give_back
 from jeton.model import Issued, Refusal, Roots, Seconds, Superseded, Updated, ms, unwrap
@@ -54,80 +54,91 @@ from jeton.tokens import OpaqueToken, Secret
 
 T = TypeVar("T")
 
-_CLIENT, _REQUEST, _CODE, _ACCESS = "mcp/client", "mcp/request", "mcp/code", "mcp/access"
+_CLIENT_KIND = "mcp/client"
+_REQUEST_KIND = "mcp/request"
+_CODE_KIND = "mcp/code"
+_ACCESS_KIND = "mcp/access"
 
 
 class AuthorizationCode(sdk.AuthorizationCode):
     """A code that can be exchanged once."""
 
-    # Releases of the SDK before 2 don't have it.
+    # MCP SDK versions before 2 lack this field.
     subject: str | None = None
+    """The user's ID."""
     is_replayed: bool = False
-    """It was exchanged a while ago: another exchange ends what was made from it."""
+    """Whether the replay grace has passed, so that another exchange revokes the code's tokens."""
 
 
 class RefreshToken(sdk.RefreshToken):
-    """A refresh token that was shown."""
+    """A refresh token that a client presented."""
 
     subject: str | None = None
+    """The user's ID."""
     family: str = ""
-    """In hexadecimal digits."""
+    """The ID of the refresh token family, in hexadecimal."""
 
 
 class AccessToken(sdk.AccessToken):
-    """An access token that was shown."""
+    """An access token that a client presented."""
 
     subject: str | None = None
+    """The user's ID."""
     family: str = ""
-    """Of the refresh token that was issued with it."""
+    """The ID of the refresh token family, in hexadecimal."""
 
 
 class LoginRequest(AuthorizationParams):
-    """What a client asks the user for."""
+    """An authorization request that awaits the user's consent."""
 
     client_id: str
+    """The OAuth client's ID."""
     client_name: str | None = None
+    """The client's registered display name, if any."""
 
 
-class _Answered(sdk.RefreshToken):
-    """A refresh token that was exchanged a moment ago, and what came of it."""
+class _ExchangedToken(sdk.RefreshToken):
+    """A recently exchanged refresh token, with the stored response."""
 
     result: bytes
 
 
 P = TypeVar("P", bound=sdk.OAuthAuthorizationServerProvider[Any, Any, Any])
 _leases: ContextVar[list[Lease]] = ContextVar("jeton.mcp")
-"""The lease under which a request will refresh its token, until it begins to."""
+"""Holds the current request's lease between loading and exchanging its refresh token."""
 
 
 def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
-    """Makes another provider refresh each token once, at all replicas, and returns the provider.
+    """Patches a provider to refresh each token once across replicas, and returns the provider.
 
-    Callers that present the same token within `grace`, as the same client and for the same scope,
-    get the same answer. After that the provider sees a used token, and treats it as stolen: FastMCP
-    does so after a minute. `JetonProvider` needs none of this.
+    Requests with the same token, client and scope within `grace` get the same response. Later
+    requests reach the provider, which treats the spent token as stolen. FastMCP does that after a
+    minute. `JetonProvider` does not need this function.
     """
     tenant = tenant.strict()
     if hasattr(provider, "_get_refresh_lock"):
         replicate(provider, tenant)
     refreshes = Refreshes(tenant, grace)
-    load, exchange = provider.load_refresh_token, provider.exchange_refresh_token
+    load = provider.load_refresh_token
+    exchange = provider.exchange_refresh_token
     core = tenant._core
 
     async def load_once(client: OAuthClientInformationFull, refresh_token: str) -> Any:
-        shown = Presented(refresh_token, client.client_id or "")
-        found = await refreshes.join(shown)
+        presented = PresentedRefresh(refresh_token, client.client_id or "")
+        found = await refreshes.join(presented)
         if isinstance(found, bytes):
-            answer = shown.answer_in(found)
-            if answer is None:
+            result = presented.stored_response(found)
+            if result is None:
                 return None
-            # These only pass the SDK's check. The exchange compares the scopes that are asked for.
-            scopes = f"{client.scope or ''} {answer.get('scope') or ''}".split()
-            return _Answered(token=shown.token, client_id=shown.client, scopes=scopes, result=found)
+            # These scopes only satisfy the SDK's check. The exchange compares the requested scopes.
+            scopes = f"{client.scope or ''} {result.get('scope') or ''}".split()
+            return _ExchangedToken(
+                token=presented.token, client_id=presented.client, scopes=scopes, result=found
+            )
         leases = [found]
 
         def end(_: object) -> None:
-            # The request may end before it begins the exchange. After that, the exchange continues.
+            # Release the lease if the request ends before its exchange starts.
             for lease in leases:
                 core.runtime.start(partial(give_back, lease), "jeton-withdrawal")
 
@@ -140,20 +151,26 @@ def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
     async def exchange_once(
         client: OAuthClientInformationFull, refresh_token: Any, scopes: list[str]
     ) -> OAuthToken:
-        # The SDK passes no resource, and the token's own list if the request names no scope.
+        # The SDK omits the resource, and passes the token's scope list if none was requested.
         form = {} if scopes is refresh_token.scopes else {"scope": " ".join(scopes)}
-        shown = Presented(refresh_token.token, client.client_id or "", asked=asked_in(form))
-        if isinstance(refresh_token, _Answered):
-            return OAuthToken.model_validate(_granted(shown.answer_in(refresh_token.result)))
+        presented = PresentedRefresh(
+            refresh_token.token, client.client_id or "", asked=canonical_scope(form)
+        )
+        if isinstance(refresh_token, _ExchangedToken):
+            return OAuthToken.model_validate(
+                _require_granted(presented.stored_response(refresh_token.result))
+            )
         leases = _leases.get([])
-        if not leases or leases[0].lock != shown.lock:
+        if not leases or leases[0].lock != presented.lock:
             return await exchange(client, refresh_token, scopes)
         lease = leases.pop()
 
         async def work() -> OAuthToken:
             try:
                 token: OAuthToken = await exchange(client, refresh_token, scopes)
-                await refreshes.land(shown, lease, token.model_dump(mode="json", exclude_none=True))
+                await refreshes.land(
+                    presented, lease, token.model_dump(mode="json", exclude_none=True)
+                )
                 return token
             finally:
                 await give_back(lease)
@@ -168,10 +185,10 @@ def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
 class JetonProvider(
     sdk.OAuthAuthorizationServerProvider[AuthorizationCode, RefreshToken, AccessToken]
 ):
-    """An `OAuthAuthorizationServerProvider` that keeps everything in Jeton. See the module.
+    """An `OAuthAuthorizationServerProvider` that stores its state in Jeton.
 
-    All concurrent refreshes of a token get one successor; a code is redeemed once; a revocation is
-    in force at all replicas when it returns.
+    Concurrent refreshes get the same successor, codes are single-use, and revocations apply to all
+    replicas immediately. Methods raise `jeton.Error` if a call to the cluster fails.
     """
 
     def __init__(
@@ -188,17 +205,18 @@ class JetonProvider(
         refresh_idle: Seconds | None = None,
         replay_grace: Seconds = 5.0,
     ) -> None:
-        """Keeps an authorization server's state in this tenant.
+        """Creates a provider that stores its state in `tenant`.
 
-        * `key`: at least 16 random bytes, the same at all replicas. What clients are is sealed
-          under it. To replace it, give a list: the first one seals, all open.
-        * `login_url`: where users sign in. It is given the parameter `request`.
-        * `client_idle`: how long an unused client is remembered.
+        * `key`: encrypts client registrations. At least 16 random bytes, equal on all replicas. To
+          rotate it, pass a list: the first key encrypts, and all keys decrypt.
+        * `login_url`: your login page, which receives the query parameter `request`.
+        * `client_idle`: how long an unused client stays registered.
         * `login_lifetime`: how long a user may take to sign in.
-        * `refresh_lifetime`, `refresh_idle`: how long refresh tokens are good, in all and without
-          being used. Default: the tenant's.
-        * `replay_grace`: a code that is presented again is refused; if that is so long after it was
-          exchanged, and client and PKCE are right, what was made from it ends, too.
+        * `code_lifetime`, `access_lifetime`: the lifetimes of codes and access tokens.
+        * `refresh_lifetime`, `refresh_idle`: the absolute lifetime and idle timeout of refresh
+          tokens. Default: the tenant's.
+        * `replay_grace`: a reused code is always refused. After this period, reuse with the right
+          client and PKCE verifier also revokes the code's tokens.
         """
         self._tenant = tenant.strict()
         self._openers = [
@@ -206,10 +224,10 @@ class JetonProvider(
             for secret in documents.secrets(key)
         ]
         self._login_url = login_url
-        self._client_idle = shortened(client_idle)
+        self._client_idle = clamp_lifetime(client_idle)
         self._login_lifetime = login_lifetime
         self._code_lifetime = code_lifetime
-        self._access_lifetime = int(shortened(access_lifetime))
+        self._access_lifetime = int(clamp_lifetime(access_lifetime))
         self._lifetimes = family_lifetimes(refresh_lifetime, refresh_idle)
         self._replay_grace = ms(replay_grace) / 1000
 
@@ -219,138 +237,145 @@ class JetonProvider(
     # Clients.
 
     async def get_client(self, client_id: str) -> OAuthClientInformationFull | None:
-        """A client that has registered."""
-        record = documents.found(await self._tenant.get_record(_CLIENT, client_id))
+        """Returns a registered client, or None. Raises `SealError` if no key decrypts it."""
+        record = documents.result_or_none(await self._tenant.get_record(_CLIENT_KIND, client_id))
         if record is None:
             return None
         newest, *older = self._openers
         try:
-            value = documents.opened(self._tenant, _CLIENT, client_id, record, newest)
+            value = documents.open_document(self._tenant, _CLIENT_KIND, client_id, record, newest)
         except SealError:
             if not older:
                 raise
-            value = documents.opened(self._tenant, _CLIENT, client_id, record, *older)
-            # A client that is used may outlast the old key.
-            sealed = documents.seal(self._tenant, _CLIENT, client_id, value, newest)
+            value = documents.open_document(self._tenant, _CLIENT_KIND, client_id, record, *older)
+            # Re-encrypt with the newest key, so that the old key can be retired.
+            sealed = documents.seal(self._tenant, _CLIENT_KIND, client_id, value, newest)
             update = self._tenant.update_record
-            await update(_CLIENT, client_id, value=sealed, version=record.version)
+            await update(_CLIENT_KIND, client_id, value=sealed, version=record.version)
         return OAuthClientInformationFull.model_validate(value)
 
     async def register_client(self, client_info: OAuthClientInformationFull) -> None:
-        """Keeps a client for as long as it is used."""
+        """Stores a client until it is idle for too long.
+
+        Raises `RegistrationError` without an ID.
+        """
         if client_info.client_id is None:
             raise sdk.RegistrationError("invalid_client_metadata", "there is no client_id")
         value = client_info.model_dump(mode="json", exclude_none=True)
-        opener, name = self._openers[0], client_info.client_id
-        unwrap(await self._put(_CLIENT, name, value, opener, idle=self._client_idle))
+        opener = self._openers[0]
+        name = client_info.client_id
+        unwrap(await self._put(_CLIENT_KIND, name, value, opener, idle=self._client_idle))
 
     # Logins.
 
     async def authorize(
         self, client: OAuthClientInformationFull, params: AuthorizationParams
     ) -> str:
-        """Where the user signs in."""
+        """Stores an authorization request, and returns the URL of the login page."""
         name = OpaqueToken().expose()
         # A client that names no scope requests all that it has registered for.
         scopes = (client.scope or "").split() if params.scopes is None else params.scopes
-        asked = LoginRequest(
+        login = LoginRequest(
             **{**params.model_dump(), "scopes": scopes},
             client_id=client.client_id or "",
             client_name=client.client_name,
         )
         put = self._put(
-            _REQUEST,
+            _REQUEST_KIND,
             name,
-            asked.model_dump(mode="json"),
+            login.model_dump(mode="json"),
             lifetime=self._login_lifetime,
-            roots=Roots(client=asked.client_id),
+            roots=Roots(client=login.client_id),
         )
         unwrap(await put)
         return construct_redirect_uri(self._login_url, request=name)
 
     async def login_request(self, request: str) -> LoginRequest | None:
-        """What a client asks for: for the page on which the user agrees. None: that is over."""
-        value = await self._read(_REQUEST, request)
+        """Returns a pending request for the consent page, or None if it is no longer pending."""
+        value = await self._read(_REQUEST_KIND, request)
         return None if value is None else LoginRequest.model_validate(value)
 
     async def approve(
         self, request: str, subject: str | int, *, scopes: list[str] | None = None
     ) -> str | None:
-        """The user has signed in, and agrees. Gives the address to send their browser to.
+        """Approves a request for `subject`, and returns the URL to redirect the browser to.
 
-        `scopes` is what they agree to; None: all that was asked for. None is answered if the
-        request is over, or was answered before.
+        `scopes` are the granted scopes, by default all requested ones. Returns None if the request
+        has expired or was already decided.
         """
-        asked = await self._take(request)
-        if asked is None:
+        login = await self._consume_request(request)
+        if login is None:
             return None
         subject = str(subject) if isinstance(subject, int) else subject
         code = OpaqueToken().expose()
         granted = AuthorizationCode(
             code="",
-            scopes=asked.scopes or [] if scopes is None else scopes,
+            scopes=login.scopes or [] if scopes is None else scopes,
             expires_at=time() + ms(self._code_lifetime) / 1000,
-            client_id=asked.client_id,
-            code_challenge=asked.code_challenge,
-            redirect_uri=asked.redirect_uri,
-            redirect_uri_provided_explicitly=asked.redirect_uri_provided_explicitly,
-            resource=asked.resource,
+            client_id=login.client_id,
+            code_challenge=login.code_challenge,
+            redirect_uri=login.redirect_uri,
+            redirect_uri_provided_explicitly=login.redirect_uri_provided_explicitly,
+            resource=login.resource,
             subject=subject,
         )
         put = self._put(
-            _CODE,
+            _CODE_KIND,
             code,
             granted.model_dump(mode="json"),
             lifetime=self._code_lifetime,
-            roots=Roots(subject=subject, client=asked.client_id, grant=draw(16).hex()),
-            preconditions={"client": asked.client_id},
+            roots=Roots(subject=subject, client=login.client_id, grant=random_bytes(16).hex()),
+            preconditions={"client": login.client_id},
         )
         unwrap(await put)
-        return construct_redirect_uri(str(asked.redirect_uri), code=code, state=asked.state)
+        return construct_redirect_uri(str(login.redirect_uri), code=code, state=login.state)
 
     async def deny(self, request: str) -> str | None:
-        """The user doesn't agree. Gives the address to send their browser to."""
-        asked = await self._take(request)
-        if asked is None:
+        """Denies a request. Returns the redirect URL, or None if it is no longer pending."""
+        login = await self._consume_request(request)
+        if login is None:
             return None
-        back = str(asked.redirect_uri)
-        return construct_redirect_uri(back, error="access_denied", state=asked.state)
+        redirect_uri = str(login.redirect_uri)
+        return construct_redirect_uri(redirect_uri, error="access_denied", state=login.state)
 
-    async def _take(self, request: str) -> LoginRequest | None:
-        """A request that is answered now: once."""
-        asked = await self.login_request(request)
-        taken = await self._tenant.consume(_REQUEST, request)
-        return None if accepted(taken) is None else asked
+    async def _consume_request(self, request: str) -> LoginRequest | None:
+        """Consumes a pending request, so that it can be decided only once."""
+        login = await self.login_request(request)
+        consumed = await self._tenant.consume(_REQUEST_KIND, request)
+        return None if accepted(consumed) is None else login
 
     # Codes.
 
     async def load_authorization_code(
         self, client: OAuthClientInformationFull, authorization_code: str
     ) -> AuthorizationCode | None:
-        """A code. The exchange refuses a used one, after the SDK has checked client and PKCE."""
+        """Returns a code, or None. The exchange rejects reuse after the client and PKCE checks."""
         code = authorization_code
-        record = documents.found(await self._tenant.get_record(_CODE, code))
+        record = documents.result_or_none(await self._tenant.get_record(_CODE_KIND, code))
         # Earlier releases erased the value of a used code.
         if record is None or not record.value:
             return None
-        value = documents.opened(self._tenant, _CODE, code, record, Secret(code))
+        value = documents.open_document(self._tenant, _CODE_KIND, code, record, Secret(code))
         value |= {"code": code, "is_replayed": is_replayed(record, self._replay_grace)}
         return AuthorizationCode.model_validate(value)
 
     async def exchange_authorization_code(
         self, client: OAuthClientInformationFull, authorization_code: AuthorizationCode
     ) -> OAuthToken:
-        """The first tokens of a login: for one caller in the world."""
+        """Consumes a code, and returns the first tokens. Raises `TokenError` if it is refused."""
         granted = authorization_code
-        kept = {"scopes": granted.scopes, "resource": granted.resource}
-        # The value stays, so that a replay is verified like the first exchange.
-        shown, is_replay = {"client": granted.client_id}, granted.is_replayed
-        issued = _granted(
+        stored = {"scopes": granted.scopes, "resource": granted.resource}
+        # Keep the value, so that a replay can be verified like the first exchange.
+        presented = {"client": granted.client_id}
+        is_replay = granted.is_replayed
+        issued = _require_granted(
             await self._tenant.create_family(
                 granted.subject or granted.client_id,
                 granted.client_id,
-                payload=json.dumps(kept).encode(),
-                code=Code(_CODE, granted.code, shown, revoke_on_replay=is_replay, keep_value=True),
+                payload=json.dumps(stored).encode(),
+                code=Code(
+                    _CODE_KIND, granted.code, presented, revoke_on_replay=is_replay, keep_value=True
+                ),
                 **self._lifetimes,
             )
         )
@@ -363,22 +388,25 @@ class JetonProvider(
     async def load_refresh_token(
         self, client: OAuthClientInformationFull, refresh_token: str
     ) -> RefreshToken | None:
-        """A refresh token that is about to be exchanged, old ones too: that finds out reuse."""
+        """Returns this client's refresh token, or None if its family is unknown or has ended.
+
+        Spent tokens are returned, too, so that the exchange can detect reuse.
+        """
         family = await self._tenant.get_family(refresh_token)
         if isinstance(family, Refusal):
-            # The revocation endpoint asks this, too, for an access token that a suspension hides.
-            if await self._read(_ACCESS, refresh_token) is None:
+            # The revocation endpoint also calls this method with suspended access tokens.
+            if await self._read(_ACCESS_KIND, refresh_token) is None:
                 await self._revoke_hidden(client, refresh_token)
             return None
         if documents.has_ended(family) or family.client != client.client_id:
             return None
-        kept = json.loads(family.payload or b"{}")
+        stored = json.loads(family.payload or b"{}")
         return RefreshToken(
             token=refresh_token,
             client_id=family.client,
-            scopes=kept.get("scopes", []),
+            scopes=stored.get("scopes", []),
             expires_at=int(min(family.expires_at, family.idle_expires_at).timestamp()),
-            resource=kept.get("resource"),
+            resource=stored.get("resource"),
             subject=family.subject,
             family=family.id.hex(),
         )
@@ -389,31 +417,35 @@ class JetonProvider(
         refresh_token: RefreshToken,
         scopes: list[str],
     ) -> OAuthToken:
-        """The next tokens: all concurrent callers get the same refresh token."""
-        shown = refresh_token
-        issued = _granted(await self._tenant.refresh(shown.token, shown.client_id))
+        """Rotates a refresh token, and returns new tokens. Raises `TokenError` if it is refused."""
+        presented = refresh_token
+        issued = _require_granted(await self._tenant.refresh(presented.token, presented.client_id))
         return await self._issue(
-            issued, shown.client_id, shown.subject, scopes or shown.scopes, shown.resource
+            issued,
+            presented.client_id,
+            presented.subject,
+            scopes or presented.scopes,
+            presented.resource,
         )
 
     async def load_access_token(self, token: str) -> AccessToken | None:
-        """An access token. None: it has ended, is revoked, or never was."""
-        value = await self._read(_ACCESS, token)
+        """Returns an access token, or None if it is unknown, expired or revoked."""
+        value = await self._read(_ACCESS_KIND, token)
         return None if value is None else AccessToken.model_validate({**value, "token": token})
 
     async def revoke_token(self, token: AccessToken | RefreshToken) -> None:
-        """Ends a token, and all that belongs to the same login."""
+        """Revokes a token, and all other tokens of the same login."""
         if token.family:
             unwrap(await self._tenant.revoke_family(bytes.fromhex(token.family)))
         if isinstance(token, AccessToken):
-            unwrap(await self._tenant.delete_record(_ACCESS, token.token))
+            unwrap(await self._tenant.delete_record(_ACCESS_KIND, token.token))
 
     async def _revoke_hidden(self, client: OAuthClientInformationFull, token: str) -> None:
         """Ends the login of an access token that a suspension hides, if it is this client's."""
-        value = await self._read(_ACCESS, token, include_suspended=True)
+        value = await self._read(_ACCESS_KIND, token, include_suspended=True)
         if value is None:
             # Nodes of release 0.3.0 never return a hidden record, but they delete it.
-            unwrap(await self._tenant.delete_record(_ACCESS, token))
+            unwrap(await self._tenant.delete_record(_ACCESS_KIND, token))
         elif value["client_id"] == client.client_id:
             await self.revoke_token(AccessToken.model_validate({**value, "token": token}))
 
@@ -425,7 +457,7 @@ class JetonProvider(
         scopes: list[str],
         resource: str | None,
     ) -> OAuthToken:
-        """An access token beside a refresh token."""
+        """Creates an access token, and returns it together with the issued refresh token."""
         text = OpaqueToken().expose()
         token = AccessToken(
             token="",
@@ -437,14 +469,14 @@ class JetonProvider(
             family=issued.family.hex(),
         )
         put = await self._put(
-            _ACCESS,
+            _ACCESS_KIND,
             text,
             token.model_dump(mode="json"),
             lifetime=self._access_lifetime,
             roots=Roots(subject=subject or "", client=client, family=issued.family),
         )
         # The user may have logged out meanwhile.
-        _granted(put)
+        _require_granted(put)
         return OAuthToken(
             access_token=text,
             expires_in=self._access_lifetime,
@@ -458,10 +490,10 @@ class JetonProvider(
         self, kind: str, key: str, *, include_suspended: bool = False
     ) -> dict[str, Any] | None:
         read = await self._tenant.get_record(kind, key, include_suspended=include_suspended)
-        record = documents.found(read)
+        record = documents.result_or_none(read)
         if record is None or record.consumed_at is not None:
             return None
-        return documents.opened(self._tenant, kind, key, record, Secret(key))
+        return documents.open_document(self._tenant, kind, key, record, Secret(key))
 
     async def _put(
         self, kind: str, key: str, value: dict[str, Any], opener: Secret | None = None, **more: Any
@@ -470,9 +502,9 @@ class JetonProvider(
         return await self._tenant.put_record(kind, key, sealed, **more)
 
 
-def _granted(answer: T | Refusal | Superseded | None) -> T:
-    """An answer that is no "no": in the words of OAuth, that is `invalid_grant`."""
-    made = accepted(answer)
-    if made is None:
+def _require_granted(result: T | Refusal | Superseded | None) -> T:
+    """Returns a successful result, or raises OAuth's `invalid_grant`."""
+    value = accepted(result)
+    if value is None:
         raise TokenError("invalid_grant", "it was used before, has ended, or is revoked")
-    return made
+    return value

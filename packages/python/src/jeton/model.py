@@ -1,9 +1,8 @@
-"""What calls are given, and what they answer.
+"""Argument and result types.
 
-Instants are `datetime`s, durations seconds or `timedelta`s, positions and fences `int`s, ids of
-families 16 `bytes`. Answers have instants in UTC. A given one without a time zone is local time, as
-everywhere in Python: `datetime.utcnow()` is wrong. An answer that is a "no" is false, everything
-else is true:
+Durations are seconds or `timedelta`s, log positions and fencing tokens are `int`s, and family IDs
+are 16 `bytes`. Returned `datetime`s are in UTC. Naive arguments count as local time, so do not use
+`datetime.utcnow()`. Refusals are falsy, and successful results are truthy:
 
 ```python
 if issued := await acme.refresh(token, "web"):
@@ -32,15 +31,15 @@ Basis = m.AccessDeniedBasis
 RevocationResult = m.RevocationResult
 
 Seconds = float | timedelta
-"""A duration."""
+"""A duration, in seconds or as a `timedelta`."""
 
 T = TypeVar("T")
-_NO_ID = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+_INVALID_ID_CHARS = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 _ID_BYTES_MAX = 256
 
 
 def instant(unix_ms: int) -> datetime:
-    """An instant of the cluster."""
+    """Converts Unix milliseconds to a UTC `datetime`, saturating on overflow."""
     try:
         return datetime.fromtimestamp(unix_ms / 1000, timezone.utc)
     except (OverflowError, ValueError, OSError):
@@ -48,12 +47,12 @@ def instant(unix_ms: int) -> datetime:
 
 
 def maybe_instant(unix_ms: int | None) -> datetime | None:
-    """The same of what may be unset."""
+    """Converts Unix milliseconds to a UTC `datetime`, passing None through."""
     return None if unix_ms is None else instant(unix_ms)
 
 
 def unix_ms(at: datetime | float, field: str = "time") -> int:
-    """An instant as the cluster takes it: of a `datetime`, or of seconds since 1970.
+    """Converts a `datetime` or Unix seconds to Unix milliseconds.
 
     A `datetime` without a time zone is local time.
     """
@@ -61,12 +60,12 @@ def unix_ms(at: datetime | float, field: str = "time") -> int:
 
 
 def maybe_unix_ms(at: datetime | float | None) -> int | None:
-    """The same of what may be unset."""
+    """Converts a `datetime` or Unix seconds to Unix milliseconds, passing None through."""
     return None if at is None else unix_ms(at)
 
 
 def ms(duration: Seconds, field: str = "time") -> int:
-    """A duration as the cluster takes it."""
+    """Converts a duration to milliseconds. Raises `InvalidRequest` if it is invalid."""
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
     return _milliseconds(seconds, field)
 
@@ -79,27 +78,30 @@ def _milliseconds(seconds: float, field: str) -> int:
 
 
 def maybe_ms(duration: Seconds | None) -> int | None:
-    """The same of what may be unset."""
+    """Converts a duration to milliseconds, passing None through."""
     return None if duration is None else ms(duration)
 
 
 def family_id(family: bytes | str | None) -> bytes:
-    """The id of a family, also from hexadecimal digits, as access tokens have it. Empty: none."""
+    """Converts a binary or hexadecimal family ID to bytes, and None to empty bytes.
+
+    Raises `InvalidRequest` if the ID is malformed.
+    """
     with suppress(TypeError, ValueError):
-        made = bytes.fromhex(family) if isinstance(family, str) else family
-        if made is None or len(made) in (0, 16):
-            return bytes(made or b"")
+        raw_id = bytes.fromhex(family) if isinstance(family, str) else family
+        if raw_id is None or len(raw_id) in (0, 16):
+            return bytes(raw_id or b"")
     raise invalid("family", "must have 16 bytes, or 32 hexadecimal digits")
 
 
 def is_list(values: object) -> bool:
-    """Whether these are several values. A text is one value, and no list of its letters."""
+    """Returns whether `values` is an iterable other than a string or a byte buffer."""
     is_one = isinstance(values, (str, bytes, bytearray, memoryview))
     return isinstance(values, Iterable) and not is_one
 
 
 def listed(values: Iterable[T], field: str) -> list[T]:
-    """Several values. Raises `InvalidRequest` for a single one."""
+    """Copies an iterable to a list. Raises `InvalidRequest` for strings and single values."""
     if not is_list(values):
         raise mistyped(field, values, "a list")
     return list(values)
@@ -107,90 +109,96 @@ def listed(values: Iterable[T], field: str) -> list[T]:
 
 @dataclass(slots=True)
 class Revoked:
-    """What revoked or ended something."""
+    """The cause and time of a revocation."""
 
     cause: Cause
+    """The kind of revocation."""
     position: int
-    """Of the revocation; 0 if a session or family ended by the clock."""
+    """The revocation's log position, or 0 if a session or family expired."""
     at: datetime
+    """The time of the revocation."""
     reason: str
-    """As given with the revocation; may be empty."""
+    """The reason given with the revocation, or empty."""
 
 
 @dataclass(frozen=True, slots=True)
 class Reused:
-    """A spent token came back."""
+    """Details about the reuse of a spent refresh token."""
 
     kind: ReuseClass
-    """How old it is in its chain."""
+    """Classifies the token by its age within the family."""
     age: float | None
-    """Seconds since it was rotated away, if that is known."""
+    """Seconds since the token was rotated, or None if unknown."""
     generation_gap: int
+    """The number of generations between the reused token and the newest token."""
     same_device: bool | None
+    """Whether the token came from the family's device, or None if unknown."""
     same_ip: bool | None
+    """Whether the token came from the IP address last seen, or None if unknown."""
     revoked: bool
-    """Whether the family was revoked for it."""
+    """Whether the reuse revoked the family."""
 
 
 @dataclass(slots=True)
 class Refusal:
     """The cluster refused the call, and would refuse it again.
 
-    It is false, so that `if answer:` distinguishes it from all others.
+    A refusal is falsy, so `if result:` tests for success.
     """
 
     code: RefusalCode
+    """The machine-readable cause."""
     message: str
-    """For developers: what was wrong and what to do."""
+    """An explanation for developers."""
     revoked: Revoked | None = None
-    """With `REVOKED`, `SUSPENDED` and `SESSION_DEAD`."""
+    """The revocation, for `REVOKED`, `SUSPENDED` and `SESSION_DEAD`."""
     reused: Reused | None = None
-    """With `REUSED`."""
+    """Details of the reuse, for `REUSED`."""
     expired_at: datetime | None = None
-    """With `EXPIRED` and `CODE_EXPIRED`: when the first of its lifetimes was over."""
+    """The earlier of the absolute and idle expiry, for `EXPIRED` and `CODE_EXPIRED`."""
     current_version: int = 0
-    """With `VERSION_MISMATCH`."""
+    """The stored version, for `VERSION_MISMATCH`."""
     head_generation: int = 0
-    """With `SPENT` and `INTEGRITY`."""
+    """The newest token's generation, for `SPENT` and `INTEGRITY`."""
     limit: str = ""
-    """With `LIMIT_REACHED`: which one."""
+    """The limit's name, for `LIMIT_REACHED`."""
     limit_max: int = 0
-    """With `LIMIT_REACHED` and `CAP_REACHED`."""
+    """The limit's value, for `LIMIT_REACHED` and `CAP_REACHED`."""
     made_family: bytes = b""
-    """With `ALREADY` and `CODE_ALREADY`: what was made from it, if that is known."""
+    """The family derived from the record, if known, for `ALREADY` and `CODE_ALREADY`."""
     consumed_at: datetime | None = None
-    """With `ALREADY` and `CODE_ALREADY`."""
+    """When the record was consumed, for `ALREADY` and `CODE_ALREADY`."""
     retry_after: float = 0.0
-    """With `ATTEMPTS_EXCEEDED`: seconds until it may be tried again."""
+    """Seconds until another attempt is allowed, for `ATTEMPTS_EXCEEDED`."""
     holder: str = ""
-    """With `HELD`: the lock's holder."""
+    """The lock's holder, for `HELD`."""
     remaining: float = 0.0
-    """With `HELD`: seconds until that ends, if it isn't renewed."""
+    """Seconds until the holder's lease expires unless renewed, for `HELD`."""
     _is_dead: bool = field(default=False, compare=False, repr=False)
 
     def __bool__(self) -> Literal[False]:
-        # It stays false, since a program may return `dead` as its own refusal.
+        # `dead` must stay falsy, because programs may return it as their own refusal.
         if self._is_dead:
             warnings.warn("`dead` is false like every refusal: use `is_active`", stacklevel=2)
         return False
 
-    # Type checkers already know that an answer may be a refusal.
+    # Hide `__getattr__` from type checkers, so that they still report unchecked refusals.
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> NoReturn:
             if name == "message" or name.startswith("__"):
-                raise AttributeError(name)  # It is being copied.
+                raise AttributeError(name)  # `copy` and `pickle` probe unset attributes.
             raise AttributeError(f"there is no {name}, since the call was refused: {self.message}")
 
     @classmethod
     def of(cls, it: m.Refusal) -> Refusal:
-        """Reads the cluster's message."""
+        """Converts a protobuf message from the cluster."""
         expired = it.expired
         return cls(
             it.code,
             it.message,
             revoked=None if it.revoked is None else revoked_by(it.revoked),
-            reused=None if it.reused is None else _reused(it.reused),
+            reused=None if it.reused is None else _parse_reuse(it.reused),
             expired_at=None
             if expired is None
             else instant(min(expired.absolute_unix_ms, expired.idle_unix_ms)),
@@ -207,31 +215,41 @@ class Refusal:
 
 
 def revoked_by(it: m.Revoked) -> Revoked:
-    """Reads the cluster's message."""
+    """Converts a protobuf message from the cluster."""
     return Revoked(it.cause, it.position, instant(it.at_unix_ms), it.reason)
 
 
-def _reused(it: m.Reused) -> Reused:
-    age = None if it.age_ms is None else it.age_ms / 1000
-    return Reused(it.class_, age, it.generation_gap, it.same_device, it.same_ip, it.revoked)
+def _parse_reuse(message: m.Reused) -> Reused:
+    age = None if message.age_ms is None else message.age_ms / 1000
+    return Reused(
+        message.class_,
+        age,
+        message.generation_gap,
+        message.same_device,
+        message.same_ip,
+        message.revoked,
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class Stopped:
-    """An operation was refused, and none took effect. It is false."""
+    """The falsy result of a transaction in which a step was refused. No step took effect."""
 
     position: int
+    """The log position of the write."""
     step: int
-    """Its place among those that were to be done."""
+    """The index of the refused step in its branch."""
     answer: Refusal | Superseded
+    """The result of the refused step."""
     unmet: int | None
+    """The index of the first false condition if `otherwise` ran, and None if not."""
 
     def __bool__(self) -> bool:
         return False
 
 
 class Refused(Error):
-    """The exception that `unwrap` makes of a refusal."""
+    """A refusal raised as an exception, such as by `unwrap`. See the attribute `refusal`."""
 
     reason = "REFUSED"
 
@@ -242,9 +260,9 @@ class Refused(Error):
 
 
 def unwrap(answer: T | Refusal | Superseded | Stopped) -> T:
-    """An answer that is no "no".
+    """Returns a successful result unchanged.
 
-    Raises `Refused` if it is one, or a transaction that has stopped.
+    Raises `Refused` for a `Refusal`, `Superseded` or `Stopped`.
     """
     if isinstance(answer, (Refusal, Superseded, Stopped)):
         raise Refused(answer.answer if isinstance(answer, Stopped) else answer)
@@ -253,16 +271,16 @@ def unwrap(answer: T | Refusal | Superseded | Stopped) -> T:
 
 @dataclass(slots=True)
 class ReadMark:
-    """What a read saw."""
+    """The freshness of a read."""
 
     position: int
-    """Everything up to here is in the answer."""
+    """The read reflects all writes up to this log position."""
     age: float | None
-    """How many seconds old it may be, by monotonic clocks. None: that is not known."""
+    """The maximum staleness in seconds, by monotonic clocks, or None if unknown."""
 
     @classmethod
     def of(cls, it: m.ReadMark | None) -> ReadMark:
-        """Reads the cluster's message."""
+        """Converts a protobuf message from the cluster."""
         if it is None:
             return cls(0, None)
         return cls(it.position, None if it.age_ms is None else it.age_ms / 1000)
@@ -270,38 +288,41 @@ class ReadMark:
 
 @dataclass(slots=True)
 class Issued:
-    """A token that was issued, and what is known of it."""
+    """A newly issued refresh token and its metadata."""
 
     token: RefreshToken | OpaqueToken
-    """It is nowhere else: lose it, and it is lost."""
+    """The token. The cluster does not store its plaintext."""
     family: bytes
+    """The family's 16-byte ID."""
     generation: int
-    """Its place in the chain: 0 for the first."""
+    """The token's sequence number in its family, starting at 0."""
     position: int
-    """Where in the order of everything it was issued: the claim `jpos` of access tokens."""
+    """The log position of the issuance. Use it as the `jpos` claim of access tokens."""
     expires_at: datetime
-    """When the family ends at the latest."""
+    """The family's absolute expiry time."""
     idle_expires_at: datetime
-    """When it ends if it isn't rotated before."""
+    """When the family expires unless it is refreshed."""
     replayed: bool = False
-    """Another caller has rotated, and this is the identical successor."""
+    """Whether another call rotated the token first, and this is the identical successor."""
     adopted: bool = False
-    """Another caller has rotated, and the own successor is as good as theirs."""
+    """Whether another caller rotated first, and this caller's successor was accepted, too."""
     evicted: tuple[bytes, ...] = ()
-    """With a new family: those that its cap revoked to make room, oldest first."""
+    """The families that the new family's cap revoked, oldest first."""
     over_soft_quota: bool = False
-    """With a new family: the tenant keeps more rows of families than its soft quota."""
+    """Whether the tenant exceeds its soft quota of families. Set only by `create_family`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Superseded:
-    """Another process holds a newer token already: use that one. Nothing is lost or revoked.
+    """The falsy result of a refresh when another process already holds a newer token.
 
-    It is false, since there is no token in it.
+    Nothing was revoked, and the newer token remains valid.
     """
 
     head_generation: int
+    """The generation of the family's newest token."""
     position: int
+    """The log position of the write."""
 
     def __bool__(self) -> Literal[False]:
         return False
@@ -309,7 +330,7 @@ class Superseded:
 
 @dataclass(frozen=True, slots=True)
 class Binding:
-    """Keys that tokens are bound to, or that a client has proved."""
+    """Proof-of-possession keys that a token is bound to, or that a client has proved."""
 
     jkt: str = ""
     """Thumbprint of a DPoP key (RFC 9449)."""
@@ -317,24 +338,25 @@ class Binding:
     """Thumbprint of a certificate (RFC 8705)."""
 
     def message(self) -> m.Binding:
-        """As the cluster takes it."""
+        """Converts this value to its protobuf message."""
         return m.Binding(jkt=self.jkt, x5t_s256=self.x5t_s256)
 
 
 @dataclass(frozen=True, slots=True)
 class Cap:
-    """The most families that may be active at once, checked by the command that makes one."""
+    """A limit on a subject's active families, enforced when a family is created."""
 
     max: int
-    """The new one included: 1 to 256."""
+    """The maximum, from 1 to 256, including the new family."""
     per_client: bool = False
-    """Count those of the subject at this client, not all of the subject."""
+    """Whether to count only the subject's families with the same client."""
     evict: bool = True
-    """Revoke the oldest to make room. Else the new one is refused."""
+    """Whether to revoke the oldest families at the limit, instead of refusing the new one."""
 
     def message(self) -> m.FamilyCap:
-        """As the cluster takes it."""
-        scope, policy = m.FamilyCapScope, m.FamilyCapPolicy
+        """Converts this value to its protobuf message."""
+        scope = m.FamilyCapScope
+        policy = m.FamilyCapPolicy
         return m.FamilyCap(
             max=self.max,
             scope=scope.SUBJECT_CLIENT if self.per_client else scope.SUBJECT,
@@ -347,46 +369,59 @@ class Family:
     """A family of refresh tokens."""
 
     id: bytes
+    """The family's 16-byte ID."""
     subject: str
+    """The user's ID."""
     client: str
+    """The OAuth client's ID."""
     device: str
-    """Empty: none."""
+    """The device ID, or empty."""
     session: str
-    """The session that it is bound to. Empty: none."""
+    """The session that the family is bound to, or empty."""
     binding: Binding
+    """The keys that the tokens are bound to."""
     ip: str
-    """Address last seen. Empty: unknown."""
+    """The IP address last seen, or empty if unknown."""
     attributes: Mapping[str, str]
+    """Application-defined labels."""
     payload: bytes = field(repr=False)
-    """Left out of listings."""
+    """Application data. Listings omit it."""
     version: int
-    """For `update_family`."""
+    """The version to pass to `update_family`."""
     generation: int
-    """Of its newest token."""
+    """The generation of the newest token."""
     opaque: bool
+    """Whether the tokens are opaque instead of native."""
     created_position: int
+    """The log position of the creation."""
     created_at: datetime
+    """The creation time."""
     origin_position: int
-    """What cutoffs are compared with."""
+    """The log position that cutoffs are compared with."""
     authenticated_at: int | None
     """Position at which the user's credentials were checked, if that is known."""
     rotated_at: datetime
+    """When the newest token was issued."""
     expires_at: datetime
+    """The absolute expiry time."""
     idle_expires_at: datetime
+    """When the idle timeout expires."""
     grace: float
-    """Seconds for which a spent token is answered with its successor."""
+    """Seconds for which a spent token still returns its successor."""
     grace_until_used: bool
+    """Whether a spent token's grace lasts until its successor is first used."""
     grant: str
-    """The grant that it belongs to. Empty: none."""
+    """The grant that the family belongs to, or empty."""
     parent: bytes
-    """The family that its token was exchanged for. Empty: none."""
+    """The ID of the original family in a token exchange, or empty."""
     dead: Refusal | None
-    """Why it was revoked or has ended, or None. Both are false, so test `is_active`."""
+    """The reason for being inactive, or None. A refusal is falsy too, so test `is_active`."""
     read: ReadMark
+    """The freshness of this result."""
 
     @classmethod
     def of(cls, it: m.Family, read: ReadMark) -> Family:
-        """Reads the cluster's message."""
+        """Converts a protobuf message from the cluster."""
         binding = it.binding or m.Binding()
         return cls(
             id=it.family_id,
@@ -418,140 +453,162 @@ class Family:
 
     @property
     def is_active(self) -> bool:
-        """Whether it has neither ended nor been suspended."""
+        """Whether the family is neither revoked, expired nor suspended."""
         return self.dead is None
 
 
 @dataclass(frozen=True, slots=True)
 class Count:
-    """How many there are."""
+    """The result of `count_families`."""
 
     count: int
+    """The number of matching families."""
     at_least: bool
-    """There are at least so many: counting stopped."""
+    """Whether counting stopped early, so that `count` is a lower bound."""
 
 
 @dataclass(slots=True)
 class Done:
-    """A command took effect."""
+    """The result of a successful write that returns no data."""
 
     position: int
-    """From here on."""
+    """The log position at which the write took effect."""
 
 
 @dataclass(slots=True)
 class Updated:
-    """Something was changed."""
+    """The result of writing a record or updating a family."""
 
     position: int
+    """The log position of the write."""
     version: int
-    """For the next change."""
+    """The current version, for conditional updates."""
 
 
 @dataclass(slots=True)
 class Revocation:
-    """What a revocation did. All of it is success."""
+    """The result of a successful revocation."""
 
     position: int
-    """In force from here on."""
+    """The log position at which the write took effect."""
     result: RevocationResult
-    """`REVOKED`, `ALREADY` (it had been before), or `UNKNOWN`."""
+    """`REVOKED`, `ALREADY` if revoked earlier, or `UNKNOWN` if not found."""
 
 
 @dataclass(frozen=True, slots=True)
 class Matched:
-    """How much a revocation hits by itself."""
+    """The number of items that a revocation matches directly."""
 
     families: int
+    """The number of matching families."""
     sessions: int
+    """The number of matching sessions."""
     exact: bool
-    """Else families are an estimate, and sessions at least so many."""
+    """If False, `families` is an estimate, and `sessions` is a lower bound."""
     records: int = 0
+    """The number of matching records."""
     redis_keys: int = 0
+    """The number of matching Redis keys."""
     others_exact: bool = True
-    """Else records and keys of the Redis protocol are at least so many."""
+    """If False, `records` and `redis_keys` are lower bounds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cutoff:
-    """A revocation of all that matches."""
+    """The result of a bulk revocation."""
 
     position: int
-    """All that matches and was made before is revoked. Also its name, for `get_revocation`."""
+    """Matches from before this log position are revoked. Pass it to `get_revocation`."""
     matched: Matched | None
-    """None: it is in force, but could not be counted in time."""
+    """The match counts, or None if counting timed out. The revocation applies either way."""
     predicate: bool
-    """It goes by more than exact keys."""
+    """Whether the criteria go beyond exact keys, and so need a background sweep."""
     kept_families: tuple[bytes, ...]
+    """The IDs of the exempted families."""
     kept_sessions: tuple[str, ...]
+    """The IDs of the exempted sessions."""
 
 
 @dataclass(frozen=True, slots=True)
 class RevocationProgress:
-    """What became of a revocation of all that matches."""
+    """The progress of a bulk revocation."""
 
     position: int
+    """The log position of the write."""
     at: datetime
+    """The time of the revocation."""
     reason: str
+    """The reason given with the revocation, or empty."""
     kept_families: tuple[bytes, ...]
+    """The IDs of the exempted families."""
     kept_sessions: tuple[str, ...]
+    """The IDs of the exempted sessions."""
     rows_looked_at: int
+    """The number of rows that the sweep has scanned."""
     rows_estimate: int
+    """The estimated number of rows to scan."""
     families_marked: int
+    """The number of families that the sweep has marked as revoked."""
     sessions_marked: int
+    """The number of sessions that the sweep has marked as revoked."""
     done_at: datetime | None
-    """When its sweep was through. No answer depends on it."""
+    """When the sweep finished, or None. The revocation applies even before then."""
     has_sweep: bool
-    """Whether it goes by more than exact keys."""
+    """Whether the criteria go beyond exact keys, and so need a background sweep."""
     read: ReadMark
+    """The freshness of this result."""
 
 
 @dataclass(frozen=True, slots=True)
 class Everywhere:
-    """Which members have applied a position."""
+    """The result of `wait_for_all`."""
 
     pending: tuple[str, ...]
-    """Client addresses of members that did not confirm in time. Empty: all have."""
+    """The client addresses of the members that did not confirm in time."""
     safe_after: float
-    """From so many seconds on, no read is from before the position, however old it may be."""
+    """Seconds after which even bounded-staleness reads reflect the position."""
 
 
 @dataclass(frozen=True, slots=True)
 class Suspension:
-    """What was suspended or resumed."""
+    """The result of `suspend` or `resume`."""
 
     position: int
+    """The log position of the write."""
     already: bool
-    """It was so before: nothing changed."""
+    """Whether the target was already in the requested state."""
 
 
 @dataclass(frozen=True, slots=True)
 class Claims:
-    """The claims of an access token. A missing one matches nothing.
+    """The claims of an access token that are checked for revocation.
 
-    Give all that the token has: a view needs each, and is exact only with the position. Family and
-    position may be text, as in the token. Raises `InvalidRequest` for what could match nothing.
+    Pass all claims that the token has, because an omitted claim matches no revocation. Checks are
+    exact only with `position`. `family` and `position` may be strings, as in the token. Raises
+    `InvalidRequest` for a malformed claim.
     """
 
     subject: str = ""
-    """`sub`."""
+    """The `sub` claim."""
     client: str = ""
-    """`client_id`."""
+    """The `client_id` claim."""
     jti: str = ""
-    """It is compared together with the client."""
+    """The `jti` claim. Requires `client`."""
     device: str = ""
+    """The device ID, or empty."""
     session: str = ""
-    """`sid`."""
+    """The `sid` claim."""
     family: bytes = b""
+    """The family's 16-byte ID."""
     position: int | None = None
-    """`jpos`: position of the answer that it was made from."""
+    """The `jpos` claim: the log position at which the token was issued."""
     issued_at: datetime | float | None = None
-    """`iat`."""
+    """The `iat` claim."""
 
     def __post_init__(self) -> None:
         for name in ("subject", "client", "jti", "device", "session"):
             text = getattr(self, name)
-            if text is not None and (not isinstance(text, str) or _NO_ID.search(text)):
+            if text is not None and (not isinstance(text, str) or _INVALID_ID_CHARS.search(text)):
                 raise invalid(name, "must be text, without control characters")
             if text and len(text.encode()) > _ID_BYTES_MAX:
                 raise invalid(name, f"has more than {_ID_BYTES_MAX} bytes")
@@ -566,7 +623,7 @@ class Claims:
         object.__setattr__(self, "position", position)
 
     def message(self) -> m.AccessClaims:
-        """As the cluster takes it."""
+        """Converts this value to its protobuf message."""
         return m.AccessClaims(
             jti=self.jti,
             subject=self.subject,
@@ -581,18 +638,20 @@ class Claims:
 
 @dataclass(slots=True)
 class Access:
-    """Whether an access token may be used. It is false if not."""
+    """The result of a revocation check. It is truthy only if the token is active."""
 
     active: bool
-    """Nothing that is in force stands in its way. Its signature and expiry are yours."""
+    """Whether no revocation or suspension applies. Signature and expiry are not checked."""
     basis: Basis = Basis.UNSPECIFIED
-    """Which claim it was denied by."""
+    """The claim that caused the denial."""
     cause: Cause = Cause.UNSPECIFIED
+    """The kind of revocation."""
     position: int = 0
-    """Of the revocation."""
+    """The log position of the revocation."""
     at: datetime | None = None
+    """The time of the revocation."""
     stale: bool = False
-    """A local view can't decide, because the view or the token is too old: ask the cluster."""
+    """Whether the view or the token is too old for a local decision. If so, query the cluster."""
 
     def __bool__(self) -> bool:
         return self.active
@@ -600,12 +659,14 @@ class Access:
 
 @dataclass(frozen=True, slots=True)
 class Tracked:
-    """An access token's place in a status list: `uri` and `idx` of its claim `status_list`."""
+    """An access token's status list entry, for its `status_list` claim."""
 
     position: int
-    """The token's `jpos`, unless it has another one."""
+    """The value for the token's `jpos` claim, unless it already has one."""
     uri: str
+    """The URL of the status list."""
     idx: int
+    """The token's index in the status list."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -613,52 +674,60 @@ class CreatedSession:
     """A new session."""
 
     session: str
+    """The session ID."""
     position: int
+    """The log position of the write."""
     expires_at: datetime
+    """The absolute expiry time."""
     idle_expires_at: datetime
+    """When the idle timeout expires."""
 
 
 @dataclass(slots=True)
 class TouchedSession:
-    """A session that was used."""
+    """The result of `touch_session`."""
 
     position: int
+    """The log position of the write."""
     version: int
-    """For the next change."""
+    """The current version, for conditional updates."""
     idle_expires_at: datetime
+    """When the idle timeout expires."""
 
 
 @dataclass(frozen=True, slots=True)
 class EndedSession:
-    """What the end of a session did, and which clients to notify."""
+    """The result of `end_session`."""
 
     position: int
+    """The log position of the write."""
     result: RevocationResult
+    """`REVOKED`, `ALREADY` if ended earlier, or `UNKNOWN` if not found."""
     clients: tuple[str, ...]
-    """To notify (OpenID Connect Back-Channel Logout): at most 128."""
+    """Up to 128 clients to notify through OpenID Connect Back-Channel Logout."""
     next_page_token: str | None
-    """With it `list_session_clients` returns the rest. None: that was all."""
+    """The token for `list_session_clients`, or None if `clients` is complete."""
 
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """How a user has signed in."""
+    """Describes how a user authenticated."""
 
     methods: Sequence[str] = ()
-    """`amr` (RFC 8176), as `pwd` or `otp`."""
+    """The `amr` values (RFC 8176), such as `pwd` or `otp`."""
     context: str = ""
-    """`acr`. Empty: none."""
+    """The `acr` value, or empty."""
     at: datetime | float | None = None
-    """`auth_time`. None: now."""
+    """The `auth_time`. Default: now."""
 
     def message(self) -> m.Proof:
-        """As the cluster takes it."""
+        """Converts this value to its protobuf message."""
         methods = listed(self.methods, "methods")
         return m.Proof(methods=methods, context=self.context, at_unix_ms=maybe_unix_ms(self.at))
 
     @classmethod
     def of(cls, it: m.Proof) -> Proof:
-        """Reads the cluster's message."""
+        """Converts a protobuf message from the cluster."""
         return cls(tuple(it.methods), it.context, maybe_instant(it.at_unix_ms))
 
 
@@ -667,30 +736,41 @@ class Session:
     """A session, active or ended."""
 
     id: str
+    """The session ID."""
     subject: str
+    """The user's ID."""
     device: str
+    """The device ID, or empty."""
     attributes: Mapping[str, str]
+    """Application-defined labels."""
     payload: bytes = field(repr=False)
-    """Left out of listings."""
+    """Application data. Listings omit it."""
     version: int
-    """For `touch_session`."""
+    """The version to pass to `touch_session`."""
     clients: int
-    """Distinct clients that families were bound for."""
+    """The number of distinct clients in the session."""
     created_position: int
+    """The log position of the creation."""
     created_at: datetime
+    """The creation time."""
     authenticated_at: int
+    """The log position at which the user's credentials were checked."""
     touched_at: datetime
+    """When the session was last used."""
     expires_at: datetime
+    """The absolute expiry time."""
     idle_expires_at: datetime
+    """When the idle timeout expires."""
     proof: Proof | None
-    """How the user has signed in. None: nothing is known."""
+    """How the user authenticated, or None if unknown."""
     dead: Refusal | None
-    """Why it was revoked or has ended, or None. Both are false, so test `is_active`."""
+    """The reason for being inactive, or None. A refusal is falsy too, so test `is_active`."""
     read: ReadMark
+    """The freshness of this result."""
 
     @classmethod
     def of(cls, it: m.Session, read: ReadMark) -> Session:
-        """Reads the cluster's message."""
+        """Converts a protobuf message from the cluster."""
         return cls(
             id=it.session,
             subject=it.subject,
@@ -712,24 +792,29 @@ class Session:
 
     @property
     def is_active(self) -> bool:
-        """Whether it has neither ended nor been suspended."""
+        """Whether the session is neither ended, expired nor suspended."""
         return self.dead is None
 
 
 @dataclass(frozen=True, slots=True)
 class Roots:
-    """What a record belongs to: once one of them has ended, the record reads as gone."""
+    """The owners of a record. When any of them is revoked or ends, the record ends, too."""
 
     subject: str = ""
+    """The user's ID."""
     client: str = ""
+    """The OAuth client's ID."""
     session: str = ""
+    """The session ID."""
     device: str = ""
+    """The device ID, or empty."""
     family: bytes = b""
+    """The family's 16-byte ID."""
     grant: str = ""
-    """A name of yours: `revoke_where` ends all that belongs to it."""
+    """A name that you choose, by which `revoke_where` can revoke the record."""
 
     def message(self) -> m.RecordRoots:
-        """As the cluster takes it."""
+        """Converts this value to its protobuf message."""
         return m.RecordRoots(
             subject=self.subject,
             client=self.client,
@@ -741,39 +826,48 @@ class Roots:
 
     @classmethod
     def of(cls, it: m.RecordRoots) -> Roots:
-        """Reads the cluster's message."""
+        """Converts a protobuf message from the cluster."""
         return cls(it.subject, it.client, it.session, it.device, it.family_id, it.grant)
 
 
 @dataclass(slots=True)
 class Record:
-    """A record."""
+    """A stored value and its metadata."""
 
     kind: str
+    """The record's kind."""
     key: bytes
+    """The 16-byte digest of the record's key."""
     value: bytes = field(repr=False)
-    """As it was put. Empty once it was consumed, unless that kept it."""
+    """The stored bytes. Empty after consumption, unless `keep_value` was set."""
     version: int
-    """For the next change."""
+    """The current version, for conditional updates."""
     created_position: int
+    """The log position of the creation."""
     created_at: datetime
+    """The creation time."""
     origin_position: int
+    """The log position that cutoffs are compared with."""
     expires_at: datetime | None
-    """None: never."""
+    """The expiry time, or None if the record has none."""
     idle: float | None
-    """It ends earlier if it is neither read nor updated for so many seconds. None: it doesn't."""
+    """Seconds without a read or update after which the record expires, or None."""
     expired: bool
-    """Only of kinds that keep what has expired."""
+    """Whether the record has expired. Only kinds that retain expired records return them."""
     consumed_at: datetime | None
+    """When the record was consumed, or None."""
     index_keys: tuple[bytes, ...]
+    """The digests of the record's secondary keys."""
     roots: Roots
+    """The record's owners."""
     family: bytes
-    """The family that it is about, or that was made from it."""
+    """The ID of the family that the record refers to, or that was derived from it."""
     read: ReadMark
+    """The freshness of this result."""
 
     @classmethod
     def of(cls, it: m.Record, read: ReadMark) -> Record:
-        """Reads the cluster's message."""
+        """Converts a protobuf message from the cluster."""
         return cls(
             kind=it.kind,
             key=it.key,
@@ -795,21 +889,24 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Deleted:
-    """A record is gone."""
+    """The result of `delete_record`."""
 
     position: int
+    """The log position of the write."""
     existed: bool
-    """Whether there was one."""
+    """Whether the record existed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Collected:
-    """Expired records were deleted."""
+    """The result of `collect_expired`."""
 
     position: int
+    """The log position of the write."""
     count: int
+    """The number of deleted records."""
     more: bool
-    """Whether there are more: call again."""
+    """Whether expired records remain for another call."""
 
 
 @dataclass(slots=True)
@@ -817,27 +914,36 @@ class Consumed:
     """A record's value, which only this caller gets."""
 
     value: bytes = field(repr=False)
+    """The stored bytes."""
     position: int
+    """The log position of the write."""
     created_at: datetime
+    """The creation time."""
     origin_position: int
+    """The log position that cutoffs are compared with."""
     authenticated_at: int | None
+    """The log position at which the user's credentials were checked."""
     expires_at: datetime | None
+    """The absolute expiry time."""
 
 
 @dataclass(frozen=True, slots=True)
 class LockState:
-    """A lock as it is."""
+    """The current state of a lock."""
 
     holder: str
-    """Empty: it is free."""
+    """The holder's name, or empty if the lock is free."""
     fence: int
+    """The holder's fencing token."""
     remaining: float
-    """Seconds until it ends unless it is renewed."""
+    """Seconds until the lease expires unless it is renewed."""
     waiters: int
+    """The number of queued callers."""
     read: ReadMark
+    """The freshness of this result."""
 
     @classmethod
     def of(cls, it: m.Lock, read: m.ReadMark | None) -> LockState:
-        """Reads the cluster's message."""
+        """Converts a protobuf message from the cluster."""
         held = it.held or m.LockHold()
         return cls(held.holder, held.fence, held.remaining_ms / 1000, it.waiters, ReadMark.of(read))

@@ -11,13 +11,13 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from jeton._adapters import LIFETIME_MAX
-from jeton._web_sessions import Sessions, Values, named
+from jeton._web_sessions import Sessions, Values, subject_of
 from jeton.model import Seconds
 from jeton.tenant import Tenant
 
 
 class SessionMiddleware:
-    """Starlette's middleware of that name, but sessions are kept in Jeton, and end with a logout.
+    """A replacement for Starlette's session middleware that stores sessions in Jeton.
 
     ```python
     app.add_middleware(SessionMiddleware, tenant=acme)
@@ -40,11 +40,13 @@ class SessionMiddleware:
         https_only: bool = True,
         domain: str | None = None,
     ) -> None:
-        """Keeps sessions in this tenant.
+        """Stores sessions in `tenant`.
 
-        * `user`: the name in the session under which you keep the user. When that changes, the
-          cookie does, and `tenant.log_out` ends the session.
-        * `max_idle`: how long a session lasts without being used.
+        * `user`: the session key that holds the user's ID. The cookie is rotated when that ID
+          changes, and `tenant.log_out` with that ID ends the session.
+        * `max_idle`: the idle timeout of a session.
+        * `session_cookie`, `path`, `same_site`, `https_only`, `domain`: the cookie's name and
+          attributes.
         """
         self._app = app
         self._sessions = Sessions(tenant, idle=max_idle)
@@ -59,18 +61,18 @@ class SessionMiddleware:
         }
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Gives each request its session, and keeps what it has changed."""
+        """Loads the session before the request, and saves its changes with the response."""
         if scope["type"] not in ("http", "websocket"):
             return await self._app(scope, receive, send)
         cookie = HTTPConnection(scope).cookies.get(self._name)
         session = await self._sessions.read(cookie) if cookie else None
         scope["session"] = values = Values(cookie, session, self._user, json.loads)
 
-        async def sent(message: Message) -> None:
+        async def save_and_send(message: Message) -> None:
             if message["type"] == "http.response.start":
                 data = scope["session"]
                 parts = {name: json.dumps(value) for name, value in data.items()}
-                new = await self._sessions.keep(values, parts, named(data.get(self._user)))
+                new = await self._sessions.save(values, parts, subject_of(data.get(self._user)))
                 headers = MutableHeaders(scope=message)
                 if cookie or parts:
                     headers.add_vary_header("Cookie")
@@ -81,4 +83,4 @@ class SessionMiddleware:
                     headers.append("set-cookie", response.headers["set-cookie"])
             await send(message)
 
-        await self._app(scope, receive, sent)
+        await self._app(scope, receive, save_and_send)

@@ -1,4 +1,4 @@
-"""The client for threads: the same as `jeton`, but calls return when they are done.
+"""The blocking client, with the same methods as the asyncio client.
 
 ```python
 from jeton.sync import Client
@@ -9,8 +9,7 @@ with Client("10.0.0.1:7401, 10.0.0.2:7401, 10.0.0.3:7401") as client:
         respond(issued.token.expose())
 ```
 
-One client does for a whole process and any number of threads. A process that is forked goes
-on with connections of its own.
+Share one client among all threads of a process. After a fork, the child opens its own connections.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
 
 from jeton import _documents as documents
 from jeton import locks, tenant, vault, view, watching
-from jeton._operations import asker
+from jeton._operations import base
 from jeton._operations.families import Families
 from jeton._operations.locks import LockStates
 from jeton._operations.records import Records
@@ -43,22 +42,22 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class _Face(Generic[T]):
-    """Has the asynchronous object that does the work."""
+class _Wrapper(Generic[T]):
+    """Wraps the asynchronous object that implements the operations."""
 
     def __init__(self, it: T) -> None:
-        self._it = it
+        self._inner = it
 
     def __repr__(self) -> str:
-        return repr(self._it)
+        return repr(self._inner)
 
 
 def _forwarded(method: Callable[..., T], finish: Callable[[T], Any]) -> Callable[..., Any]:
-    """Calls a method of the asynchronous object, and returns what `finish` makes of its result."""
+    """Wraps a method to call the inner object, and to pass the result through `finish`."""
 
     @functools.wraps(method)
-    def call(self: _Face[Any], /, *args: Any, **kwargs: Any) -> Any:
-        return finish(method(self._it, *args, **kwargs))
+    def call(self: _Wrapper[Any], /, *args: Any, **kwargs: Any) -> Any:
+        return finish(method(self._inner, *args, **kwargs))
 
     return call
 
@@ -66,26 +65,26 @@ def _forwarded(method: Callable[..., T], finish: Callable[[T], Any]) -> Callable
 def _blocking(
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Any, P], T]:
-    """The same method, which returns when it is done."""
+    """Converts a coroutine method to a blocking method."""
     return _forwarded(method, run)
 
 
-def _listed(
-    method: Callable[Concatenate[Any, P], asker.Listing[T]],
+def _blocking_listing(
+    method: Callable[Concatenate[Any, P], base.Listing[T]],
 ) -> Callable[Concatenate[Any, P], Listing[T]]:
-    """The same method, whose answer is an iterator."""
+    """Wraps a listing method to return a blocking iterator."""
     return _forwarded(method, Listing)
 
 
-def _same(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
-    """The same method: it makes no call."""
+def _passthrough(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+    """Forwards a synchronous method unchanged."""
     return _forwarded(method, lambda result: result)
 
 
-def _like(
+def _with_signature_of(
     method: Callable[Concatenate[Any, P], Any],
 ) -> Callable[[Callable[..., T]], Callable[Concatenate[Any, P], T]]:
-    """Gives a method that passes its arguments on the parameters of the asynchronous one."""
+    """Returns a decorator that copies the signature of `method` to a wrapper."""
     return functools.wraps(method, assigned=())
 
 
@@ -96,103 +95,110 @@ def _next(items: AsyncIterator[T]) -> T:
         raise StopIteration from None
 
 
-class Listing(_Face[asker.Listing[T]], Iterator[T]):
-    """All that is listed, page by page, as it is asked for."""
+class Listing(_Wrapper[base.Listing[T]], Iterator[T]):
+    """An iterator that fetches pages on demand. Iteration can raise `Refused` or `Error`."""
 
     def __next__(self) -> T:
-        return _next(self._it)
+        return _next(self._inner)
 
 
-class Lease(_Face[locks.Lease]):
-    """A lock that is held. The client renews it until it is released or no longer referenced."""
+class Lease(_Wrapper[locks.Lease]):
+    """A lease on a lock. The client renews it until it is released or garbage-collected."""
 
     @property
     def lock(self) -> str:
-        """Which lock."""
-        return self._it.lock
+        """The lock's name."""
+        return self._inner.lock
 
     @property
     def holder(self) -> str:
-        """The holder."""
-        return self._it.holder
+        """The holder's name."""
+        return self._inner.holder
 
     @property
     def fence(self) -> int:
-        """Larger than that of every grant of this lock before: send it along."""
-        return self._it.fence
+        """The fencing token, which increases with each grant of the lock.
+
+        Send it to the protected resource, which should reject tokens below the highest it has seen.
+        """
+        return self._inner.fence
 
     @property
     def is_held(self) -> bool:
-        """Whether it may be acted on now."""
-        return self._it.is_held
+        """Whether the lease is still valid."""
+        return self._inner.is_held
 
-    check = _same(locks.Lease.check)
+    check = _passthrough(locks.Lease.check)
     lost = _blocking(locks.Lease.lost)
     release = _blocking(locks.Lease.release)
 
 
-class Held(_Face[locks.Held], AbstractContextManager[Lease]):
-    """A lock that is held for as long as a block runs. See `Tenant.lock`."""
+class Held(_Wrapper[locks.Held], AbstractContextManager[Lease]):
+    """A context manager that holds a lock. See `Tenant.lock`."""
 
     def __enter__(self) -> Lease:
-        return Lease(run(self._it.__aenter__()))
+        return Lease(run(self._inner.__aenter__()))
 
     def __exit__(self, kind: type[BaseException] | None, error: object, traceback: object) -> None:
-        run(self._it.__aexit__(kind, error, traceback))
+        run(self._inner.__aexit__(kind, error, traceback))
 
 
-class Watcher(_Face[watching.Watcher], Iterator[Snapshot | Event]):
+class Watcher(_Wrapper[watching.Watcher], Iterator[Snapshot | Event]):
     """Receives every revocation of a tenant once, in order. See `Tenant.watch`."""
 
     @property
     def place(self) -> Place | None:
-        """Where it is: to begin there another time."""
-        return self._it.place
+        """The cursor to pass to `Tenant.watch` to resume, or None before the watch starts."""
+        return self._inner.place
 
     def __next__(self) -> Snapshot | Event:
-        return _next(self._it)
+        return _next(self._inner)
 
-    close = _same(watching.Watcher.close)
+    close = _passthrough(watching.Watcher.close)
 
 
-class RevocationView(_Face[view.RevocationView]):
-    """What is revoked in a tenant, in memory. See `Tenant.view`."""
+class RevocationView(_Wrapper[view.RevocationView]):
+    """An in-memory replica of a tenant's revocations. See `Tenant.view`."""
 
     def check(self, claims: Claims) -> Access:
-        """Whether an access token may be used. Its signature and expiry are yours."""
-        return self._it.check(claims)
+        """Checks an access token for revocation locally. Does not check signature or expiry.
+
+        Returns an `Access`, which is falsy if the token is revoked or the view cannot decide.
+        Raises `InvalidRequest` for invalid claims.
+        """
+        return self._inner.check(claims)
 
     @property
     def staleness(self) -> float | None:
-        """How many seconds ago it certainly knew everything. None: it never did yet."""
-        return self._it.staleness
+        """Seconds since the view was last confirmed as current, or None if it never was."""
+        return self._inner.staleness
 
     @property
     def position(self) -> int:
-        """Everything up to here was received."""
-        return self._it.position
+        """The log position up to which the view has received all revocations."""
+        return self._inner.position
 
     def __len__(self) -> int:
-        """How many revocations are in force."""
-        return len(self._it)
+        """Returns the number of revocations in the view."""
+        return len(self._inner)
 
     def __bool__(self) -> bool:
         return True
 
     check_or_ask = _blocking(view.RevocationView.check_or_ask)
     fresh = _blocking(view.RevocationView.fresh)
-    close = _same(view.RevocationView.close)
+    close = _passthrough(view.RevocationView.close)
 
     def __enter__(self) -> RevocationView:
-        run(self._it.__aenter__())
+        run(self._inner.__aenter__())
         return self
 
     def __exit__(self, kind: object, error: object, traceback: object) -> None:
         self.close()
 
 
-class Vault(_Face[vault.Vault]):
-    """Tokens of another server that many processes share. See `Tenant.vault`."""
+class Vault(_Wrapper[vault.Vault]):
+    """Shares another server's tokens between processes. See `Tenant.vault`."""
 
     def get(
         self,
@@ -203,33 +209,51 @@ class Vault(_Face[vault.Vault]):
         refused: Grant | str | None = None,
         timeout: Seconds | None = None,
     ) -> Grant:
-        """A grant whose access token is good.
+        """Returns a grant with a valid access token, refreshing it if necessary.
 
-        See `jeton.Vault.get`. A refresh continues if its caller has no time left: so `refresh` is
-        called in a thread of its own, with the caller's context variables.
+        Only one caller across all processes runs `refresh`, and the others get its result.
+        `refresh` receives the old grant or None, and returns the token response. `roots` are the
+        owners of a newly created entry. `refused` is a grant or access token that upstream has
+        rejected, which then counts as expired.
+
+        Raises `RefreshFailed` in all waiting callers if the refresh fails or takes over a minute.
+        After `timeout`, raises `DeadlineExceeded` while the refresh continues.
+
+        `refresh` runs in a separate thread, with the caller's context variables.
         """
         context = copy_context()
 
         async def work(old: Grant | None) -> Grant | Mapping[str, Any]:
             return context.run(refresh, old)
 
-        return run(self._it.get(name, work, roots=roots, refused=refused, timeout=timeout))
+        return run(self._inner.get(name, work, roots=roots, refused=refused, timeout=timeout))
 
     put = _blocking(vault.Vault.put)
     delete = _blocking(vault.Vault.delete)
 
 
-class Tenant(_Face[tenant.Tenant]):
-    """The operations of one tenant: those of `jeton.Tenant`, which return when they are done."""
+class Tenant(_Wrapper[tenant.Tenant]):
+    """The operations of one tenant.
+
+    Operations return a falsy `Refusal` if the cluster refuses them, and raise `Error` if they fail.
+    They share these options:
+
+    * `timeout`: the time limit, including retries. Default: the client's.
+    * `request_id`: 16 random bytes that make a write idempotent. The client generates an ID by
+      default, and reports it in `Error.request_id` for your own retries.
+    * `at_least`: allows a stale read that reflects at least this log position.
+    * `max_age`: allows a read that is stale by at most this duration. Without `at_least` or
+      `max_age`, reads are linearizable.
+    """
 
     @property
     def name(self) -> str:
-        """The tenant."""
-        return self._it.name
+        """The tenant's name."""
+        return self._inner.name
 
     def strict(self) -> Tenant:
-        """The same tenant, on which a server's own mistakes are exceptions. Use this form."""
-        return Tenant(self._it.strict())
+        """Returns a handle that raises exceptions for application mistakes. Recommended."""
+        return Tenant(self._inner.strict())
 
     create_family = _blocking(Families.create_family)
     refresh = _blocking(Families.refresh)
@@ -237,28 +261,28 @@ class Tenant(_Face[tenant.Tenant]):
     touch = _blocking(Families.touch)
     update_family = _blocking(Families.update_family)
     get_family = _blocking(Families.get_family)
-    list_families = _listed(Families.list_families)
+    list_families = _blocking_listing(Families.list_families)
     count_families = _blocking(Families.count_families)
 
     create_session = _blocking(Sessions.create_session)
     touch_session = _blocking(Sessions.touch_session)
     end_session = _blocking(Sessions.end_session)
     get_session = _blocking(Sessions.get_session)
-    list_sessions = _listed(Sessions.list_sessions)
-    list_session_clients = _listed(Sessions.list_session_clients)
+    list_sessions = _blocking_listing(Sessions.list_sessions)
+    list_session_clients = _blocking_listing(Sessions.list_session_clients)
 
     put_record = _blocking(Records.put_record)
     update_record = _blocking(Records.update_record)
     get_record = _blocking(Records.get_record)
-    find_records = _listed(Records.find_records)
+    find_records = _blocking_listing(Records.find_records)
     look_up_record = _blocking(Records.look_up_record)
     delete_record = _blocking(Records.delete_record)
     delete_records = _blocking(Records.delete_records)
     collect_expired = _blocking(Records.collect_expired)
     consume = _blocking(Records.consume)
     seen_once = _blocking(Records.seen_once)
-    seal_value = _same(Records.seal_value)
-    open_value = _same(Records.open_value)
+    seal_value = _passthrough(Records.seal_value)
+    open_value = _passthrough(Records.open_value)
 
     revoke_token = _blocking(Revocations.revoke_token)
     revoke_family = _blocking(Revocations.revoke_family)
@@ -279,26 +303,28 @@ class Tenant(_Face[tenant.Tenant]):
     log_out_all_users = _blocking(tenant.Tenant.log_out_all_users)
     wait_for_all = _blocking(tenant.Tenant.wait_for_all)
 
-    @_like(tenant.Tenant.acquire)
+    @_with_signature_of(tenant.Tenant.acquire)
     def acquire(self, *args: Any, **kwargs: Any) -> Lease | Refusal:
-        """Gets a lock, or waits for it: first come, first served.
+        """Acquires a lock, waiting up to `wait` in a first-come, first-served queue.
 
-        The client renews the lease until it is released. `ttl` is how long the lock stays taken if
-        its holder crashes. `timeout` is what the call may take beyond `wait`. Refused with `HELD`
-        if another caller has it and the wait is over. A lock is not reentrant.
+        Returns a `Lease` that is renewed until released, or a `Refusal`, with `HELD` if the lock
+        stays taken. `ttl` is how long the lock outlives a crashed holder. `holder` defaults to a
+        random name. `timeout` is added to `wait`. Locks are not reentrant.
+
+        Raises `Error` if the call fails.
         """
-        lease = run(self._it.acquire(*args, **kwargs))
+        lease = run(self._inner.acquire(*args, **kwargs))
         return lease if isinstance(lease, Refusal) else Lease(lease)
 
-    @_like(tenant.Tenant.lock)
+    @_with_signature_of(tenant.Tenant.lock)
     def lock(self, *args: Any, **kwargs: Any) -> Held:
-        """The same for a block: `with tenant.lock("nightly") as lease: …`.
+        """Returns a context manager that holds a lock: `with tenant.lock("job") as lease`.
 
-        Raises `Refused` if it isn't granted, and `LeaseLost` at the end of the block if it was lost
-        meanwhile. Threads can't be interrupted: call `lease.check()` before what must not happen
-        twice.
+        Entering raises `Refused` if the lock is not granted within `wait`. Leaving raises
+        `LeaseLost` if the lease was lost. Threads cannot be interrupted, so call `lease.check()`
+        before each critical action.
         """
-        return Held(self._it.lock(*args, **kwargs))
+        return Held(self._inner.lock(*args, **kwargs))
 
     def single_flight(
         self,
@@ -311,20 +337,21 @@ class Tenant(_Face[tenant.Tenant]):
         after: int = 0,
         timeout: Seconds | None = None,
     ) -> Landed:
-        """One of all concurrent callers, in any process, does the work, and all get its result.
+        """Runs `work` in one of all concurrent callers, in any process, and returns its result.
 
-        Only callers that know `secret` can read the result. It is returned for `result_ttl`; a
-        caller that finds it stale requests one `after` its fence. If the work fails, its caller
-        gets the exception, and the next one does it.
+        The result is encrypted with `secret`, and cached for `result_ttl`. To request a newer
+        result, pass the old result's fence as `after`. If `work` raises, only its caller gets the
+        exception, and the next caller runs it. Raises `DeadlineExceeded` if waiting takes longer
+        than `timeout`, and `LeaseLost` if the lock is lost during the work.
         """
 
         async def done(lease: locks.Lease) -> bytes:
             return work(Lease(lease))
 
-        it = self._it.single_flight(
+        inner = self._inner.single_flight(
             lock, secret, done, ttl=ttl, result_ttl=result_ttl, after=after, timeout=timeout
         )
-        return run(it)
+        return run(inner)
 
     def answer_refresh(
         self,
@@ -336,75 +363,88 @@ class Tenant(_Face[tenant.Tenant]):
         grace: Seconds = GRACE,
         timeout: Seconds | None = None,
     ) -> Answer | None:
-        """Has your own server refresh a token once, and repeats its answer within `grace`.
+        """Calls `refresh` once per token, and replays its response within `grace`.
 
-        `client` is the client that presents the token, as your server has authenticated it, and
-        `key` the thumbprint of the key that it has proved. `refresh` returns the token endpoint's
-        answer, or `None` to refuse. Callers that present the same token within `grace`, as the same
-        client and with the same key, get the same answer; others get `None`.
+        `client` is the authenticated client, and `key` is the thumbprint of the key that it has
+        proved. `refresh` returns your token response, or None to refuse. Callers with the same
+        token, client and key get that response. Callers with another client or key get None.
+
+        Raises `Error` if the call fails.
         """
 
         async def work() -> Mapping[str, Any] | None:
             return refresh()
 
-        it = self._it.answer_refresh(token, client, work, key=key, grace=grace, timeout=timeout)
-        return run(it)
+        inner = self._inner.answer_refresh(
+            token, client, work, key=key, grace=grace, timeout=timeout
+        )
+        return run(inner)
 
     @property
     def step(self) -> Steps:
-        """The operations again, to be done together by `transact`."""
-        return self._it.step
+        """Builds steps for `transact`, with the same methods as the tenant."""
+        return self._inner.step
 
-    @_like(tenant.Tenant.transact)
+    @_with_signature_of(tenant.Tenant.transact)
     def transact(self, *then: Step, **kwargs: Any) -> Transacted | Stopped | Refusal:
-        """Does several operations, as `step` makes them, at one position, or none of them.
+        """Atomically runs several steps, built with `step`.
 
-        If a condition doesn't hold, the steps of `otherwise` are done instead.
+        If a condition in `when` is false, the steps in `otherwise` run instead. Returns
+        `Transacted`, `Stopped` if a step is refused, or a `Refusal` of the whole transaction.
+        Raises `Error` if the call fails.
         """
-        return run(self._it.transact(*then, **kwargs))
+        return run(self._inner.transact(*then, **kwargs))
 
-    @_like(tenant.Tenant.watch)
+    @_with_signature_of(tenant.Tenant.watch)
     def watch(self, *args: Any, **kwargs: Any) -> Watcher:
-        """Every revocation of the tenant, once and in order, even if nodes fail.
+        """Returns an iterator that yields each revocation once and in order, across failovers.
 
-        From now on; or after a `Place` that was received before; or with `snapshot` all that is in
-        force first. Another thread may `close` it.
+        The watch starts now, or after `begin`. It first yields a `Snapshot` of all current
+        revocations if `snapshot` is set, or if `begin` is too old. It probes its node at the
+        interval `probe_every`, and fails over after `silence_max` without a message. Iteration
+        raises `Error` if the tenant is unknown or the credentials are rejected.
+
+        Another thread may close the watcher.
         """
-        return Watcher(self._it.watch(*args, **kwargs))
+        return Watcher(self._inner.watch(*args, **kwargs))
 
     def view(self, *, max_staleness: Seconds = 3.0, on_stale: OnStale = "deny") -> RevocationView:
-        """A local view of revocations, which checks access tokens without calling the cluster.
+        """Returns a local view that checks access tokens without calling the cluster.
 
-        Beyond `max_staleness` it reports no token as active, unless `on_stale` allows it. It is
-        stale until its first snapshot is there: `with tenant.view() as view:` waits for that.
+        A view older than `max_staleness` reports no token as active, unless `on_stale` is
+        `"allow"`. Use the view as a context manager to wait for its first snapshot. Raises
+        `InvalidRequest` if an option is invalid.
         """
-        return RevocationView(self._it.view(max_staleness=max_staleness, on_stale=on_stale))
+        return RevocationView(self._inner.view(max_staleness=max_staleness, on_stale=on_stale))
 
     def vault(self, key: documents.Keys, *, margin: Seconds = MARGIN) -> Vault:
-        """Tokens of another server that many processes share.
+        """Returns a vault, which shares another server's tokens between processes.
 
-        `key` is what seals them: at least 16 random bytes, the same in all processes. To replace
-        it, give a list: the first one stores, all read. An access token is refreshed when it lasts
-        for `margin` or less.
+        `key` encrypts the tokens: at least 16 random bytes, equal in all processes. To rotate it,
+        pass a list: the first key encrypts, and all keys decrypt. Access tokens are refreshed
+        within `margin` of their expiry. Raises `InvalidRequest` if a key is too short.
         """
-        return Vault(self._it.vault(key, margin=margin))
+        return Vault(self._inner.vault(key, margin=margin))
 
 
 class Client(Options):
-    """A client of one cluster, for threads. `jeton.Client` is the same for asyncio."""
+    """A thread-safe, blocking client of one cluster. For asyncio, use `jeton.Client`."""
 
     _new_runtime = BlockingRuntime
 
     def tenant(self, name: str) -> Tenant:
-        """The operations of one tenant. Doesn't check that it exists."""
+        """Returns a handle for a tenant, without checking that the tenant exists.
+
+        Raises `InvalidRequest` unless the name has 1 to 256 bytes.
+        """
         return Tenant(self._core.tenant(name))
 
     def connect(self) -> None:
-        """Connects to any endpoint that answers. Raises `Unavailable`."""
+        """Connects to any reachable endpoint. Raises `Unavailable` if there is none."""
         run(self._core.connect())
 
     def close(self) -> None:
-        """Ends all connections, once no refresh of a vault is under way any more."""
+        """Waits up to 60 s for running token refreshes, and then closes all connections."""
         run(self._core.close())
 
     def __enter__(self) -> Client:

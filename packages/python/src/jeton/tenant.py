@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any
 from jeton import _documents as documents
 from jeton import _sealing as sealing
 from jeton import flight, locks, transactions
-from jeton._operations.asker import warn_once
+from jeton._operations.base import warn_once
 from jeton._operations.families import Families, Refreshed
 from jeton._operations.locks import LockStates
 from jeton._operations.records import Records
 from jeton._operations.revocations import Revocations
 from jeton._operations.sessions import Sessions
-from jeton._refreshes import GRACE, Answer, Presented, Refreshes
+from jeton._refreshes import GRACE, Answer, PresentedRefresh, Refreshes
 from jeton._transport.pipeline import Request
 from jeton._wire import messages as m
 from jeton._wire.codec import Operation, Q, R, WireError, put_text
@@ -34,21 +34,26 @@ if TYPE_CHECKING:
     from jeton.client import Core
 
 _WAIT_FOR_ALL = "/jeton.v1.RevocationService/WaitForAll"
-_OWN_TROUBLE = ("TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST")
-"""Refusals that are about the calling server, and not about its user."""
+_APPLICATION_ERROR_CODES = ("TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST")
+"""Refusal codes that indicate a fault in the application, not an invalid user token."""
 _FROM_NOW = Place(b"", 0, 0)
-"""The place of a watch that names none. `None` may be a saved place that was not found."""
+"""Sentinel for an omitted start, because None may mean that a saved position was not found."""
 TIMEOUT_MAX = 600.0
-"""The longest that a call may take: beyond it, its name is no longer remembered."""
+"""The maximum timeout in seconds. After this time, the cluster forgets a request ID."""
 
 
 class Tenant(Families, Sessions, Records, Revocations, LockStates):
     """The operations of one tenant.
 
-    Each takes a `timeout` in seconds, all retries included; without one the client's. Most
-    writes take a `request_id`, too: 16 random bytes that name it, so that a repetition changes
-    nothing twice. The client does that by itself; an error whose outcome is unknown contains the
-    name.
+    Operations return a falsy `Refusal` if the cluster refuses them, and raise `Error` if they fail.
+    They share these options:
+
+    * `timeout`: the time limit, including retries. Default: the client's.
+    * `request_id`: 16 random bytes that make a write idempotent. The client generates an ID by
+      default, and reports it in `Error.request_id` for your own retries.
+    * `at_least`: allows a stale read that reflects at least this log position.
+    * `max_age`: allows a read that is stale by at most this duration. Without `at_least` or
+      `max_age`, reads are linearizable.
     """
 
     def __init__(self, core: Core, name: str) -> None:
@@ -56,13 +61,13 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         put_text(head, b"\x0a", name, "tenant")
         self.name = name
         self._core = core
-        self._head = bytes(head)
+        self._encoded_tenant = bytes(head)
 
     def __repr__(self) -> str:
         return f"Tenant({self.name!r})"
 
     def strict(self) -> Tenant:
-        """The same tenant, on which a server's own mistakes are exceptions. Use this form.
+        """Returns a handle that raises exceptions for application mistakes. Recommended.
 
         It raises an `Error` for `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`, in place of a
         refusal. It raises `InvalidRequest` for a criterion or root that is `None`, and for a
@@ -72,75 +77,86 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         strict._is_strict = True
         return strict
 
-    def _seconds(self, timeout: Seconds | None) -> float:
+    def _timeout_seconds(self, timeout: Seconds | None) -> float:
         if timeout is None:
             return self._core.settings.timeout
         if not timeout:
-            raise invalid("timeout", f"is {timeout!r}: give more than nothing")
+            raise invalid("timeout", f"is {timeout!r}: it must be positive")
         seconds = TIMEOUT_MAX if timeout == inf else max(1, ms(timeout, "timeout")) / 1000
         return min(seconds, TIMEOUT_MAX)
 
-    async def _ask(
+    async def _request(
         self,
         operation: Operation[Q, R],
         message: Q,
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
         began: float | None = None,
-        pace: float | None = None,
+        attempt_timeout: float | None = None,
         rest: Callable[[], bytes] | None = None,
     ) -> R:
-        """The first attempt may take `pace` seconds. `rest` makes the message anew for each."""
-        seconds = self._seconds(timeout)
+        """Sends a request with retries. `rest`, if given, re-encodes it for each attempt."""
+        seconds = self._timeout_seconds(timeout)
         name = None
         if operation.named:
-            name = sealing.draw(16) if request_id is None else as_bytes(request_id, "request_id")
+            name = (
+                sealing.random_bytes(16)
+                if request_id is None
+                else as_bytes(request_id, "request_id")
+            )
             if len(name) != 16:
                 raise invalid("request_id", f"has {len(name)} bytes: it must have exactly 16")
         request = Request(
-            operation.key, self._head, name, rest or message.encode(), began or monotonic()
+            operation.key,
+            self._encoded_tenant,
+            name,
+            rest or message.encode(),
+            began or monotonic(),
         )
         try:
-            data = await self._core.state.router.call(request, request.first + seconds, pace)
-            answer = _decoded(operation.decode, data)
-            refusal = getattr(answer, "refusal", None)
-            if refusal is None and getattr(answer, "position", None) == 0:
-                raise ProtocolError("the answer has neither a position nor a refusal")
-            if refusal is not None and refusal.code.name in _OWN_TROUBLE:
-                trouble = Error(refusal.message)
-                trouble.reason = refusal.code.name
-                trouble.outcome_known = trouble.reason != "STALE_REQUEST"
-                self._raise_if_strict(trouble, "the call returns a refusal, as for a bad token")
+            data = await self._core.state.router.call(
+                request, request.first + seconds, attempt_timeout
+            )
+            response = _decode_response(operation.decode, data)
+            refusal = getattr(response, "refusal", None)
+            if refusal is None and getattr(response, "position", None) == 0:
+                raise ProtocolError("the response has neither a position nor a refusal")
+            if refusal is not None and refusal.code.name in _APPLICATION_ERROR_CODES:
+                failure = Error(refusal.message)
+                failure.reason = refusal.code.name
+                failure.outcome_known = failure.reason != "STALE_REQUEST"
+                self._raise_if_strict(failure, "the call returns a refusal, as for a bad token")
         except Error as error:
             error.request_id = name
             raise
-        return answer
+        return response
 
-    async def _shared(
+    async def _coalesce(
         self,
         key: tuple[object, ...],
         work: Callable[[], Awaitable[Refreshed]],
         timeout: Seconds | None,
     ) -> Refreshed:
-        seconds, began = self._seconds(timeout), monotonic()
+        seconds = self._timeout_seconds(timeout)
+        began = monotonic()
         share = self._core.state.sharing.share
-        answer, is_shared = await share((self.name, self._is_strict, key), work, seconds)
-        if is_shared and isinstance(answer, Refusal) and answer.code.name == "REVOKED":
-            # It may be from a suspension that ended before this call.
+        response, is_shared = await share((self.name, self._is_strict, key), work, seconds)
+        if is_shared and isinstance(response, Refusal) and response.code.name == "REVOKED":
+            # The shared refusal may come from a suspension that ended before this call.
             return await work()
-        if not is_shared or not isinstance(answer, Issued):
-            return answer
-        # The shared answer may be older than a logout or rotation that came before this call.
-        left = max(0.001, began + seconds - monotonic())
+        if not is_shared or not isinstance(response, Issued):
+            return response
+        # The shared response may be older than a logout or rotation that came before this call.
+        remaining = max(0.001, began + seconds - monotonic())
         try:
-            state = await self.validate(answer.token, timeout=left)
+            state = await self.validate(response.token, timeout=remaining)
         except Error as error:
             error.outcome_known = False
             raise
         if isinstance(state, Refusal):
             return await work() if state.code.name == "SPENT" else state
-        # Of all callers that get one successor, one has rotated.
-        return replace(answer, replayed=True)
+        # Only the caller that sent the request counts as having rotated the token.
+        return replace(response, replayed=True)
 
     async def log_out(
         self,
@@ -150,7 +166,10 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Cutoff:
-        """Revokes all logins, sessions and records of a subject. Raises an `Error` if it didn't."""
+        """Revokes all logins, sessions and records of a subject, and returns the `Cutoff`.
+
+        Raises `Error` if the call fails or is refused.
+        """
         revoked = await self.strict().revoke_where(
             subject=subject, reason=reason, timeout=timeout, request_id=request_id
         )
@@ -159,9 +178,10 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
     async def log_out_all_users(
         self, *, reason: str = "", timeout: Seconds | None = None, request_id: bytes | None = None
     ) -> Cutoff:
-        """Ends every login of the tenant. Registered clients, consents and used proofs stay.
+        """Ends every login of the tenant, and returns the `Cutoff`.
 
-        Raises an `Error` if it didn't, as in a cluster with a node of release 0.3.0 or older.
+        Registered clients, consents and used proofs are kept. Raises `Error` if the call fails or
+        is refused, such as while any node runs release 0.3.0 or older.
         """
         request = m.RevokeWhereRequest(all_users=True, reason=reason)
         try:
@@ -175,18 +195,18 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
     async def wait_for_all(
         self, position: int, *, wait: Seconds = 10.0, timeout: Seconds | None = None
     ) -> Everywhere:
-        """Waits until every member of the cluster has applied a position.
+        """Waits until every member has applied `position`, so that even stale reads reflect it.
 
-        Then no read is from before it, however old it may be. Not an
-        error if some have not in time.
+        Members that do not confirm within `wait` are returned in `pending`. Raises `Error` if the
+        call fails.
         """
-        seconds = self._seconds(wait)
-        deadline = monotonic() + seconds + self._seconds(timeout)
+        seconds = self._timeout_seconds(wait)
+        deadline = monotonic() + seconds + self._timeout_seconds(timeout)
         request = m.WaitForAllRequest(position=position, wait_ms=ms(seconds)).encode()
-        data = await self._core.state.router.ask(_WAIT_FOR_ALL, request, deadline)
-        answer = _decoded(m.WaitForAllResponse.decode, data)
-        pending = tuple(it.client_addr for it in answer.pending)
-        return Everywhere(pending, answer.bounded_reads_safe_after_ms / 1000)
+        data = await self._core.state.router.call_unary(_WAIT_FOR_ALL, request, deadline)
+        response = _decode_response(m.WaitForAllResponse.decode, data)
+        pending = tuple(member.client_addr for member in response.pending)
+        return Everywhere(pending, response.bounded_reads_safe_after_ms / 1000)
 
     async def acquire(
         self,
@@ -197,11 +217,13 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         holder: str | None = None,
         timeout: Seconds | None = None,
     ) -> locks.Lease | Refusal:
-        """Gets a lock, or waits for it: first come, first served.
+        """Acquires a lock, waiting up to `wait` in a first-come, first-served queue.
 
-        The client renews the lease until it is released. `ttl` is how long the lock stays taken if
-        its holder crashes. `timeout` is what the call may take beyond `wait`. Refused with `HELD`
-        if another caller has it and the wait is over. A lock is not reentrant.
+        Returns a `Lease` that is renewed until released, or a `Refusal`, with `HELD` if the lock
+        stays taken. `ttl` is how long the lock outlives a crashed holder. `holder` defaults to a
+        random name. `timeout` is added to `wait`. Locks are not reentrant.
+
+        Raises `Error` if the call fails.
         """
         return await locks.acquire(self, lock, ttl=ttl, wait=wait, holder=holder, timeout=timeout)
 
@@ -214,10 +236,10 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         holder: str | None = None,
         timeout: Seconds | None = None,
     ) -> locks.Held:
-        """The same for a block: `async with tenant.lock("nightly") as lease: …`.
+        """Returns a context manager that holds a lock: `async with tenant.lock("job") as lease`.
 
-        Raises `Refused` if it isn't granted, and `LeaseLost` if it is lost before the block is
-        done: that is interrupted then.
+        Entering raises `Refused` if the lock is not granted within `wait`. If the lease is lost,
+        the block is interrupted with `LeaseLost`. See `acquire` for the options.
         """
         return locks.Held(self, lock, ttl, wait, holder, timeout)
 
@@ -232,11 +254,12 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         after: int = 0,
         timeout: Seconds | None = None,
     ) -> flight.Landed:
-        """One of all concurrent callers, in any process, does the work, and all get its result.
+        """Runs `work` in one of all concurrent callers, in any process, and returns its result.
 
-        Only callers that know `secret` can read the result. It is returned for `result_ttl`; a
-        caller that finds it stale requests one `after` its fence. If the work fails, its caller
-        gets the exception, and the next one does it.
+        The result is encrypted with `secret`, and cached for `result_ttl`. To request a newer
+        result, pass the old result's fence as `after`. If `work` raises, only its caller gets the
+        exception, and the next caller runs it. Raises `DeadlineExceeded` if waiting takes longer
+        than `timeout`, and `LeaseLost` if the lock is lost during the work.
         """
         known = as_bytes(secret, "secret")
         try:
@@ -257,19 +280,20 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         grace: Seconds = GRACE,
         timeout: Seconds | None = None,
     ) -> Answer | None:
-        """Has your own server refresh a token once, and repeats its answer within `grace`.
+        """Calls `refresh` once per token, and replays its response within `grace`.
 
-        `client` is the client that presents the token, as your server has authenticated it, and
-        `key` the thumbprint of the key that it has proved. `refresh` returns the token endpoint's
-        answer, or `None` to refuse. Callers that present the same token within `grace`, as the same
-        client and with the same key, get the same answer; others get `None`.
+        `client` is the authenticated client, and `key` is the thumbprint of the key that it has
+        proved. `refresh` returns your token response, or None to refuse. Callers with the same
+        token, client and key get that response. Callers with another client or key get None.
+
+        Raises `Error` if the call fails.
         """
         refreshes = Refreshes(self, grace, timeout)
-        return await refreshes.answer(Presented(token, client, key), refresh)
+        return await refreshes.answer(PresentedRefresh(token, client, key), refresh)
 
     @property
     def step(self) -> Steps:
-        """The operations again, to be done together by `transact`."""
+        """Builds steps for `transact`, with the same methods as the tenant."""
         return Steps(self.name, self._is_strict)
 
     async def transact(
@@ -279,7 +303,7 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         otherwise: Sequence[Step] = (),
         timeout: Seconds | None = None,
     ) -> Transacted | Stopped | Refusal:
-        """Does several operations at one position, or none of them.
+        """Runs several steps atomically.
 
         ```python
         step = tenant.step
@@ -292,7 +316,9 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
             respond(done.answers[0].token.expose())
         ```
 
-        If a condition doesn't hold, the steps of `otherwise` are done instead.
+        If a condition in `when` is false, the steps in `otherwise` run instead. Returns
+        `Transacted`, `Stopped` if a step is refused, or a `Refusal` of the whole transaction.
+        Raises `Error` if the call fails.
         """
         return await transactions.transact(self, then, when, otherwise, timeout)
 
@@ -304,12 +330,12 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         probe_every: Seconds = 0.2,
         silence_max: Seconds = 1.0,
     ) -> Watcher:
-        """Every revocation of the tenant, once and in order, even if nodes fail.
+        """Returns an iterator that yields each revocation once and in order, across failovers.
 
-        From now on; or after a `Place` that was received before; or with `snapshot` all that is in
-        force first. A snapshot also comes if the place is no longer known. After `silence_max`
-        without a message, the client changes to another node. It raises an `Error` if the tenant is
-        unknown, or if the cluster rejects this client.
+        The watch starts now, or after `begin`. It first yields a `Snapshot` of all current
+        revocations if `snapshot` is set, or if `begin` is too old. It probes its node at the
+        interval `probe_every`, and fails over after `silence_max` without a message. Iteration
+        raises `Error` if the tenant is unknown or the credentials are rejected.
         """
         if begin is _FROM_NOW:
             begin = None
@@ -323,27 +349,28 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         return watcher
 
     def view(self, *, max_staleness: Seconds = 3.0, on_stale: OnStale = "deny") -> RevocationView:
-        """A local view of revocations, which checks access tokens without calling the cluster.
+        """Returns a local view that checks access tokens without calling the cluster.
 
-        Beyond `max_staleness` it reports no token as active, unless `on_stale` allows it. It is
-        stale until its first snapshot is there: `async with tenant.view() as view:` waits for that.
+        A view older than `max_staleness` reports no token as active, unless `on_stale` is
+        `"allow"`. Use the view as a context manager to wait for its first snapshot. Raises
+        `InvalidRequest` if an option is invalid.
         """
         view = RevocationView(self, self.watch(snapshot=True), ms(max_staleness) / 1000, on_stale)
         self._core.state.views.add(view)
         return view
 
     def vault(self, key: documents.Keys, *, margin: Seconds = MARGIN) -> Vault:
-        """Tokens of another server that many processes share.
+        """Returns a vault, which shares another server's tokens between processes.
 
-        `key` is what seals them: at least 16 random bytes, the same in all processes. To replace
-        it, give a list: the first one stores, all read. An access token is refreshed when it lasts
-        for `margin` or less.
+        `key` encrypts the tokens: at least 16 random bytes, equal in all processes. To rotate it,
+        pass a list: the first key encrypts, and all keys decrypt. Access tokens are refreshed
+        within `margin` of their expiry. Raises `InvalidRequest` if a key is too short.
         """
         return Vault(self, key, margin)
 
 
-def _decoded(decode: Callable[[bytes], R], data: bytes) -> R:
+def _decode_response(decode: Callable[[bytes], R], data: bytes) -> R:
     try:
         return decode(data)
     except WireError as error:
-        raise ProtocolError(f"the answer breaks the protocol: {error}") from None
+        raise ProtocolError(f"the response violates the protocol: {error}") from None

@@ -1,7 +1,6 @@
-"""Secrets as their holders have them: refresh tokens, and what opens records.
+"""Refresh tokens and encryption secrets.
 
-None of them can be printed, logged or pickled by accident. `expose()` returns the text, for the
-client that it is meant for.
+These types cannot be printed, logged or pickled by accident. `expose()` returns a token's string.
 """
 
 from __future__ import annotations
@@ -12,12 +11,12 @@ import hashlib
 import hmac
 from typing import NoReturn, TypeVar
 
-from jeton._sealing import draw
+from jeton._sealing import random_bytes
 from jeton._wire.messages import PresentedToken
 from jeton.errors import Error, as_bytes, invalid
 
 PREFIX = "jrt_"
-"""What every native token begins with: secret scanners can know it."""
+"""The prefix of all native tokens, which secret scanners can match."""
 _TEXT_CHARS = 110
 _VERSION = 1
 OPAQUE_BYTES_MIN = 22
@@ -27,18 +26,18 @@ S = TypeVar("S", bound="Secret")
 
 
 class InvalidToken(Error, ValueError):
-    """This text is no token. Never repeats any of it."""
+    """A string is not a well-formed token. The message never includes the string."""
 
     reason = "INVALID_TOKEN"
 
     def __init__(self, wrong: str, words: str) -> None:
         super().__init__(words)
         self.wrong = wrong
-        """For programs: `prefix`, `length`, `encoding`, `version`, `short`, `long`, `native`."""
+        """The cause: `prefix`, `length`, `encoding`, `version`, `short`, `long` or `native`."""
 
 
 class Secret:
-    """Bytes that don't print themselves. Comparing takes the same time for all differences."""
+    """Secret bytes that are redacted when printed, and compared in constant time."""
 
     __slots__ = ("_bytes",)
 
@@ -73,64 +72,58 @@ class Secret:
 
 
 class RefreshToken(Secret):
-    """A native refresh token, `jrt_…`.
-
-    Its holder can continue the authorization that it stands for.
-    """
+    """A refresh token in Jeton's native format, `jrt_…`."""
 
     __slots__ = ()
 
     def __init__(self, text: str) -> None:
-        """Takes a token's text. Only its form is checked: the cluster checks the rest.
-
-        Raises `InvalidToken`.
-        """
+        """Parses a token without authenticating it. Raises `InvalidToken` if it is malformed."""
         if not text.startswith(PREFIX):
             raise InvalidToken("prefix", f"a native token begins with {PREFIX}")
         if len(text) != _TEXT_CHARS:
-            words = f"a native token has {_TEXT_CHARS} characters, this text has {len(text)}"
-            raise InvalidToken("length", words)
+            message = f"a native token has {_TEXT_CHARS} characters, this text has {len(text)}"
+            raise InvalidToken("length", message)
         body = text[len(PREFIX) :]
         try:
             raw = base64.b64decode(body.encode("ascii") + b"==", b"-_", validate=True)
         except (binascii.Error, UnicodeEncodeError):
             raw = b""
-        # One token has one text.
+        # Accept only the canonical encoding.
         if base64.urlsafe_b64encode(raw).rstrip(b"=").decode() != body:
-            raise InvalidToken("encoding", "this is not the one base64url text of a token")
+            raise InvalidToken("encoding", "the token is not in canonical base64url")
         if raw[0] != _VERSION:
-            words = f"the token has version {raw[0]}, this client knows {_VERSION}: upgrade it"
-            raise InvalidToken("version", words)
+            message = f"the token has version {raw[0]}, this client knows {_VERSION}: upgrade it"
+            raise InvalidToken("version", message)
         super().__init__(raw)
 
     @classmethod
-    def _made(
+    def _from_parts(
         cls, tag: bytes, kid: int, family: bytes, generation: int, secret: bytes, mac: bytes
     ) -> RefreshToken:
         token = cls.__new__(cls)
-        place = family + generation.to_bytes(8, "big")
-        token._bytes = b"\x01" + kid.to_bytes(2, "big") + tag + place + secret + mac
+        identity = family + generation.to_bytes(8, "big")
+        token._bytes = b"\x01" + kid.to_bytes(2, "big") + tag + identity + secret + mac
         return token
 
     def expose(self) -> str:
-        """Its text. Hand it to the client that it is for, and keep it nowhere else."""
+        """Returns the token string. Send it to the OAuth client, and do not store or log it."""
         return PREFIX + base64.urlsafe_b64encode(self._bytes).rstrip(b"=").decode()
 
     @property
     def family(self) -> bytes:
-        """The family that it belongs to: 16 bytes."""
+        """The 16-byte ID of the token's family."""
         return self._bytes[7:23]
 
     @property
     def generation(self) -> int:
-        """Its place in the chain of its family, 0 for the first."""
+        """The token's sequence number in its family, starting at 0."""
         return int.from_bytes(self._bytes[23:31], "big")
 
     @property
     def _secret(self) -> bytes:
         return self._bytes[31:63]
 
-    def _presented(self) -> PresentedToken:
+    def _to_message(self) -> PresentedToken:
         return PresentedToken(
             kid=int.from_bytes(self._bytes[1:3], "big"),
             family_id=self.family,
@@ -143,21 +136,18 @@ class RefreshToken(Secret):
 class OpaqueToken(Secret):
     """A refresh token that an authorization server minted.
 
-    Any text of 22 to 4,096 bytes with at least 128 bits of randomness.
+    Any string of 22 to 4,096 bytes with at least 128 bits of randomness.
     The cluster sees its digest only.
     """
 
     __slots__ = ()
 
     def __init__(self, text: str | None = None) -> None:
-        """Wraps a text, or mints a new token.
-
-        Raises `InvalidToken`.
-        """
-        # A random text may happen to begin like a native token.
+        """Wraps a string, or generates a random token. Raises `InvalidToken` if malformed."""
+        # A random string may happen to begin like a native token.
         is_drawn = text is None
         while text is None or (is_drawn and text.startswith(PREFIX)):
-            text = base64.urlsafe_b64encode(draw(32)).rstrip(b"=").decode()
+            text = base64.urlsafe_b64encode(random_bytes(32)).rstrip(b"=").decode()
         try:
             size = len(text.encode())
         except UnicodeEncodeError:
@@ -165,23 +155,23 @@ class OpaqueToken(Secret):
         if text.startswith(PREFIX):
             raise InvalidToken("native", f"it begins with {PREFIX}: it is a RefreshToken")
         if size < OPAQUE_BYTES_MIN:
-            words = f"an opaque token has at least {OPAQUE_BYTES_MIN} bytes, this has {size}"
-            raise InvalidToken("short", words)
+            message = f"an opaque token has at least {OPAQUE_BYTES_MIN} bytes, this has {size}"
+            raise InvalidToken("short", message)
         if size > OPAQUE_BYTES_MAX:
-            words = f"an opaque token has at most {OPAQUE_BYTES_MAX} bytes, this has {size}"
-            raise InvalidToken("long", words)
+            message = f"an opaque token has at most {OPAQUE_BYTES_MAX} bytes, this has {size}"
+            raise InvalidToken("long", message)
         super().__init__(text)
 
     def expose(self) -> str:
-        """Its text. Hand it to the client that it is for, and keep it nowhere else."""
+        """Returns the token string. Send it to the OAuth client, and do not store or log it."""
         return self._bytes.decode()
 
     @property
     def digest(self) -> bytes:
-        """What the cluster knows it by: 16 bytes."""
+        """The 16-byte digest that identifies the token in the cluster."""
         return digest(self._bytes)
 
-    def _presented(self) -> PresentedToken:
+    def _to_message(self) -> PresentedToken:
         return PresentedToken(opaque_digest=self.digest)
 
 
@@ -189,20 +179,17 @@ Token = RefreshToken | OpaqueToken
 
 
 def parse_token(text: str) -> Token:
-    """A token of either kind.
-
-    Raises `InvalidToken`.
-    """
+    """Parses a native or opaque token. Raises `InvalidToken` if it is malformed."""
     return RefreshToken(text) if text.startswith(PREFIX) else OpaqueToken(text)
 
 
 def digest(key: str | bytes) -> bytes:
-    """What the cluster receives of a random key: the first half of its SHA-256."""
+    """Returns the first 16 bytes of a key's SHA-256 hash, which the cluster stores."""
     return hashlib.sha256(as_bytes(key, "key")).digest()[:16]
 
 
 def long_enough(secret: str | bytes, field: str) -> bytes:
-    """The bytes of a secret. Raises `InvalidRequest` if the cluster could guess so few."""
+    """Returns a secret as bytes. Raises `InvalidRequest` if it has fewer than 16."""
     secret = as_bytes(secret, field)
     if len(secret) < 16:
         raise invalid(field, f"has {len(secret)} bytes: give at least 16 random ones")
@@ -210,29 +197,28 @@ def long_enough(secret: str | bytes, field: str) -> bytes:
 
 
 def tenant_tag(tenant: str) -> bytes:
-    """Four bytes that name a tenant inside its tokens. Not secret, not unique."""
+    """Returns the tenant's four-byte tag in native tokens. It is neither secret nor unique."""
     return hashlib.sha256(b"jeton/tenant-tag/1" + tenant.encode()).digest()[:4]
 
 
 class Pepper(Secret):
-    """A secret of the authorization servers that the cluster never sees.
+    """A secret for hashing guessable keys, such as a device's `user_code`.
 
-    Digests of what could be guessed, the `user_code` of a device for instance, are made with it,
-    so that a dump of the store can't be searched for them.
+    The cluster never receives the pepper, so such keys cannot be brute-forced from a data dump.
     """
 
     __slots__ = ()
 
     def __init__(self, secret: bytes) -> None:
-        """At least 16 random bytes, the same at all servers of a tenant."""
+        """Wraps random bytes that all servers share. Raises `InvalidRequest` for fewer than 16."""
         super().__init__(long_enough(secret, "pepper"))
 
     def digest(self, key: str | bytes) -> bytes:
-        """What the cluster knows a key by that could be guessed."""
+        """Returns the 16-byte record key for a guessable key."""
         return self._mac(as_bytes(key, "key"))[:16]
 
     def opener(self, key: str | bytes) -> Secret:
-        """What opens a value that is sealed under that key."""
+        """Derives the secret for `seal_value` and `open_value` from a guessable key."""
         return Secret(self._mac(b"open:" + as_bytes(key, "key")))
 
     def _mac(self, data: bytes) -> bytes:

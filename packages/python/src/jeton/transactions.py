@@ -1,4 +1,4 @@
-"""Several operations at one position: all of them take effect, or none does."""
+"""Atomic transactions over several operations."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from inspect import getcoroutinelocals
 from typing import TYPE_CHECKING, Any
 
-from jeton._operations.asker import Asker, Key, given, key_digest
+from jeton._operations.base import Key, RequestSender, key_digest, required
 from jeton._operations.families import Families
 from jeton._operations.records import Records
 from jeton._operations.revocations import Revocations
@@ -24,31 +24,31 @@ if TYPE_CHECKING:
     from jeton.tenant import Tenant
 
 Step = Coroutine[Any, Any, Any]
-"""An operation of a transaction, as `Tenant.step` makes it."""
-_PARTS = frozenset(m.TransactOperation.__slots__)
+"""An operation in a transaction, built with `Tenant.step`."""
+_OPERATION_NAMES = frozenset(m.TransactOperation.__slots__)
 
 
 class When:
-    """Something that must hold, checked before anything is changed."""
+    """A transaction condition, evaluated before any step runs."""
 
     def __init__(self, message: m.Comparison) -> None:
         self._message = message
 
     @classmethod
     def record_exists(cls, kind: str, key: Key) -> When:
-        """A read shows the record: a consumed one, too."""
+        """Returns the condition that a record exists, even if it was consumed."""
         return cls(m.Comparison(record_exists=m.RecordKey(kind=kind, key=key_digest(key))))
 
     @classmethod
     def record_absent(cls, kind: str, key: Key) -> When:
-        """A read doesn't show the record."""
+        """Returns the condition that a read finds no such record."""
         return cls(m.Comparison(record_absent=m.RecordKey(kind=kind, key=key_digest(key))))
 
     @classmethod
     def record_version(
         cls, kind: str, key: Key, version: int, *, created: int | None = None
     ) -> When:
-        """A read shows the record at this version; with `created` the one created there."""
+        """Returns the condition that a record has this version, and creation position if given."""
         record = m.RecordAtVersion(
             kind=kind, key=key_digest(key), version=version, created_position=created
         )
@@ -56,45 +56,46 @@ class When:
 
     @classmethod
     def family_alive(cls, family: bytes | str) -> When:
-        """The family is neither revoked, nor suspended, nor expired."""
+        """Returns the condition that a family is neither revoked, suspended nor expired."""
         return cls(m.Comparison(family_alive=family_id(family)))
 
     @classmethod
     def held(cls, lease: Lease) -> When:
-        """This very grant of the lock is still held: a previous holder changes nothing."""
+        """Returns the condition that `lease` is still held, which fences off former holders."""
         return cls(m.Comparison(lock_held=m.HeldLock(lock=lease.lock, fence=lease.fence)))
 
 
 @dataclass(frozen=True, slots=True)
 class Transacted:
-    """All operations of a branch took effect. It is true even if a condition was `unmet`."""
+    """The result of a committed transaction. It is truthy even if a condition was `unmet`."""
 
     position: int
+    """The log position of the write."""
     answers: tuple[Any, ...]
-    """What each of them answered, in order. None is a refusal."""
+    """The result of each step, in order. It contains no refusals."""
     unmet: int | None
-    """The first condition that did not hold, so that `otherwise` was done."""
+    """The index of the first false condition if `otherwise` ran, and None if not."""
 
 
 @dataclass(slots=True)
-class _Question:
-    """A step's request. Awaiting it returns the answer that the transaction gives it."""
+class _StepRequest:
+    """A step's request. Awaiting it suspends the step until the transaction has a response."""
 
     operation: Operation[Any, Any]
     message: Message
 
-    def __await__(self) -> Generator[_Question, Any, Any]:
+    def __await__(self) -> Generator[_StepRequest, Any, Any]:
         return (yield self)
 
 
 class Steps(Families, Sessions, Records, Revocations):
-    """The operations of a tenant, to be done together: see `Tenant.transact`."""
+    """Builds the steps of a transaction. See `Tenant.transact`."""
 
     def __init__(self, name: str, is_strict: bool = False) -> None:
         self.name = name
         self._is_strict = is_strict
 
-    async def _ask(
+    async def _request(
         self,
         operation: Operation[Q, R],
         message: Q,
@@ -105,45 +106,50 @@ class Steps(Families, Sessions, Records, Revocations):
         if timeout is not None or request_id is not None:
             error = invalid("step", "takes no timeout or request_id: leave them out")
             self._raise_if_strict(error, "only the transaction's timeout counts")
-        answer: R = await _Question(operation, message)
-        return answer
+        response: R = await _StepRequest(operation, message)
+        return response
 
 
 class _Branch:
-    """The operations of a branch, each waiting for its answer."""
+    """The operations of a branch, each waiting for its response."""
 
     def __init__(self, field: str, steps: Sequence[Step]) -> None:
         self._steps = list(steps)
         self.operations: list[m.TransactOperation] = []
-        for place, step in enumerate(steps):
-            # A call of the tenant itself would take effect as soon as it is started.
+        for index, step in enumerate(steps):
+            # Reject ordinary tenant calls, which would execute outside the transaction.
             owner = getcoroutinelocals(step).get("self")
-            if isinstance(owner, Asker) and not isinstance(owner, Steps):
-                raise invalid(f"{field}[{place}]", "is a call: make steps with `tenant.step`")
+            if isinstance(owner, RequestSender) and not isinstance(owner, Steps):
+                raise invalid(f"{field}[{index}]", "is a call: make steps with `tenant.step`")
             try:
-                question = step.send(None)
+                request = step.send(None)
             except StopIteration:
-                # The step's text is no token. An unknown token stops only a branch that runs.
-                self._steps[place] = Steps("").touch(OpaqueToken())
-                question = self._steps[place].send(None)
-            name = question.operation.name if isinstance(question, _Question) else "this"
-            if name not in _PARTS:
-                raise invalid(f"{field}[{place}]", f"{name} can't be part of a transaction")
-            self.operations.append(m.TransactOperation(**{name: question.message}))
+                # The token is malformed. Substitute an unknown token, which fails only if this
+                # branch runs.
+                self._steps[index] = Steps("").touch(OpaqueToken())
+                request = self._steps[index].send(None)
+            name = request.operation.name if isinstance(request, _StepRequest) else "this"
+            if name not in _OPERATION_NAMES:
+                raise invalid(f"{field}[{index}]", f"{name} can't be part of a transaction")
+            self.operations.append(m.TransactOperation(**{name: request.message}))
 
-    def finish(self, place: int, answer: m.TransactAnswer) -> Any:
-        """What a step makes of its answer."""
-        if place >= len(self._steps):
+    def finish(self, index: int, result: m.TransactAnswer) -> Any:
+        """Resumes a step with its response, and returns the step's result."""
+        if index >= len(self._steps):
             raise ProtocolError("there are more answers than operations")
-        name = next(it for it in _PARTS if getattr(self.operations[place], it) is not None)
-        response = getattr(answer, name)
+        name = next(
+            field_name
+            for field_name in _OPERATION_NAMES
+            if getattr(self.operations[index], field_name) is not None
+        )
+        response = getattr(result, name)
         if response is None:
-            raise ProtocolError("an answer is of another kind than its operation")
+            raise ProtocolError("a response type does not match its operation")
         try:
-            self._steps[place].send(response)
+            self._steps[index].send(response)
         except StopIteration as done:
             return done.value
-        raise ProtocolError("an operation of a transaction asked twice")
+        raise ProtocolError("a transaction step sent more than one request")
 
 
 async def transact(
@@ -158,25 +164,25 @@ async def transact(
     try:
         branches = _Branch("then", then), _Branch("otherwise", otherwise)
         request = m.TransactRequest(
-            compare=[it._message for it in listed(when, "when")],
+            compare=[condition._message for condition in listed(when, "when")],
             then=branches[0].operations,
             otherwise=branches[1].operations,
         )
-        answer = await tenant._ask(m.TRANSACT, request, timeout)
-        branch = branches[answer.unmet is not None]
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        if answer.stopped is not None:
-            place = answer.stopped.operation
-            refused = branch.finish(place, answer.stopped.answer or m.TransactAnswer())
+        response = await tenant._request(m.TRANSACT, request, timeout)
+        branch = branches[response.unmet is not None]
+        if response.refusal is not None:
+            return Refusal.of(response.refusal)
+        if response.stopped is not None:
+            index = response.stopped.operation
+            refused = branch.finish(index, response.stopped.answer or m.TransactAnswer())
             if not isinstance(refused, (Refusal, Superseded)):
-                raise ProtocolError("a transaction was stopped by what was not refused")
-            return Stopped(answer.position, place, refused, answer.unmet)
-        done = given(answer.done, "outcome").answers
+                raise ProtocolError("a transaction stopped without a refusal")
+            return Stopped(response.position, index, refused, response.unmet)
+        done = required(response.done, "outcome").answers
         if len(done) != len(branch.operations):
-            raise ProtocolError("there are not as many answers as operations")
-        answers = tuple(branch.finish(place, it) for place, it in enumerate(done))
-        return Transacted(answer.position, answers, answer.unmet)
+            raise ProtocolError("the number of responses differs from that of operations")
+        answers = tuple(branch.finish(index, result) for index, result in enumerate(done))
+        return Transacted(response.position, answers, response.unmet)
     finally:
         for step in (*then, *otherwise):
             step.close()

@@ -1,15 +1,16 @@
-"""Tokens of another server that many processes share.
+"""Shares an upstream server's tokens between processes.
 
 An upstream server that rotates refresh tokens revokes them when two callers present one at once. So
 of all callers that find the access token expired, in any process, one refreshes, and the others
 wait for its result.
 
 ```text
- get ─▶ record: good still? ─▶ yes: that is it
+ get ─▶ record: still valid ─▶ yes: return it
                             └▶ no: lock ─▶ record again ─▶ refresh ─▶ record ─▶ all get it
 ```
 
-It is a record, a lock and a single flight, all under the vault's key, which the cluster never sees:
+Each entry uses a record, a lock and a single flight. Their secrets derive from the vault's key,
+which the cluster never receives:
 
 ```text
  secrets  HMAC-SHA-256(vault's key, `jeton/vault/1/` and `names`, `records` or `flights`)
@@ -21,17 +22,16 @@ It is a record, a lock and a single flight, all under the vault's key, which the
  marker   an empty record under the name NUL + "marker", with the index key `jeton/vault/1/marker`
 ```
 
-`rest` has what else the token endpoint has answered, `failed` the kind of an error. Clients in
-other languages keep the same: `conformance/vectors/vault.json` of the repository.
+`rest` holds the other members of the token response, and `failed` holds an error type. All client
+libraries use this format: see `conformance/vectors/vault.json`.
 
-A refresh that has begun continues to its end even if its caller is interrupted, or has no time
-left, and the end of the client, its event loop or the process waits for it (`jeton._shelter`):
-upstream may have rotated, and the new refresh token is nowhere else until the record has it. One
-that takes too long counts as failed, so that the next caller may try. If its answer comes after
-all, it is kept unless another one was kept meanwhile. An answer that could not be stored stays in
-the client, which stores it before its next refresh, or when it is closed.
+A refresh is shielded from cancellation and shutdown (`jeton._shelter`), because the rotated token
+exists only in this process until it is stored. A refresh that times out counts as failed, so that
+another caller can try. A late response is still stored, unless the entry has changed. If storing
+fails, the client retries before its next refresh and when it is closed.
 
-A record can belong to a user, a grant or a session, and ends with it, also while it is refreshed.
+An entry can belong to a user, grant or session. Revoking the owner ends the entry, even during a
+refresh.
 """
 
 from __future__ import annotations
@@ -51,8 +51,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 from jeton import _documents as documents
 from jeton import _sealing as sealing
 from jeton import flight
-from jeton._operations.asker import pairs
-from jeton._shelter import put_off_termination
+from jeton._operations.base import pairs
+from jeton._shelter import defer_sigterm
 from jeton.errors import DeadlineExceeded, Error, invalid
 from jeton.locks import Lease, acquire, give_back
 from jeton.model import Record, Refusal, RefusalCode, Refused, Roots, Seconds, instant, ms, unwrap
@@ -62,41 +62,45 @@ if TYPE_CHECKING:
     from jeton.tenant import Tenant
 
 MARGIN = 30.0
-"""How long before its end an access token is refreshed by default."""
+"""Default number of seconds before its expiry at which an access token is refreshed."""
 _KIND = "vault"
-_MARKER, _MARKERS = "\0marker", "jeton/vault/1/marker"
-"""The name of the record that shows that a secret is in use, and the index key of all of them."""
+_MARKER = "\0marker"
+_MARKER_INDEX_KEY = "jeton/vault/1/marker"
+"""The index key of the marker records, which show that a secret is in use."""
 _SECONDS_MAX = 1e11
-_WORDS = "the upstream token was not refreshed"
+_REFRESH_FAILED_MESSAGE = "the upstream token was not refreshed"
 _ERROR_TTL = 2.0
-"""How long later callers get the error of a failed refresh, before one of them tries again."""
-_REFRESHING = 60.0
-"""How long a refresh may take, before it counts as failed for others."""
-_SAVING = 60.0
-"""How long a refreshed token may take to be kept: it is nowhere else."""
-_LOOK_EVERY = 0.02
+"""Seconds for which a refresh's result or failure is cached for later callers."""
+_REFRESH_TIMEOUT = 60.0
+"""Seconds after which a running refresh counts as failed."""
+_SAVE_TIMEOUT = 60.0
+"""Timeout in seconds for storing a refreshed token, which exists only in memory until then."""
+_POLL_INTERVAL = 0.02
 _LIFETIME = 400 * 86_400.0
-"""How long something that can end with a user or a grant is kept after its last refresh."""
-_ANSWERED = 3_600.0
-"""However late another server answers, it does so within this time."""
-_TEMPORARY = RefusalCode.SUSPENDED, RefusalCode.LIMIT_REACHED, RefusalCode.STALE_REQUEST
-"""After these refusals the record still has the spent refresh token, and needs the new one."""
+"""The lifetime in seconds of an entry with roots, counted from its last refresh."""
+_UPSTREAM_DELAY_MAX = 3_600.0
+"""The assumed maximum delay of an upstream response, in seconds."""
+_TRANSIENT_REFUSALS = RefusalCode.SUSPENDED, RefusalCode.LIMIT_REACHED, RefusalCode.STALE_REQUEST
+"""Refusals after which saving must be retried, because the stored refresh token is spent."""
 
 
 class Grant:
-    """What an upstream server has granted. It doesn't print itself."""
+    """The tokens that an upstream server issued. They are redacted when printed."""
 
     __slots__ = ("_members",)
 
     def __init__(self, answer: Mapping[str, Any]) -> None:
-        """Takes a token endpoint's answer (RFC 6749 section 5.1), with `access_token`.
+        """Wraps a token response (RFC 6749 section 5.1).
 
-        `expires_in` counts from now, unless there is `expires_at`, a `datetime` or in seconds since
-        1970. Others are ignored, and what JSON can't hold is left out: the tokens are worth more.
+        `expires_at`, a `datetime` or Unix seconds, takes precedence over `expires_in`, which counts
+        from now. Invalid expiries and non-JSON values are dropped, so that they cannot cause the
+        loss of the tokens. Raises `InvalidRequest` if `access_token` is missing.
         """
-        members = {name: it for name, it in pairs(answer, "grant").items() if _is_json(name, it)}
+        members = {
+            name: value for name, value in pairs(answer, "grant").items() if _is_json(name, value)
+        }
         if not isinstance(members.get("access_token"), str):
-            raise invalid("access_token", "is missing: give the token endpoint's answer")
+            raise invalid("access_token", "is missing: pass the token endpoint's response")
         seconds = _seconds(members.pop("expires_in", None))
         members.pop("expires_at", None)
         at = _seconds(answer.get("expires_at"))
@@ -117,37 +121,37 @@ class Grant:
 
     @property
     def access_token(self) -> str:
-        """It gives access to its holder."""
+        """The access token."""
         token: str = self._members["access_token"]
         return token
 
     @property
     def refresh_token(self) -> str | None:
-        """For the next refresh."""
+        """The refresh token, or None if the server issued none."""
         return self._members.get("refresh_token")
 
     @property
     def expires_at(self) -> datetime | None:
-        """When the access token ends. None: unknown."""
+        """When the access token expires, or None if unknown."""
         at = self._members.get("expires_at")
         return None if at is None else instant(int(float(at) * 1000))
 
     def __getitem__(self, name: str) -> Any:
-        """Any member of the token endpoint's answer."""
+        """Returns a member of the token response. Raises `KeyError` if it is missing."""
         return self._members[name]
 
     def get(self, name: str, default: Any = None) -> Any:
-        """The same, or `default` if there is none."""
+        """Returns a member of the token response, or `default` if it is missing."""
         return self._members.get(name, default)
 
     def lasts(self, margin: float) -> bool:
-        """Whether the access token is good for so many seconds more."""
+        """Returns whether the access token is valid for `margin` more seconds, or has no expiry."""
         at = self._members.get("expires_at")
         return at is None or time() + margin < float(at)
 
 
 def _is_json(name: object, value: object) -> bool:
-    """Whether a member can be kept, and read by clients in all languages."""
+    """Returns whether a member is strict JSON, which all client libraries can read."""
     try:
         json.dumps({name: value}, ensure_ascii=False, allow_nan=False).encode()
     except (TypeError, ValueError, RecursionError):
@@ -156,7 +160,7 @@ def _is_json(name: object, value: object) -> bool:
 
 
 def _seconds(value: Any) -> float | None:
-    """A number of seconds that dates can hold. Some servers send it as a text, or an empty one."""
+    """Parses seconds, which some servers send as a string. Returns None if invalid."""
     try:
         seconds = float(value.timestamp() if isinstance(value, datetime) else value)
     except (TypeError, ValueError, OverflowError, OSError):
@@ -165,30 +169,31 @@ def _seconds(value: Any) -> float | None:
 
 
 class RefreshFailed(Error):
-    """The upstream token could not be refreshed, here or by the caller that did it for all."""
+    """The upstream refresh failed, in this caller or in the caller that it waited for."""
 
     reason = "REFRESH_FAILED"
     unsaved: Grant | None = None
-    """What was refreshed and could not be stored. After an outage, the client stores it later."""
+    """The new grant, if it could not be stored. After an outage, the client stores it later."""
 
 
 Refresh = Callable[[Grant | None], Awaitable[Grant | Mapping[str, Any]]]
-"""Refreshes a grant at the upstream server, or makes the first one of `None`."""
+"""Refreshes a grant at the upstream server. It receives None if no grant is stored."""
 
 
 class Vault:
-    """Keeps another server's tokens, and lets one process refresh them. See `Tenant.vault`."""
+    """Stores another server's tokens, and lets one process refresh them. See `Tenant.vault`."""
 
     def __init__(self, tenant: Tenant, *arguments: Any, **named: Any) -> None:
-        """Takes what `Tenant.vault` takes. Releases have called the key both `key` and `keys`."""
+        """Accepts the arguments of `Tenant.vault`, and `keys` as an older name for `key`."""
         if "keys" in named:
             named["key"] = named.pop("keys")
         self._set_up(tenant, *arguments, **named)
 
     def _set_up(self, tenant: Tenant, key: documents.Keys, margin: Seconds = MARGIN) -> None:
-        self._tenant, self._check_named = tenant.strict(), tenant._check_named
+        self._tenant = tenant.strict()
+        self._check_not_none = tenant._check_not_none
         first, *older = documents.secrets(key)
-        self._older = [Vault(tenant, it, margin) for it in older]
+        self._older = [Vault(tenant, older_key, margin) for older_key in older]
         # One secret for each purpose.
         names, records, flights = (
             hmac.digest(first, f"jeton/vault/1/{purpose}".encode(), "sha256")
@@ -196,10 +201,10 @@ class Vault:
         )
         self._pepper = Pepper(names)
         self._opener = Secret(records)
-        self._flights = flights
+        self._flight_secret = flights
         self._margin = ms(margin, "margin") / 1000
-        self._memory = tenant._core.vaults.setdefault((tenant.name, names), _Memory())
-        put_off_termination()
+        self._state = tenant._core.vaults.setdefault((tenant.name, names), _VaultState())
+        defer_sigterm()
 
     async def get(
         self,
@@ -210,31 +215,33 @@ class Vault:
         refused: Grant | str | None = None,
         timeout: Seconds | None = None,
     ) -> Grant:
-        """A grant whose access token is good.
+        """Returns a grant with a valid access token, refreshing it if necessary.
 
-        If it has expired, one caller in all processes refreshes it, and all waiting callers get the
-        result. `refresh` is given the old grant, `None` if there is none, and gives the token
-        endpoint's answer. Raises `RefreshFailed` for all of them if it fails, or takes longer than
-        a minute. A caller with less time gets `DeadlineExceeded`, and the refresh continues.
+        Only one caller across all processes runs `refresh`, and the others get its result.
+        `refresh` receives the old grant or None, and returns the token response. `roots` are the
+        owners of a newly created entry. `refused` is a grant or access token that upstream has
+        rejected, which then counts as expired.
 
-        `roots` is what the first grant belongs to, if `refresh` makes it: see `put`. `refused` is a
-        grant or access token that upstream has refused: it counts as expired.
+        Raises `RefreshFailed` in all waiting callers if the refresh fails or takes over a minute.
+        After `timeout`, raises `DeadlineExceeded` while the refresh continues.
         """
-        deadline = monotonic() + self._tenant._seconds(timeout)
-        bad = refused.access_token if isinstance(refused, Grant) else refused
-        if not isinstance(bad, str | None):
+        deadline = monotonic() + self._tenant._timeout_seconds(timeout)
+        rejected_token = refused.access_token if isinstance(refused, Grant) else refused
+        if not isinstance(rejected_token, str | None):
             raise invalid("refused", "must be a Grant, or its access token")
-        wanted = _Wanted(name, refresh, self._named(roots), bad, deadline)
-        key = "vault", self._tenant.name, self._opener, name, bad
-        share = partial(self._tenant._core.state.sharing.share, key, partial(self._fly, wanted))
-        kept = await self._read(name, deadline)
-        while not (grant := self._usable(kept, wanted)):
+        request = _GetRequest(name, refresh, self._check_roots(roots), rejected_token, deadline)
+        key = "vault", self._tenant.name, self._opener, name, rejected_token
+        share = partial(
+            self._tenant._core.state.sharing.share, key, partial(self._refresh_or_wait, request)
+        )
+        entry = await self._read(name, deadline)
+        while not (grant := self._usable(entry, request)):
             grant, has_joined = await share(deadline - monotonic())
             if not has_joined:
                 break
             # The shared result may be older than a revocation that came before this call.
-            kept = await self._read(name, deadline)
-            if kept.grant and kept.grant.access_token == grant.access_token:
+            entry = await self._read(name, deadline)
+            if entry.grant and entry.grant.access_token == grant.access_token:
                 break
         return grant
 
@@ -246,70 +253,83 @@ class Vault:
         roots: Roots | None = None,
         timeout: Seconds | None = None,
     ) -> None:
-        """Stores a new grant, and replaces any other: after the user has authorized anew.
+        """Stores a grant from a new authorization, replacing any existing entry.
 
-        It ends with its `roots`: a user, a session, or a grant that you have named, for an agent
-        for example. Waits for a refresh that is under way. `timeout` is for all of it.
+        The entry ends when one of its `roots` ends. The call waits for a running refresh, and
+        `timeout` includes that wait. Raises `Error` if the call fails or is refused.
         """
-        made = grant if isinstance(grant, Grant) else Grant(grant)
-        if not made.access_token:
-            raise invalid("access_token", "is empty: give the token endpoint's answer")
-        roots, seconds = self._named(roots), self._tenant._seconds(timeout)
+        new_grant = grant if isinstance(grant, Grant) else Grant(grant)
+        if not new_grant.access_token:
+            raise invalid("access_token", "is empty: pass the token endpoint's response")
+        roots = self._check_roots(roots)
+        seconds = self._tenant._timeout_seconds(timeout)
         deadline = monotonic() + seconds
-        # The rest is for the way there and back, and for the record.
-        wait, rest = seconds * 0.7, seconds * 0.3
+        # Reserve part of the timeout for the round trip and the write.
+        wait = seconds * 0.7
+        rest = seconds * 0.3
         lease = unwrap(await acquire(self._tenant, self._lock(name), wait=wait, timeout=rest))
         try:
-            value = self._seal(name, _text(made, lease.fence))
+            value = self._seal(name, _serialize_grant(new_grant, lease.fence))
             lifetime = None if roots is None else _LIFETIME
-            await self._replace(name, _left(deadline), value=value, roots=roots, lifetime=lifetime)
-            await self._mark(_left(deadline))
+            await self._replace(
+                name, _time_left(deadline), value=value, roots=roots, lifetime=lifetime
+            )
+            await self._write_marker(_time_left(deadline))
         finally:
-            # What was kept is kept, however long giving the lock back takes.
+            # A slow release must not fail a write that has succeeded.
             with suppress(DeadlineExceeded):
                 shelter = self._tenant._core.state.shelter
-                await shelter.run(partial(give_back, lease), _left(deadline))
+                await shelter.run(partial(give_back, lease), _time_left(deadline))
 
     async def delete(self, name: str) -> None:
-        """Forgets a grant."""
+        """Deletes a grant without revoking it upstream. Raises `Error` if the call fails."""
         await self._replace(name)
 
     async def _replace(self, name: str, timeout: Seconds | None = None, **new: Any) -> None:
-        """Deletes the records of all keys, and creates one. A replaced one keeps its origin."""
+        """Deletes the entry under all keys, and recreates it from `new`, if given.
+
+        Overwriting the record instead would keep its old origin position.
+        """
         step = self._tenant.step
-        own, *older = (step.delete_record(_KIND, it._digest(name)) for it in (self, *self._older))
+        own, *older = (
+            step.delete_record(_KIND, vault._digest(name)) for vault in (self, *self._older)
+        )
         put = [step.put_record(_KIND, self._digest(name), **new)] if new else []
         unwrap(await self._tenant.transact(own, *put, *older, timeout=timeout))
-        self._memory.unsaved.pop(name, None)
+        self._state.unsaved.pop(name, None)
 
-    async def _mark(self, timeout: float | None = None) -> None:
-        """Shows once that this secret is in use, so that a vault with a wrong one can warn."""
-        if not self._memory.is_marked:
-            self._memory.is_marked = True
+    async def _write_marker(self, timeout: float | None = None) -> None:
+        """Writes this secret's marker once, so that a vault with a wrong secret can warn."""
+        if not self._state.is_marked:
+            self._state.is_marked = True
             key = self._digest(_MARKER)
             with suppress(Error):
-                await self._tenant.put_record(_KIND, key, index_keys=[_MARKERS], timeout=timeout)
+                await self._tenant.put_record(
+                    _KIND, key, index_keys=[_MARKER_INDEX_KEY], timeout=timeout
+                )
 
     async def _check_secret(self) -> None:
-        """Warns once if only other secrets have stored anything. They may be another program's."""
-        if self._memory.is_checked:
+        """Warns once if the tenant has entries, but none under this vault's secrets."""
+        if self._state.is_checked:
             return
-        self._memory.is_checked = True
+        self._state.is_checked = True
         get = partial(self._tenant.get_record, _KIND)
         with suppress(Error):
-            own = [await get(it._digest(_MARKER)) for it in (self, *self._older)]
-            if not any(own) and await get(index_key=_MARKERS):
-                words = "a vault's secret may be wrong: in the tenant %r, only others have entries"
-                logging.getLogger("jeton").warning(words, self._tenant.name)
+            own = [await get(vault._digest(_MARKER)) for vault in (self, *self._older)]
+            if not any(own) and await get(index_key=_MARKER_INDEX_KEY):
+                message = (
+                    "a vault's secret may be wrong: in the tenant %r, only others have entries"
+                )
+                logging.getLogger("jeton").warning(message, self._tenant.name)
 
     def _digest(self, name: str) -> bytes:
         return self._pepper.digest(name)
 
-    def _named(self, roots: Roots | None) -> Roots | None:
+    def _check_roots(self, roots: Roots | None) -> Roots | None:
         """Leaves out the roots that are `None`, unless the caller's tenant is strict."""
         if not isinstance(roots, Roots):
             return roots
-        self._check_named(given := asdict(roots))
+        self._check_not_none(given := asdict(roots))
         return Roots(**{name: root for name, root in given.items() if root is not None})
 
     def _lock(self, name: str) -> str:
@@ -318,193 +338,220 @@ class Vault:
     def _seal(self, name: str, value: bytes) -> bytes:
         return self._tenant.seal_value(_KIND, self._digest(name), value, [self._opener])
 
-    async def _read(self, name: str, deadline: float) -> _Kept:
-        """What is kept."""
+    async def _read(self, name: str, deadline: float) -> _Entry:
+        """Reads and decrypts an entry."""
         key = self._digest(name)
-        record = documents.found(await self._tenant.get_record(_KIND, key, timeout=_left(deadline)))
+        record = documents.result_or_none(
+            await self._tenant.get_record(_KIND, key, timeout=_time_left(deadline))
+        )
         if record is None:
-            return _Kept(None, None, 0)
-        value = documents.opened(self._tenant, _KIND, key, record, self._opener)
-        return _Kept(_grant(value), record, int(value["fence"]))
+            return _Entry(None, None, 0)
+        value = documents.open_document(self._tenant, _KIND, key, record, self._opener)
+        return _Entry(_parse_grant(value), record, int(value["fence"]))
 
-    async def _read_newest(self, name: str, deadline: float) -> _Kept:
-        """First stores an answer that is left over: the stored refresh token is spent then."""
-        if unsaved := self._memory.unsaved.get(name):
-            await self._store(unsaved, _left(deadline))
+    async def _read_newest(self, name: str, deadline: float) -> _Entry:
+        """Reads an entry after saving any unsaved grant, which replaces a spent refresh token."""
+        if unsaved := self._state.unsaved.get(name):
+            await self._store(unsaved, _time_left(deadline))
         return await self._read(name, deadline)
 
-    def _usable(self, kept: _Kept, wanted: _Wanted, refreshed: int | None = None) -> Grant | None:
-        """The grant, if it lasts or was refreshed just now: then it is as good as it gets."""
-        if kept.grant is None or kept.grant.access_token in ("", wanted.refused):
+    def _usable(
+        self, entry: _Entry, request: _GetRequest, refreshed: int | None = None
+    ) -> Grant | None:
+        """Returns the grant if it is valid. The margin does not apply right after a refresh."""
+        if entry.grant is None or entry.grant.access_token in ("", request.refused):
             return None
-        margin = 0 if refreshed == kept.fence else self._margin
-        return kept.grant if kept.grant.lasts(margin) else None
+        margin = 0 if refreshed == entry.fence else self._margin
+        return entry.grant if entry.grant.lasts(margin) else None
 
-    async def _fly(self, wanted: _Wanted) -> Grant:
-        """Refreshes for all, or waits for the caller that does."""
-        lock, deadline = self._lock(wanted.name), wanted.deadline
+    async def _refresh_or_wait(self, request: _GetRequest) -> Grant:
+        """Takes the lock and refreshes, or waits for the lock's holder to refresh."""
+        lock = self._lock(request.name)
+        deadline = request.deadline
         while monotonic() < deadline:
-            lease = await acquire(self._tenant, lock, timeout=_left(deadline))
+            lease = await acquire(self._tenant, lock, timeout=_time_left(deadline))
             if isinstance(lease, Lease):
-                work = partial(self._refresh, wanted, lease)
+                work = partial(self._refresh, request, lease)
                 return await self._tenant._core.state.shelter.run(work, deadline - monotonic())
             if lease.code is not RefusalCode.HELD:
                 raise Refused(lease)
-            # Results that are older than the grant that is kept are ignored.
-            after = (await self._read(wanted.name, deadline)).fence
-            refreshed = await self._await_refresh(lock, after, _left(deadline) * 0.9, deadline)
-            if grant := self._usable(await self._read(wanted.name, deadline), wanted, refreshed):
+            # Ignore results that are older than the stored grant.
+            after = (await self._read(request.name, deadline)).fence
+            refreshed = await self._await_refresh(lock, after, _time_left(deadline) * 0.9, deadline)
+            if grant := self._usable(await self._read(request.name, deadline), request, refreshed):
                 return grant
         raise DeadlineExceeded("no process refreshed the token before the deadline")
 
     async def _await_refresh(self, lock: str, after: int, wait: float, end: float) -> int | None:
-        """Waits until another caller has refreshed: then the record has the grant, under its fence.
+        """Waits for another caller's refresh, and returns its fence, or None if there is none.
 
-        Raises `RefreshFailed` if it has failed, now or a moment ago.
+        Raises `RefreshFailed` if that refresh has failed.
         """
-        seen = await flight.await_landing(self._tenant, lock, self._flights, after, wait, end)
-        if seen is None:
+        landed = await flight.await_landing(
+            self._tenant, lock, self._flight_secret, after, wait, end
+        )
+        if landed is None:
             return None
-        if (failed := json.loads(seen.result).get("failed")) is not None:
-            raise RefreshFailed(f"{_WORDS}: {failed}")
-        return seen.fence
+        if (failed := json.loads(landed.result).get("failed")) is not None:
+            raise RefreshFailed(f"{_REFRESH_FAILED_MESSAGE}: {failed}")
+        return landed.fence
 
-    async def _refresh(self, wanted: _Wanted, lease: Lease) -> Grant:
-        """Refreshes for all, with the lock held."""
-        name, deadline = wanted.name, wanted.deadline
+    async def _refresh(self, request: _GetRequest, lease: Lease) -> Grant:
+        """Refreshes the entry if it is still necessary, and then releases the lock."""
+        name = request.name
+        deadline = request.deadline
         try:
-            # A refresh that has lost its lease has presented the stored refresh token already. It
-            # may belong to another event loop, so no signal can announce its end.
-            while self._memory.running.setdefault(name, lease) is not lease:
+            # Wait for any local refresh that lost its lease, because it has already spent the
+            # stored token. Poll, because that refresh may run in another event loop.
+            while self._state.running.setdefault(name, lease) is not lease:
                 if monotonic() >= deadline:
                     raise DeadlineExceeded("an earlier refresh of the token is still under way")
-                await self._tenant._core.runtime.signal().wait(_LOOK_EVERY)
-            # Another one may have refreshed between the look and the grant, or failed.
-            kept = await self._read_newest(name, deadline)
-            if kept.grant is None and await self._move(name, lease, deadline):
-                kept = await self._read(name, deadline)
-            if kept.grant is None:
+                await self._tenant._core.runtime.signal().wait(_POLL_INTERVAL)
+            # Reread the entry, because the previous lock holder may have refreshed it or failed.
+            entry = await self._read_newest(name, deadline)
+            if entry.grant is None and await self._reencrypt(name, lease, deadline):
+                entry = await self._read(name, deadline)
+            if entry.grant is None:
                 await self._check_secret()
-            refreshed = await self._await_refresh(lease.lock, max(0, kept.fence - 1), 0.0, deadline)
-            return self._usable(kept, wanted, refreshed) or await self._renew(wanted, kept, lease)
+            refreshed = await self._await_refresh(
+                lease.lock, max(0, entry.fence - 1), 0.0, deadline
+            )
+            return self._usable(entry, request, refreshed) or await self._renew(
+                request, entry, lease
+            )
         finally:
-            if self._memory.running.get(name) is lease:
-                del self._memory.running[name]
+            if self._state.running.get(name) is lease:
+                del self._state.running[name]
             await give_back(lease)
 
-    async def _renew(self, wanted: _Wanted, kept: _Kept, lease: Lease) -> Grant:
-        """Asks upstream, and saves its answer."""
-        for vault in (self, *self._older) if kept.record is None else ():
-            # This is always refused. Unlike a read, it shows whether the entry is only suspended.
-            key = vault._digest(wanted.name)
+    async def _renew(self, request: _GetRequest, entry: _Entry, lease: Lease) -> Grant:
+        """Calls the upstream server, and saves its response."""
+        for vault in (self, *self._older) if entry.record is None else ():
+            # Probe with an impossible version. Unlike a read, the refusal distinguishes a suspended
+            # entry from a missing one.
+            key = vault._digest(request.name)
             probe = await self._tenant.update_record(_KIND, key, version=1 << 62, lifetime=1)
             if isinstance(probe, Refusal) and probe.code is not RefusalCode.NOT_FOUND:
                 raise await self._fail(lease, probe.code.name)
         source: tuple[str, bytes] | None = None
-        if kept.record is None and wanted.roots is not None:
-            # What revokes a root during the refresh also revokes what is made from this.
-            source = (_KIND, sealing.draw(16))
-            unwrap(await self._tenant.put_record(*source, roots=wanted.roots, lifetime=_ANSWERED))
+        if entry.record is None and request.roots is not None:
+            # The entry derives from this record, so a revocation during the refresh covers it.
+            source = (_KIND, sealing.random_bytes(16))
+            unwrap(
+                await self._tenant.put_record(
+                    *source, roots=request.roots, lifetime=_UPSTREAM_DELAY_MAX
+                )
+            )
 
-        async def ask() -> _Refreshed:
-            grant, is_usable = _successor(kept.grant, await wanted.refresh(kept.grant))
-            return _Refreshed(self, wanted, grant, lease.fence, is_usable, kept.record, source)
+        async def call_upstream() -> _RefreshResult:
+            grant, is_usable = _successor(entry.grant, await request.refresh(entry.grant))
+            return _RefreshResult(
+                self, request, grant, lease.fence, is_usable, entry.record, source
+            )
 
-        async def keep(late: _Refreshed) -> None:
-            # No caller waits for it any more.
+        async def store_late(late: _RefreshResult) -> None:
+            # The refresh timed out, so no caller can receive an error.
             with suppress(Error):
-                await self._store(late, _SAVING)
+                await self._store(late, _SAVE_TIMEOUT)
 
-        # The reads may have outlasted the lease. Then another caller presents this refresh token.
+        # If the lease expired during the reads, another caller may be using this refresh token.
         lease.check()
         try:
-            new = await self._tenant._core.state.shelter.run(ask, _REFRESHING, keep)
+            new = await self._tenant._core.state.shelter.run(
+                call_upstream, _REFRESH_TIMEOUT, store_late
+            )
         except Exception as error:
-            raise await self._fail(lease, _kind(error)) from error
+            raise await self._fail(lease, _describe_error(error)) from error
         return await self._save(new, lease)
 
-    async def _save(self, new: _Refreshed, lease: Lease) -> Grant:
-        """Stores a new grant, unless another one was stored meanwhile: then returns that."""
+    async def _save(self, new: _RefreshResult, lease: Lease) -> Grant:
+        """Stores and returns a new grant, or returns a grant that was stored concurrently."""
         try:
-            if (refusal := await self._store(new, _SAVING)) is not None:
-                kept = await self._read(new.wanted.name, monotonic() + _SAVING)
-                if grant := self._usable(kept, new.wanted):
+            if (refusal := await self._store(new, _SAVE_TIMEOUT)) is not None:
+                entry = await self._read(new.request.name, monotonic() + _SAVE_TIMEOUT)
+                if grant := self._usable(entry, new.request):
                     return grant
                 raise Refused(refusal)
         except Exception as error:
-            # For any error, other callers must learn of it, and this one must have the grant.
+            # Notify the waiters of the failure, and give this caller the unsaved grant.
             await self._fail(lease, "it was not kept")
-            failed = RefreshFailed(f"the refreshed token was not kept: {error}")
+            failed = RefreshFailed(f"the refreshed token could not be stored: {error}")
             failed.unsaved = new.grant
             raise failed from error
         if not new.is_usable:
-            raise await self._fail(lease, "the answer has no access token")
-        await self._publish(lease, _text(new.grant, lease.fence))
-        await self._mark()
+            raise await self._fail(lease, "the response has no access token")
+        await self._publish(lease, _serialize_grant(new.grant, lease.fence))
+        await self._write_marker()
         return new.grant
 
-    async def _store(self, new: _Refreshed, timeout: float) -> Refusal | None:
-        """Replaces the record that was refreshed. The client keeps the grant until that is decided.
+    async def _store(self, new: _RefreshResult, timeout: float) -> Refusal | None:
+        """Writes a refreshed grant, and keeps it in memory until the outcome is final.
 
-        However late it is, and also if the lease was lost: no other caller has this refresh token.
+        The write happens even if the lease was lost, because no other caller has this refresh
+        token.
         """
-        name, roots, old = new.wanted.name, new.wanted.roots, new.old
-        value = self._seal(name, _text(new.grant, new.fence))
-        self._memory.unsaved.setdefault(name, new)
+        name = new.request.name
+        roots = new.request.roots
+        old = new.old
+        value = self._seal(name, _serialize_grant(new.grant, new.fence))
+        self._state.unsaved.setdefault(name, new)
         if old is None:
             store = partial(self._tenant.put_record, absent=True, roots=roots, made_from=new.source)
         else:
-            # The version alone isn't enough: a record that is made anew begins at 1 again.
+            # Also compare the creation position, because a recreated record restarts at version 1.
             update = self._tenant.update_record
             store = partial(update, version=old.version, created=old.created_position)
         lifetime = _LIFETIME if (roots if old is None else old.expires_at) else None
         key = self._digest(name)
-        answer = await store(_KIND, key, value=value, lifetime=lifetime, timeout=timeout)
-        if isinstance(answer, Refusal) and answer.code in _TEMPORARY:
-            raise Refused(answer)
-        if self._memory.unsaved.get(name) is new:
-            self._memory.unsaved.pop(name, None)
-        return answer if isinstance(answer, Refusal) else None
+        response = await store(_KIND, key, value=value, lifetime=lifetime, timeout=timeout)
+        if isinstance(response, Refusal) and response.code in _TRANSIENT_REFUSALS:
+            raise Refused(response)
+        if self._state.unsaved.get(name) is new:
+            self._state.unsaved.pop(name, None)
+        return response if isinstance(response, Refusal) else None
 
-    async def _move(self, name: str, lease: Lease, deadline: float) -> bool:
-        """Stores with the first key what was stored with an older one. Returns whether there was.
+    async def _reencrypt(self, name: str, lease: Lease, deadline: float) -> bool:
+        """Re-encrypts an entry from an older key, and returns whether such an entry existed.
 
-        A process whose first key is the older one may be refreshing it: so its lock is needed, too.
+        Also takes the older key's lock, because a process that still uses that key may be
+        refreshing.
         """
         for older in self._older:
             if (await older._read(name, deadline)).grant is None:
                 continue
-            wait = _left(deadline) / 2
-            held = unwrap(await acquire(self._tenant, older._lock(name), wait=wait, timeout=wait))
+            wait = _time_left(deadline) / 2
+            old_lease = unwrap(
+                await acquire(self._tenant, older._lock(name), wait=wait, timeout=wait)
+            )
             try:
                 grant, record, _ = await older._read_newest(name, deadline)
                 if grant is not None and record is not None:
                     await self._replace(
                         name,
-                        value=self._seal(name, _text(grant, lease.fence)),
+                        value=self._seal(name, _serialize_grant(grant, lease.fence)),
                         roots=record.roots,
                         lifetime=None if record.expires_at is None else _LIFETIME,
                         made_from=(_KIND, record.key),
                     )
-                    await self._mark()
+                    await self._write_marker()
                     return True
             finally:
-                await give_back(held)
+                await give_back(old_lease)
         return False
 
-    async def _fail(self, lease: Lease, why: str) -> RefreshFailed:
+    async def _fail(self, lease: Lease, reason: str) -> RefreshFailed:
         """Publishes a failure, and returns it for this caller."""
-        await self._publish(lease, json.dumps({"failed": why}).encode())
-        return RefreshFailed(f"{_WORDS}: {why}")
+        await self._publish(lease, json.dumps({"failed": reason}).encode())
+        return RefreshFailed(f"{_REFRESH_FAILED_MESSAGE}: {reason}")
 
     async def _publish(self, lease: Lease, result: bytes) -> None:
         """Publishes the result for all waiting callers, and releases the lock."""
-        timeout = self._tenant._seconds(None)
-        await flight.land(self._tenant, lease, self._flights, result, _ERROR_TTL, timeout)
+        timeout = self._tenant._timeout_seconds(None)
+        await flight.land(self._tenant, lease, self._flight_secret, result, _ERROR_TTL, timeout)
 
 
-class _Wanted(NamedTuple):
-    """What a caller of `get` asks for."""
+class _GetRequest(NamedTuple):
+    """The arguments of a `Vault.get` call."""
 
     name: str
     refresh: Refresh
@@ -513,20 +560,20 @@ class _Wanted(NamedTuple):
     deadline: float
 
 
-class _Kept(NamedTuple):
-    """What is kept under a name."""
+class _Entry(NamedTuple):
+    """A decrypted vault entry."""
 
     grant: Grant | None
     record: Record | None
     fence: int
-    """Which grant of the lock it was made under."""
+    """The fencing token of the lease under which the entry was written."""
 
 
-class _Refreshed(NamedTuple):
-    """Upstream's answer, and the record that it replaces or is made from."""
+class _RefreshResult(NamedTuple):
+    """Upstream's response, and the record that it replaces or is made from."""
 
     vault: Vault
-    wanted: _Wanted
+    request: _GetRequest
     grant: Grant
     fence: int
     is_usable: bool
@@ -535,48 +582,46 @@ class _Refreshed(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Memory:
-    """What a client keeps for the vaults of one secret."""
+class _VaultState:
+    """In-memory state that a client's vaults with the same secret share."""
 
-    unsaved: dict[str, _Refreshed] = field(default_factory=dict)
+    unsaved: dict[str, _RefreshResult] = field(default_factory=dict)
     running: dict[str, Lease] = field(default_factory=dict)
     is_marked: bool = False
     is_checked: bool = False
 
-    async def save_leftovers(self, deadline: float) -> None:
-        """Tries once more to store what could not be stored, before the client is closed."""
+    async def save_pending_grants(self, deadline: float) -> None:
+        """Retries storing unsaved grants before the client closes."""
         for new in list(self.unsaved.values()):
             with suppress(Error):
-                await new.vault._store(new, _left(deadline))
+                await new.vault._store(new, _time_left(deadline))
 
 
-def _left(deadline: float) -> float:
+def _time_left(deadline: float) -> float:
     return max(0.001, deadline - monotonic())
 
 
-def _successor(old: Grant | None, answer: Grant | Mapping[str, Any]) -> tuple[Grant, bool]:
-    """What to store of upstream's answer, and whether that has a new access token."""
-    members = dict(answer._members if isinstance(answer, Grant) else answer)
-    access, refresh = members.get("access_token"), members.pop("refresh_token", None)
+def _successor(old: Grant | None, response: Grant | Mapping[str, Any]) -> tuple[Grant, bool]:
+    """Returns the grant to store, and whether the response contained an access token."""
+    members = dict(response._members if isinstance(response, Grant) else response)
+    access = members.get("access_token")
+    refresh = members.pop("refresh_token", None)
     is_rotated = isinstance(refresh, str) and refresh != ""
     if not is_rotated:
-        # RFC 6749 section 6: the old one stays good.
+        # The old refresh token remains valid (RFC 6749 section 6).
         refresh = None if old is None else old.refresh_token
     tokens = {} if refresh is None else {"refresh_token": refresh}
     if isinstance(access, str) and access:
         return Grant({**members, **tokens}), True
     if not is_rotated:
-        raise invalid("access_token", "is missing: give the token endpoint's answer")
-    # The new refresh token is the only one left. All clients read this as a token that has expired.
+        raise invalid("access_token", "is missing: pass the token endpoint's response")
+    # Store the rotated refresh token anyway, with an access token marked as expired.
     before = {"access_token": ""} if old is None else old._members
     return Grant({**before, **tokens, "expires_at": 0.001}), False
 
 
-def _kind(error: Exception) -> str:
-    """What others receive of an error: its class, and the code that OAuth libraries give it.
-
-    Its words may hold a token.
-    """
+def _describe_error(error: Exception) -> str:
+    """Returns an error's class name and OAuth code. Its message may contain a token."""
     for name in ("error", "code"):
         code = getattr(error, name, None)
         if isinstance(code, str) and re.fullmatch(r"[\w.-]{1,40}", code, re.ASCII):
@@ -584,8 +629,8 @@ def _kind(error: Exception) -> str:
     return type(error).__name__
 
 
-def _text(grant: Grant, fence: int) -> bytes:
-    """A grant as it is kept."""
+def _serialize_grant(grant: Grant, fence: int) -> bytes:
+    """Serializes a grant to the stored JSON format."""
     rest = dict(grant._members)
     at = rest.pop("expires_at", None)
     value = {
@@ -595,12 +640,12 @@ def _text(grant: Grant, fence: int) -> bytes:
         "fence": str(fence),
         "rest": rest or None,
     }
-    known = {name: it for name, it in value.items() if it is not None}
+    known = {name: item for name, item in value.items() if item is not None}
     return json.dumps(known, ensure_ascii=False, separators=(",", ":")).encode()
 
 
-def _grant(value: dict[str, Any]) -> Grant:
-    """What `_text` was made of."""
+def _parse_grant(value: dict[str, Any]) -> Grant:
+    """Parses a grant from the stored JSON format."""
     members = dict(value.get("rest", {}), access_token=value["accessToken"])
     if "refreshToken" in value:
         members["refresh_token"] = value["refreshToken"]

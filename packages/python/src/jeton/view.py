@@ -1,10 +1,9 @@
-"""A resource server's own view of revocations: `check` makes no call and never waits.
+"""An in-memory replica of a tenant's revocations, for checking access tokens without I/O.
 
-It is kept by a `Watcher`: a snapshot, then every event. It is as fresh as its newest echoed probe
-is old, by a monotonic clock that also counts while the machine is suspended, where there is one:
-beyond `max_staleness` it reports no token as active, unless `on_stale` allows it. What is known to
-be revoked is denied however old it is. The view never admits a token before it has loaded, nor one
-that is behind the feed's horizon.
+A `Watcher` supplies a snapshot, and then every event. Staleness is the time since the latest echoed
+probe was sent, including system suspend where supported. Beyond `max_staleness`, the view reports
+no token as active, unless `on_stale` allows it. Known revocations always apply. The view accepts no
+token before it has loaded, and none older than the feed's horizon.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Literal, NamedTuple, get_args
 
 from jeton._clock import uptime
-from jeton._operations.asker import warn_once
+from jeton._operations.base import warn_once
 from jeton._transport.runtime import Signal
 from jeton.errors import DeadlineExceeded, Error, invalid, mistyped
 from jeton.model import Access, Basis, Claims, Seconds, instant, unix_ms, unwrap
@@ -23,44 +22,46 @@ if TYPE_CHECKING:
     from jeton.tenant import Tenant
 
 OnStale = Literal["deny", "ask", "allow"]
-"""What a view does when it is too old. With `deny` and `ask`, `check` reports no token as active,
-and `check_or_ask` asks the cluster. With `allow` it uses old data, and may accept revoked ones.
-A view that has never loaded accepts no token."""
+"""The policy for a stale view.
 
-_BEHIND_HORIZON = (
+With `deny` and `ask`, `check` reports no token as active, and `check_or_ask` queries the cluster.
+With `allow`, the view uses old data, and may accept revoked tokens. A view that has never loaded
+accepts no token.
+"""
+
+_HORIZON_WARNING = (
     "a view can't judge an access token that is older than the tenant's access_ttl_max, or than "
     "the cluster. If your tokens last longer, raise access_ttl_max"
 )
-_FOREIGN = "this view was made before this process was forked: make one of its own here"
-_FORGET_EVERY = 60.0
+_FORKED_MESSAGE = "this view was created before the process forked: create a new view here"
+_PRUNE_INTERVAL = 60.0
 _SKEW_MS = 5_000
-"""An access token with only an issue time counts as older than a cutoff if that was up to so long
-after it: clocks differ."""
+"""Allowed clock skew: a cutoff also denies tokens without `jpos` issued this long after it."""
 
 
-class _Mark(NamedTuple):
+class _RevocationEntry(NamedTuple):
     """A revocation that is in force."""
 
     position: int
     at: int
     until: datetime | None
-    """When it can matter to no access token any more."""
+    """When all affected access tokens will have expired, or None for never."""
     change: Change
 
 
 class Marks:
-    """What is in force, by what it names."""
+    """Current revocations and suspensions, indexed by their criteria."""
 
     def __init__(self) -> None:
-        self._marks: dict[tuple[str | bytes, ...], _Mark] = {}
+        self._marks: dict[tuple[str | bytes, ...], _RevocationEntry] = {}
         self._masks: set[tuple[bool, bool, bool, bool]] = set()
-        """Which of subject, client, device and session there are cutoffs for."""
+        """The combinations of subject, client, device and session that cutoffs use."""
 
     def __len__(self) -> int:
         return len(self._marks)
 
     def take(self, event: Event) -> None:
-        """Takes in what one command changed."""
+        """Applies an event's changes."""
         for change in event.changes:
             key = self._key(change)
             known = self._marks.get(key)
@@ -69,10 +70,11 @@ class Marks:
             if change.kind == "resumed":
                 self._marks.pop(key, None)
                 continue
-            # A suspension lasts until it is taken back. Under a family's nothing new is made.
+            # A suspension lasts until it is lifted. A suspended family issues no new tokens, so its
+            # entry can expire.
             lasts = change.kind == "suspended" and not change.family
             until = None if lasts else event.until
-            self._marks[key] = _Mark(event.position, event.place.unix_ms, until, change)
+            self._marks[key] = _RevocationEntry(event.position, event.place.unix_ms, until, change)
 
     def _key(self, change: Change) -> tuple[str | bytes, ...]:
         if change.kind == "cutoff":
@@ -86,17 +88,17 @@ class Marks:
         return (change.kind, change.family or change.session or change.subject)
 
     def forget(self, now: datetime) -> None:
-        """Drops what can matter to no access token any more."""
+        """Removes revocations whose affected access tokens have all expired."""
         for key, mark in list(self._marks.items()):
             if mark.until is not None and mark.until <= now:
                 del self._marks[key]
 
     def judge(self, claims: Claims) -> Access | None:
-        """The first reason to deny an access token: by the same rule as `CheckAccess`."""
+        """Returns the first denial that applies, or None, by the rules of `CheckAccess`."""
         find = self._marks.get
         if mark := find(("access_token_revoked", claims.jti, claims.client)):
             return _denied(Basis.JTI, mark)
-        # A suspension that names nothing is the tenant's.
+        # A suspension without criteria covers the whole tenant.
         roots = ("", ""), (claims.subject, ""), ("", claims.client)
         if suspended := [mark for root in roots if (mark := find(("suspended", *root, b"")))]:
             return _denied(Basis.SUSPENSION, *suspended)
@@ -109,13 +111,13 @@ class Marks:
         if claims.position is not None:
             hits = [mark for mark in cutoffs if claims.position < mark.position]
             return _denied(Basis.POSITION, *hits) if hits else None
-        # One without an issue time may be older than any cutoff.
+        # A token without an issue time may be older than any cutoff.
         issued_at = 0 if claims.issued_at is None else unix_ms(claims.issued_at)
         hits = [mark for mark in cutoffs if issued_at <= mark.at + _SKEW_MS]
         return _denied(Basis.IAT, *hits) if hits else None
 
-    def _cutoffs(self, claims: Claims) -> list[_Mark]:
-        """The newest cutoffs that match what the claims name, and a call to authenticate anew."""
+    def _cutoffs(self, claims: Claims) -> list[_RevocationEntry]:
+        """Returns the newest cutoffs and the reauthentication requirement that match the claims."""
         mark = self._marks.get(("reauthentication", claims.subject))
         found = [] if mark is None else [mark]
         names = claims.subject, claims.client, claims.device, claims.session
@@ -129,13 +131,13 @@ class Marks:
         return found
 
 
-def _denied(basis: Basis, *marks: _Mark) -> Access:
+def _denied(basis: Basis, *marks: _RevocationEntry) -> Access:
     first = min(marks, key=lambda mark: mark.position)
     return Access(False, basis, first.change.cause, first.position, instant(first.at))
 
 
 class RevocationView:
-    """What is revoked in a tenant, in memory. See `Tenant.view`."""
+    """An in-memory replica of a tenant's revocations. See `Tenant.view`."""
 
     def __init__(self, tenant: Tenant, watcher: Watcher, max_staleness: float, on_stale: OnStale):
         if on_stale not in get_args(OnStale):
@@ -147,18 +149,21 @@ class RevocationView:
         self._marks = Marks()
         self._confirmed: float | None = None
         self._echo: _Echo | None = None
-        """The newest echo. None: the view has never loaded."""
-        self._forget_at = uptime() + _FORGET_EVERY
+        """The latest echo, or None until the view has loaded."""
+        self._prune_at = uptime() + _PRUNE_INTERVAL
         self._position = 0
         self._error: Error | None = None
         """The watch's latest error."""
         self._waiting: list[Signal] = []
-        self._is_foreign = False
-        """Whether it was left behind in the process that this one was forked from."""
-        self._cancel = tenant._core.runtime.start(self._keep, "jeton-view")
+        self._is_inherited = False
+        """Whether the view was inherited through a fork, and no longer receives updates."""
+        self._cancel = tenant._core.runtime.start(self._follow_feed, "jeton-view")
 
-    def _forked(self) -> None:
-        """Continues in a forked process, with its data: only threads can begin there so soon."""
+    def _after_fork(self) -> None:
+        """Restarts a blocking view after a fork.
+
+        Disables an asyncio view, which has no loop yet.
+        """
         if self._watcher._is_closed:
             return
         runtime = self._tenant._core.runtime
@@ -166,23 +171,23 @@ class RevocationView:
         if runtime.outlives_fork:
             self._watcher = self._tenant.watch(snapshot=True)
             self._tenant._core.state.views.add(self)
-            self._cancel = runtime.start(self._keep, "jeton-view")
+            self._cancel = runtime.start(self._follow_feed, "jeton-view")
         else:
-            self._is_foreign = True
+            self._is_inherited = True
 
-    async def _keep(self) -> None:
+    async def _follow_feed(self) -> None:
         while True:
             try:
                 if (notice := await self._watcher._receive()) is None:
                     return
-                self._take(notice)
+                self._apply(notice)
             except Error as error:
-                # The tenant or the key may come yet.
+                # Keep retrying, because the tenant or the API key may be created later.
                 self._error = error
             for signal in list(self._waiting):
                 signal.set()
 
-    def _take(self, notice: Snapshot | Event | _Echo) -> None:
+    def _apply(self, notice: Snapshot | Event | _Echo) -> None:
         if isinstance(notice, Snapshot):
             marks = Marks()
             for event in notice.events:
@@ -195,8 +200,8 @@ class RevocationView:
             self._echo = notice
             if not notice.is_incomplete:
                 self._confirmed = notice.sent
-            if uptime() >= self._forget_at:
-                self._forget_at = uptime() + _FORGET_EVERY
+            if uptime() >= self._prune_at:
+                self._prune_at = uptime() + _PRUNE_INTERVAL
                 self._marks.forget(instant(notice.place.unix_ms))
             if notice.is_incomplete:
                 return
@@ -205,13 +210,18 @@ class RevocationView:
         self._position = notice.place.position
 
     def check(self, claims: Claims) -> Access:
-        """Whether an access token may be used. Its signature and expiry are yours."""
-        if self._is_foreign:
-            raise Error(_FOREIGN)
+        """Checks an access token for revocation locally. Does not check signature or expiry.
+
+        Returns an `Access`, which is falsy if the token is revoked or the view cannot decide.
+        Raises `InvalidRequest` for invalid claims, and `Error` if an asyncio view is used after a
+        fork.
+        """
+        if self._is_inherited:
+            raise Error(_FORKED_MESSAGE)
         if not isinstance(claims, Claims):
             raise mistyped("claims", claims, "a jeton.Claims")
-        # Read before the marks, and compared with a clock that is read after them: a process that
-        # is stopped in between treats its view as stale, though it may have caught up by then.
+        # Read the confirmation time before the revocations, and the clock after them. A process
+        # that is paused in between then treats its view as stale.
         confirmed = self._confirmed
         is_loaded = self._echo is not None
         denied = self._marks.judge(claims)
@@ -225,14 +235,14 @@ class RevocationView:
         if echo is None or (is_stale and self._on_stale != "allow"):
             return Access(active=False, stale=True)
         if not echo.covers(claims):
-            warn_once(_BEHIND_HORIZON)
+            warn_once(_HORIZON_WARNING)
             return Access(active=False, stale=True)
         return Access(active=True)
 
     async def check_or_ask(self, claims: Claims, *, timeout: Seconds | None = None) -> Access:
-        """Like `check`, but asks the cluster if the view is stale or the token is too old for it.
+        """Returns a token's `Access` from the view, or from the cluster if the view cannot decide.
 
-        Raises what `check_access` raises: the token must not be used then.
+        Raises `Error` if the call fails. Reject the token in that case.
         """
         access = self.check(claims)
         if not access.stale:
@@ -241,32 +251,33 @@ class RevocationView:
 
     @property
     def staleness(self) -> float | None:
-        """How many seconds ago it certainly knew everything. None: it never did yet."""
+        """Seconds since the view was last confirmed as current, or None if it never was."""
         confirmed = self._confirmed
         return None if confirmed is None else uptime() - confirmed
 
     @property
     def position(self) -> int:
-        """Everything up to here was received."""
+        """The log position up to which the view has received all revocations."""
         return self._position
 
     def __len__(self) -> int:
-        """How many revocations are in force."""
+        """Returns the number of revocations in the view."""
         return len(self._marks)
 
     def __bool__(self) -> bool:
         return True
 
     async def fresh(self, position: int = 0, *, timeout: Seconds | None = None) -> None:
-        """Waits until it is fresh, and has received everything up to `position`.
+        """Waits until the view is fresh, and has received all revocations up to `position`.
 
         Raises `DeadlineExceeded`, or what `Tenant.watch` raises if the view has never loaded.
         """
         self._tenant._core.notice_fork()
-        if self._is_foreign:
-            raise Error(_FOREIGN)
-        deadline = uptime() + self._tenant._seconds(timeout)
-        signal, earlier = self._tenant._core.runtime.signal(), self._error
+        if self._is_inherited:
+            raise Error(_FORKED_MESSAGE)
+        deadline = uptime() + self._tenant._timeout_seconds(timeout)
+        signal = self._tenant._core.runtime.signal()
+        earlier = self._error
         self._waiting.append(signal)
         try:
             while True:
@@ -277,16 +288,16 @@ class RevocationView:
                 if self._echo is None and self._error is not None and self._error is not earlier:
                     raise self._error
                 if not await signal.wait(deadline - uptime()):
-                    why = self._watcher.why_left
+                    reason = self._watcher.why_left
                     if self._echo is not None and self._echo.is_incomplete:
-                        why = "the cluster is still writing the events of a revocation"
-                    words = f"the view did not become fresh{': ' if why else ''}{why}"
-                    raise DeadlineExceeded(words)
+                        reason = "the cluster is still writing the events of a revocation"
+                    message = f"the view did not become fresh{': ' if reason else ''}{reason}"
+                    raise DeadlineExceeded(message)
         finally:
             self._waiting.remove(signal)
 
     def close(self) -> None:
-        """Ends the watch."""
+        """Stops updating the view."""
         self._watcher.close()
         self._cancel()
 

@@ -1,13 +1,13 @@
-"""Watching revocations: at one node after the other, without a gap and in order.
+"""Streams revocations in order and without gaps, failing over between nodes.
 
 ```text
  snapshot ─▶ watch from its place ─▶ events …, echoes …  ─▶ (broken, silent) ─▶ another node,
                   ▲──────────────────────── from the place of the last event ──────────────┘
 ```
 
-Probes leave as long as the stream is open. An echo proves that the node had applied everything
-that was committed when the probe left: so the watcher's freshness is its own monotonic time since
-then, and a node that is cut off, or a watcher that was paused, can't look fresh.
+The watcher sends probes while the stream is open. An echo proves that the node has applied
+everything committed before the probe was sent. Staleness is measured from that moment on the local
+monotonic clock, so neither a partitioned node nor a paused watcher can appear fresh.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from jeton._clock import uptime
-from jeton._transport.failure import CallError, Failed, NotSent, TimedOut
+from jeton._transport.failure import CallError, CallFailed, NotSent, TimedOut
 from jeton._transport.link import Call, Link
 from jeton._transport.runtime import Signal
 from jeton._transport.settings import Address
@@ -34,33 +34,36 @@ if TYPE_CHECKING:
 
 _WATCH = "/jeton.v1.WatchService/Watch"
 _SNAPSHOT = "/jeton.v1.WatchService/SnapshotRevocations"
-_PAUSE_FIRST = 0.05
-_PAUSE_MAX = 3.0
-_SNAPSHOT_TIME = 60.0
+_BACKOFF_INITIAL = 0.05
+_BACKOFF_MAX = 3.0
+_SNAPSHOT_TIMEOUT = 60.0
 _PROBES_MAX = 32
-_HOPELESS = ("TENANT_UNKNOWN", "INVALID_REQUEST")
+_PERMANENT_FAILURES = ("TENANT_UNKNOWN", "INVALID_REQUEST")
 """Failures that every node would report."""
 _NO_CLUSTER = bytes(16)
-"""The cluster of a place within a snapshot. A watch that begins there takes a new snapshot."""
+"""The cluster ID for events within a snapshot. Resuming from one loads a new snapshot."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A place in a cluster's feed of revocations: good on every node for 24 hours."""
+    """A cursor into a cluster's revocation feed, valid on every node for 24 hours."""
 
     cluster: bytes
+    """The cluster's ID."""
     position: int
+    """The log position."""
     unix_ms: int
+    """The cluster's time at that position, in Unix milliseconds."""
 
     @classmethod
     def of(cls, it: m.FeedPosition | None) -> Place:
-        """Reads the cluster's message."""
+        """Converts a protobuf message from the cluster."""
         if it is None or len(it.cluster_id) != 16:
             raise WireError("a place is missing")
         return cls(it.cluster_id, it.position, it.at_unix_ms)
 
     def message(self) -> m.FeedPosition:
-        """As the cluster takes it."""
+        """Converts this value to its protobuf message."""
         return m.FeedPosition(
             cluster_id=self.cluster, position=self.position, at_unix_ms=self.unix_ms
         )
@@ -68,61 +71,78 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A change to what is in force. What is empty was not named."""
+    """One revocation, suspension or resumption. Fields that do not apply are empty."""
 
     kind: str
-    """`family_revoked`, `session_ended`, `cutoff`, `reauthentication`, `access_token_revoked`,
-    `suspended` or `resumed`. A cutoff revokes all that matches everything named and is older."""
+    """The type of change.
+
+    One of `family_revoked`, `session_ended`, `cutoff`, `reauthentication`, `access_token_revoked`,
+    `suspended` and `resumed`. A cutoff revokes everything older that matches all its non-empty
+    fields.
+    """
     subject: str = ""
+    """The user's ID."""
     client: str = ""
+    """The OAuth client's ID."""
     device: str = ""
+    """The device ID, or empty."""
     session: str = ""
+    """The session ID."""
     family: bytes = b""
+    """The family's 16-byte ID."""
     jti: str = ""
+    """The ID of a revoked access token."""
     cause: Cause = Cause.UNSPECIFIED
+    """The kind of revocation."""
     except_families: tuple[bytes, ...] = ()
-    """What a cutoff leaves alone."""
+    """The families that are exempt from a cutoff."""
     except_sessions: tuple[str, ...] = ()
+    """The sessions that are exempt from a cutoff."""
 
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """What one command revoked, suspended or resumed."""
+    """The changes that one write made."""
 
     place: Place
-    """To resume from, once this was received. For an event within a `Snapshot`, the watch then
-    begins with a new snapshot: to continue after the snapshot, use `Snapshot.place`."""
+    """The cursor for resuming after this event.
+
+    Resuming from an event within a snapshot loads a new snapshot. Use `Snapshot.place` instead.
+    """
     until: datetime | None
-    """From then on all access tokens that it could affect have expired. None: never."""
+    """When all affected access tokens will have expired, or None for never."""
     changes: tuple[Change, ...]
+    """The revocations, suspensions and resumptions."""
 
     @property
     def position(self) -> int:
-        """Where it stands in the order of everything."""
+        """The event's log position."""
         return self.place.position
 
     @property
     def at(self) -> datetime:
-        """When it happened, by the cluster's clock."""
+        """The event's time, by the cluster's clock."""
         return instant(self.place.unix_ms)
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """All that is in force at a place. It replaces everything received before."""
+    """All current revocations. A snapshot replaces everything received before it."""
 
     place: Place
+    """The cursor from which a watch can resume."""
     events: tuple[Event, ...]
-    """In the order in which they must be taken in."""
+    """The events, in the order in which they must be applied."""
 
 
 @dataclass(frozen=True, slots=True)
 class Fresh:
-    """Everything that was committed when a probe left has been received."""
+    """Confirms that all events committed before a probe was sent have been received."""
 
     place: Place
+    """The cursor from which a watch can resume."""
     sent: float
-    """When the probe left, by `uptime`."""
+    """When the probe was sent, on the `uptime` clock."""
 
 
 Notice = Snapshot | Event | Fresh
@@ -130,16 +150,16 @@ Notice = Snapshot | Event | Fresh
 
 @dataclass(frozen=True, slots=True)
 class _Echo:
-    """A node's response to a probe, with the limits of what its feed can decide."""
+    """A node's response to a probe, including the feed's horizon."""
 
     place: Place
     sent: float
-    """When the probe left, by `uptime`."""
+    """When the probe was sent, on the `uptime` clock."""
     message: m.WatchEcho
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether a revocation is in force whose events a sweep has yet to write."""
+        """Whether a background sweep is still writing the events of a revocation."""
         return self.message.incomplete
 
     def covers(self, claims: Claims) -> bool:
@@ -147,19 +167,19 @@ class _Echo:
         echo = self.message
         if claims.issued_at is None:
             return claims.position is None or claims.position >= echo.horizon_position
-        # A position from before the forming belongs to another cluster.
+        # A token issued before this cluster was formed has another cluster's position.
         formed_unix_ms = 0 if claims.position is None else echo.formed_unix_ms
         return unix_ms(claims.issued_at) >= max(echo.horizon_unix_ms, formed_unix_ms)
 
 
-def _change(it: m.RevocationChange) -> Change:
-    if it.family_revoked is not None:
-        family = it.family_revoked
+def _parse_change(message: m.RevocationChange) -> Change:
+    if message.family_revoked is not None:
+        family = message.family_revoked
         return Change("family_revoked", family=family.family_id, cause=family.cause)
-    if it.session_ended is not None:
-        return Change("session_ended", session=it.session_ended, cause=Cause.SESSION)
-    if it.cutoff is not None:
-        cut = it.cutoff
+    if message.session_ended is not None:
+        return Change("session_ended", session=message.session_ended, cause=Cause.SESSION)
+    if message.cutoff is not None:
+        cut = message.cutoff
         return Change(
             "cutoff",
             subject=cut.subject,
@@ -170,20 +190,20 @@ def _change(it: m.RevocationChange) -> Change:
             except_families=tuple(cut.except_family_ids),
             except_sessions=tuple(cut.except_sessions),
         )
-    if it.reauthentication_of is not None:
-        subject = it.reauthentication_of
+    if message.reauthentication_of is not None:
+        subject = message.reauthentication_of
         return Change("reauthentication", subject=subject, cause=Cause.REAUTHENTICATION)
-    if it.access_token_revoked is not None:
-        token = it.access_token_revoked
+    if message.access_token_revoked is not None:
+        token = message.access_token_revoked
         return Change(
             "access_token_revoked", client=token.client, jti=token.jti, cause=Cause.ACCESS_TOKEN
         )
-    root = it.suspended or it.resumed
+    root = message.suspended or message.resumed
     if root is None or not (root.subject or root.client or root.family_id or root.whole_tenant):
-        # It may be a revocation of a kind that this release doesn't know: not to be passed over.
+        # An unknown change may be a new kind of revocation, so skipping it would be unsafe.
         raise WireError("the node sent a change that this client doesn't know: upgrade it")
     return Change(
-        "suspended" if it.suspended else "resumed",
+        "suspended" if message.suspended else "resumed",
         subject=root.subject or "",
         client=root.client or "",
         family=root.family_id or b"",
@@ -191,14 +211,18 @@ def _change(it: m.RevocationChange) -> Change:
     )
 
 
-def _event(it: m.RevocationEvent, in_snapshot: bool = False) -> Event:
-    # A snapshot is not ordered by position, so the feed after this event lacks some of the rest.
-    place = replace(Place.of(it.at), cluster=_NO_CLUSTER) if in_snapshot else Place.of(it.at)
-    return Event(place, maybe_instant(it.until_unix_ms), tuple(map(_change, it.changes)))
+def _parse_event(message: m.RevocationEvent, in_snapshot: bool = False) -> Event:
+    # Snapshots are not ordered by position, so resuming from this event would skip others.
+    place = (
+        replace(Place.of(message.at), cluster=_NO_CLUSTER) if in_snapshot else Place.of(message.at)
+    )
+    return Event(
+        place, maybe_instant(message.until_unix_ms), tuple(map(_parse_change, message.changes))
+    )
 
 
-class _Open:
-    """An open stream."""
+class _WatchStream:
+    """An open watch stream and its unacknowledged probes."""
 
     def __init__(self, link: Link, call: Call) -> None:
         self.link = link
@@ -216,7 +240,7 @@ class _Open:
             self.call.send(m.WatchRequest(probe=m.WatchProbe(nonce=self.nonce)).encode())
 
     def echoed(self, nonce: int) -> float | None:
-        """When the probe left; those before it need no echo any more."""
+        """Returns when the echoed probe was sent, and discards earlier probes."""
         while self.sent and self.sent[0][0] <= nonce:
             known, at = self.sent.popleft()
             if known == nonce:
@@ -235,27 +259,27 @@ class Watcher:
         probe_every: float,
         silence: float,
     ) -> None:
-        self._open: _Open | None = None
+        self._open: _WatchStream | None = None
         if not isinstance(begin, Place | None):
             raise mistyped("begin", begin, "a jeton.Place")
         self._tenant = tenant
         self._snapshot = snapshot or (begin is not None and begin.cluster == _NO_CLUSTER)
         self._probe_every = probe_every
-        self._silence = silence
+        self._silence_timeout = silence
         self._next = random.randrange(len(tenant._core.settings.addresses))
         self._address: Address | None = None
         self._is_closed = False
-        self._left = 0
-        """How many nodes were left since the last message."""
-        self._pause_until = 0.0
-        self._pausing: Signal | None = None
+        self._failovers = 0
+        """The number of failovers since the last message."""
+        self._backoff_until = 0.0
+        self._backoff_signal: Signal | None = None
         self.place = begin
-        """Where it is: to begin there another time."""
+        """The cursor to pass to `Tenant.watch` to resume, or None before the watch starts."""
         self.why_left = ""
-        """Why the last node was left, if one was."""
+        """The reason for the latest failover, or empty."""
 
     def __del__(self) -> None:
-        # A loop over it was left without `close`. Event loops would keep the connection.
+        # Without `close`, the event loop would keep the connection open forever.
         if self._open is not None and not self._open.link.broken:
             self._open.link.abandon()
 
@@ -269,11 +293,11 @@ class Watcher:
         raise StopAsyncIteration
 
     async def next(self) -> Notice | None:
-        """What comes next; `None` once it was closed.
+        """Returns the next snapshot, event or freshness notice, or None after `close`.
 
-        While no node can be watched it tries one after the other. Pauses between them are random
-        below a bound that doubles, and no shorter than a node has asked for. Raises an `Error` if
-        the tenant is unknown or this client is rejected; the next call tries again.
+        Fails over between nodes with jittered exponential backoff, and respects their retry delays.
+        Raises `Error` if the tenant is unknown or the credentials are rejected. The next call
+        retries.
         """
         while isinstance(notice := await self._receive(), _Echo):
             if not notice.is_incomplete:
@@ -288,60 +312,64 @@ class Watcher:
                 notice = await (self._reopen() if self._open is None else self._listen(self._open))
                 if notice is not None:
                     return notice
-            except Failed as error:
-                failure, is_new = error.failure, self._open is None
+            except CallFailed as error:
+                failure = error.failure
+                is_new = self._open is None
                 if failure.reason == "NOT_FOUND":
                     failure.reason = "TENANT_UNKNOWN"
-                # The place is older than 24 hours, or one of another cluster.
+                # The cursor is older than 24 hours, or belongs to another cluster.
                 if failure.reason in ("COMPACTED", "WRONG_CLUSTER"):
                     self._snapshot = True
-                self._leave(str(error), failure.retry_after or 0.0)
+                self._fail_over(str(error), failure.retry_after or 0.0)
                 # Only a new connection proves that the newest key is rejected.
-                if is_new and (failure.is_denial or failure.reason in _HOPELESS):
+                if is_new and (failure.is_denial or failure.reason in _PERMANENT_FAILURES):
                     raise failure.error() from None
             except (CallError, WireError) as error:
-                self._leave(str(error))
+                self._fail_over(str(error))
         return None
 
     def close(self) -> None:
-        """Watches no more."""
+        """Stops the watch, and closes its connection."""
         self._is_closed = True
         if self._open is not None:
             self._open.link.close()
-        if self._pausing is not None:
-            self._pausing.set()
+        if self._backoff_signal is not None:
+            self._backoff_signal.set()
 
-    def _leave(self, why: str, at_least: float = 0.0) -> None:
-        self.why_left = why
+    def _fail_over(self, reason: str, at_least: float = 0.0) -> None:
+        self.why_left = reason
         if not self._is_closed and self._address is not None:
-            self._tenant._core.state.router.report(self._address, why)
+            self._tenant._core.state.router.report(self._address, reason)
         if self._open is not None:
             self._open.link.close()
             self._open = None
-        bound = min(_PAUSE_FIRST * (1 << min(self._left, 16)), _PAUSE_MAX)
-        self._left += 1
-        self._pause_until = monotonic() + at_least + random.uniform(0, bound)
+        bound = min(_BACKOFF_INITIAL * (1 << min(self._failovers, 16)), _BACKOFF_MAX)
+        self._failovers += 1
+        self._backoff_until = monotonic() + at_least + random.uniform(0, bound)
 
     async def _reopen(self) -> Snapshot | None:
-        """Tries the next endpoint or member, after the pause. Gives a snapshot, if one is due."""
+        """Connects to the next node after the backoff. Returns a snapshot if one was needed."""
         core = self._tenant._core
-        self._pausing = core.runtime.signal()
-        # Checked after the signal is there: if the watcher is closed now, either the signal is set
-        # or this check sees it.
-        if self._is_closed or await self._pausing.wait(max(0.0, self._pause_until - monotonic())):
+        self._backoff_signal = core.runtime.signal()
+        # Check after creating the signal, so that a concurrent `close` is never missed.
+        if self._is_closed or await self._backoff_signal.wait(
+            max(0.0, self._backoff_until - monotonic())
+        ):
             return None
-        addresses, current = core.state.router.hints.addresses, core.state.router.address
-        # The node that gets the client's calls comes first, unless it has just been left.
-        if self._left <= 1 and current and current in addresses and current != self._address:
+        addresses = core.state.router.hints.addresses
+        current = core.state.router.address
+        # Prefer the client's current node, unless the watch has just failed there.
+        if self._failovers <= 1 and current and current in addresses and current != self._address:
             self._next = addresses.index(current)
         self._address = addresses[self._next % len(addresses)]
         self._next += 1
         deadline = monotonic() + core.settings.connect_timeout
         link = await core.runtime.connect(self._address, core.settings, deadline, pipeline=False)
-        # The place changes only with the answer: interrupted callers have received nothing.
-        notice, begin = None, self.place
+        # Advance the cursor only on return, so that a cancelled caller misses nothing.
+        notice = None
+        begin = self.place
         try:
-            await core.state.router.meet(link, deadline)
+            await core.state.router.discover_members(link, deadline)
             if self._snapshot:
                 notice = await self._take_snapshot(link)
                 begin = notice.place
@@ -350,8 +378,9 @@ class Watcher:
             link.close()
             if notice is None:
                 raise
-            # What came is good: only the watch has to begin elsewhere.
-            self.place, self.why_left = notice.place, str(error)
+            # The snapshot is valid. Only the watch must restart on another node.
+            self.place = notice.place
+            self.why_left = str(error)
         except BaseException:
             link.close()
             raise
@@ -361,52 +390,52 @@ class Watcher:
         return notice
 
     async def _take_snapshot(self, link: Link) -> Snapshot:
-        deadline = monotonic() + _SNAPSHOT_TIME
+        deadline = monotonic() + _SNAPSHOT_TIMEOUT
         request = m.SnapshotRevocationsRequest(tenant=self._tenant.name)
-        call = Call(link, _SNAPSHOT, request.encode(), _SNAPSHOT_TIME)
+        call = Call(link, _SNAPSHOT, request.encode(), _SNAPSHOT_TIMEOUT)
         events: list[Event] = []
         while (data := await call.next(deadline)) is not None:
             part = m.SnapshotRevocationsResponse.decode(data)
-            events += (_event(it, in_snapshot=True) for it in part.events)
+            events += (_parse_event(event, in_snapshot=True) for event in part.events)
             if part.complete_at is not None:
                 return Snapshot(Place.of(part.complete_at), tuple(events))
         raise NotSent("the snapshot was cut off")
 
-    async def _start(self, link: Link, begin: Place | None) -> _Open:
+    async def _start(self, link: Link, begin: Place | None) -> _WatchStream:
         place = None if begin is None else begin.message()
         start = m.WatchStart(tenant=self._tenant.name, from_=place)
         call = Call(link, _WATCH, m.WatchRequest(start=start).encode())
-        data = await call.next(monotonic() + self._silence)
+        data = await call.next(monotonic() + self._silence_timeout)
         response = m.WatchResponse.decode(data or b"")
         self.place = Place.of(response.started)
-        return _Open(link, call)
+        return _WatchStream(link, call)
 
-    async def _listen(self, open: _Open) -> Event | _Echo | None:
-        """Waits for the stream, and keeps probes leaving."""
-        if monotonic() >= open.probe_at:
-            open.probe(self._probe_every)
-        silent_at = open.received_at + self._silence
+    async def _listen(self, stream: _WatchStream) -> Event | _Echo | None:
+        """Waits for the next message, and sends a probe if one is due."""
+        if monotonic() >= stream.probe_at:
+            stream.probe(self._probe_every)
+        silent_at = stream.received_at + self._silence_timeout
         try:
-            data = await open.call.next(min(silent_at, open.probe_at))
+            data = await stream.call.next(min(silent_at, stream.probe_at))
         except TimedOut:
-            if open.link.broken:
-                raise NotSent(open.link.broken) from None
+            if stream.link.broken:
+                raise NotSent(stream.link.broken) from None
             if monotonic() < silent_at:
                 return None
-            raise NotSent(f"it sent nothing for {self._silence} s") from None
+            raise NotSent(f"it sent nothing for {self._silence_timeout} s") from None
         if data is None:
             raise NotSent("it ended the stream")
         response = m.WatchResponse.decode(data)
-        open.received_at = monotonic()
+        stream.received_at = monotonic()
         notice: Event | _Echo | None = None
         if response.event is not None:
-            notice = _event(response.event)
+            notice = _parse_event(response.event)
             self.place = notice.place
         elif (echo := response.echo) is not None:
             self.place = Place.of(echo.at)
-            if (sent := open.echoed(echo.nonce)) is not None:
+            if (sent := stream.echoed(echo.nonce)) is not None:
                 notice = _Echo(self.place, sent, echo)
         else:
             raise WireError("the node sent a message that this client doesn't know: upgrade it")
-        self._left = 0
+        self._failovers = 0
         return notice

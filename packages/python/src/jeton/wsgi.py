@@ -1,4 +1,4 @@
-"""For an authorization server of your own with Flask, Django or any other WSGI framework."""
+"""WSGI middleware that makes the refreshes of your own authorization server idempotent."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ App = Callable[[Environment, StartResponse], Iterable[bytes]]
 
 
 class RefreshOnce:
-    """Calls your token endpoint once for each refresh token, and repeats its answer.
+    """Calls your token endpoint once for each refresh token, and repeats its response.
 
     Callers that present the same token within `grace`, as the same client, with the same key, and
-    for the same scope and resource, get the same answer. All else goes to your application.
+    for the same scope and resource, get the same response. Other requests pass through.
 
     ```python
     app.wsgi_app = RefreshOnce(app.wsgi_app, acme, authenticate)
@@ -39,21 +39,23 @@ class RefreshOnce:
         path: str = "/token",
         grace: Seconds = GRACE,
     ) -> None:
-        """Protects the token endpoint at `path`.
+        """Wraps the token endpoint at `path`.
 
-        * `authenticate`: returns the id of the client that has sent a request, once the client has
-          proved it. With DPoP or mutual TLS it returns a pair: the id and the key's thumbprint.
-          None: your endpoint refuses the request. Your endpoint finds the result in `environ`, as
-          `jeton.client`, so that it need not check an assertion twice.
-        * `grace`: how long an answer is repeated. Your endpoint sees a token that is used later.
+        * `authenticate`: authenticates a request, and returns the client ID. With DPoP or mutual
+          TLS, it returns the ID and the key thumbprint. If it returns None, the request is
+          forwarded for your endpoint to reject. The result is stored as `jeton.client` in
+          `environ`, so that an assertion need not be checked twice.
+        * `grace`: how long a response is replayed. Later requests reach your endpoint.
+
+        Raises `InvalidRequest` unless `grace` is positive and at most an hour.
         """
         self._app = app
         self._authenticate = authenticate
         self._path = path
-        self._refreshes = Refreshes(tenant._it.strict(), grace)
+        self._refreshes = Refreshes(tenant._inner.strict(), grace)
 
     def __call__(self, environ: Environment, start_response: StartResponse) -> Iterable[bytes]:
-        """Answers a refresh, and passes on all else."""
+        """Handles refresh requests, and forwards all other requests to the application."""
         length = environ.get("CONTENT_LENGTH") or ""
         where = environ.get("REQUEST_METHOD"), environ.get("PATH_INFO")
         if where != ("POST", self._path) or not length.isdecimal() or int(length) > FORM_BYTES_MAX:
@@ -61,23 +63,23 @@ class RefreshOnce:
         body = environ["wsgi.input"].read(int(length))
         environ = {**environ, "wsgi.input": BytesIO(body)}
         request = refresh_request(_headers(environ), body, environ)
-        who = None if request is None else self._authenticate(request)
-        if request is None or who is None:
+        identity = None if request is None else self._authenticate(request)
+        if request is None or identity is None:
             return self._app(environ, start_response)
-        # What is repeated has to be readable here.
+        # Disable compression, so that the response can be parsed and stored.
         environ.pop("HTTP_ACCEPT_ENCODING", None)
-        environ["jeton.client"] = who
-        given: list[tuple[str, list[tuple[str, str]], bytes]] = []
+        environ["jeton.client"] = identity
+        responses: list[tuple[str, list[tuple[str, str]], bytes]] = []
 
         async def endpoint() -> tuple[int, bytes]:
-            given.append(_called(self._app, environ))
-            return int(given[0][0][:3]), given[0][2]
+            responses.append(_call_app(self._app, environ))
+            return int(responses[0][0][:3]), responses[0][2]
 
-        if repeated := run(self._refreshes.respond(request.presented(who), endpoint)):
+        if repeated := run(self._refreshes.respond(request.presented(identity), endpoint)):
             status, headers, text = repeated
             line = f"{status} {HTTPStatus(status).phrase}"
         else:
-            ((line, headers, text),) = given
+            ((line, headers, text),) = responses
         start_response(line, headers)
         return [text]
 
@@ -92,8 +94,8 @@ def _headers(environ: Environment) -> dict[str, str]:
     return {**found, "content-type": environ.get("CONTENT_TYPE", "")}
 
 
-def _called(app: App, environ: Environment) -> tuple[str, list[tuple[str, str]], bytes]:
-    """What an application answers: status, headers and body."""
+def _call_app(app: App, environ: Environment) -> tuple[str, list[tuple[str, str]], bytes]:
+    """Calls a WSGI application, and returns its status, headers and body."""
     head: list[Any] = []
     written: list[bytes] = []
 

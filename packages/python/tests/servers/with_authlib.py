@@ -79,7 +79,7 @@ LIFETIME_S = int(os.environ.get("LIFETIME_S", 3600))
 
 
 def load_user(name: str) -> User:
-    """Everybody is a user. Databases often have numbers as ids."""
+    """Accepts any user. Numeric IDs become integers, as in many databases."""
     return User(int(name) if name.isdecimal() else name)
 
 
@@ -155,7 +155,7 @@ protected.register_token_validator(BearerTokenValidator(store))
 
 @app.get("/authorize")
 def authorize() -> Response:
-    """A user who agrees to everything."""
+    """Approves every authorization request."""
     user = load_user(request.args["user"])
     try:
         grant = server.get_consent_grant(end_user=user)
@@ -176,13 +176,13 @@ def device() -> Response:
 
 @app.post("/answer")
 def answer() -> Response:
-    """A user's answer to a device."""
+    """Records a user's decision on a device request."""
     form = request.form
-    asked = store.device_request(form["user_code"])
+    requested = store.device_request(form["user_code"])
     is_known = store.answer_device(
         form["user_code"], load_user(form["user"]), approved=form["approved"] == "yes"
     )
-    return jsonify(asked=asked, known=is_known)
+    return jsonify(asked=requested, known=is_known)
 
 
 @app.post("/revoke")

@@ -1,6 +1,6 @@
 """An MCP server whose users log in at another server. FastMCP keeps their logins in Jeton.
 
-Arguments: the port, the address that users know it by, a node of Jeton, the other server's address.
+Arguments: port, public URL, Jeton endpoint, upstream URL.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from jeton.mcp import refresh_once
 
 
 class Upstream(TokenVerifier):
-    """Knows the tokens that the other server gives."""
+    """Verifies the upstream server's tokens."""
 
     async def verify_token(self, token: str) -> AccessToken | None:
         name = token.removeprefix("upstream-")
@@ -31,7 +31,7 @@ class Upstream(TokenVerifier):
 def replica(
     address: str, nodes: str, upstream: str, grace: float = 60.0, tenant: str = "acme", **more: Any
 ) -> FastMCP[None]:
-    """One of several servers that know the same users."""
+    """Creates one replica of the server."""
     client = jeton.Client(nodes, timeout=60)
     acme = client.tenant(tenant)
 
@@ -48,7 +48,7 @@ def replica(
         token_verifier=Upstream(),
         base_url=address,
         client_storage=JetonStore(acme, b"a key that all replicas share"),
-        jwt_signing_key=b"another key that all replicas share",  # A text takes a second each.
+        jwt_signing_key=b"another key that all replicas share",  # Bytes skip key derivation.
         require_authorization_consent="external",
         **more,
     )
@@ -58,7 +58,7 @@ def replica(
 
     @server.tool
     def who() -> str:
-        """Who calls."""
+        """Returns the authenticated user."""
         token = get_access_token()
         return token.client_id if token else "nobody"
 

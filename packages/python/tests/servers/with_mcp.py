@@ -1,7 +1,7 @@
 """An MCP server that is its own authorization server, and keeps everything in Jeton.
 
-Arguments: the port, the address that users know it by, a node of Jeton.
-conformance/adapters/providers runs it, too, and sets TENANT and LIFETIME_S.
+Arguments: port, public URL, Jeton endpoint. conformance/adapters/providers also runs this server,
+and sets TENANT and LIFETIME_S.
 """
 
 from __future__ import annotations
@@ -48,27 +48,28 @@ server = MCPServer(
 
 @server.custom_route("/login", methods=["GET"])
 async def login(request: Request) -> Response:
-    """A user who signs in under the name in the address, and agrees to everything."""
-    name, user = request.query_params["request"], request.query_params.get("user")
-    asked = await provider.login_request(name)
+    """Signs in the user named in the query string, and approves all scopes."""
+    name = request.query_params["request"]
+    user = request.query_params.get("user")
+    requested = await provider.login_request(name)
     # Databases often have numbers as ids.
     subject = int(user) if user and user.isdecimal() else user
     back = await provider.approve(name, subject) if subject else await provider.deny(name)
-    if asked is None or back is None:
+    if requested is None or back is None:
         return JSONResponse({"error": "this login is over"}, 410)
-    return RedirectResponse(back, 302, {"x-asks": f"{asked.client_name}: {asked.scopes}"})
+    return RedirectResponse(back, 302, {"x-asks": f"{requested.client_name}: {requested.scopes}"})
 
 
 @server.custom_route("/me", methods=["GET"])
 async def me(request: Request) -> Response:
-    """Whose access token the request has."""
+    """Returns the authenticated user."""
     token = await provider.load_access_token(request.headers["authorization"].split()[1])
     return JSONResponse({"sub": token.subject}) if token else Response(status_code=401)
 
 
 @server.tool()
 def who() -> str:
-    """Who calls."""
+    """Returns the authenticated user."""
     token = get_access_token()
     return f"{token.subject} with {token.scopes}" if token else "nobody"
 

@@ -1,6 +1,6 @@
-"""Ends while a vault refreshes, as its arguments say.
+"""A process that exits during a vault refresh.
 
-Arguments: how it waits, how it ends, a node of Jeton, the upstream server, the name in the vault.
+Arguments: runtime, exit mode, Jeton endpoint, upstream address, entry name.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ def fetch(old: jeton.Grant | None) -> Answer:
     assert old is not None
     begun.set()
     request = urllib.request.Request(upstream, str(old.refresh_token).encode())
-    with urllib.request.urlopen(request, timeout=60) as answer:
-        return dict(json.load(answer))
+    with urllib.request.urlopen(request, timeout=60) as response:
+        return dict(json.load(response))
 
 
 async def refresh(old: jeton.Grant | None) -> Answer:
-    """The same, without a thread that would outlast the event loop by itself."""
+    """Refreshes without a helper thread, which would outlive the event loop anyway."""
     assert old is not None
     begun.set()
     host, _, port = upstream.removeprefix("http://").partition(":")
     token = str(old.refresh_token).encode()
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(b"POST / HTTP/1.0\r\ncontent-length: %d\r\n\r\n%s" % (len(token), token))
-    answer = await reader.read()
+    response = await reader.read()
     writer.close()
-    return dict(json.loads(answer.partition(b"\r\n\r\n")[2]))
+    return dict(json.loads(response.partition(b"\r\n\r\n")[2]))
 
 
 def leave() -> None:
@@ -58,7 +58,7 @@ async def main() -> None:
         await asyncio.sleep(0.01)
     if end == "sigterm":
         await asyncio.sleep(60)
-    # Its caller doesn't wait any more.
+    # The caller stops waiting while the refresh continues.
     asking.cancel()
     leave()
     if end == "closed":

@@ -1,5 +1,5 @@
-"""The operations of the API, a file for each service.
+"""API operations, with one module per service.
 
-They build requests and read answers, and leave the call to `Asker`: a tenant sends them, a
-transaction collects them.
+Operations build requests and parse responses. A `RequestSender` delivers the requests: a tenant
+sends them immediately, and a transaction batches them.
 """

@@ -10,18 +10,18 @@ from time import monotonic
 
 from jeton import _sealing as sealing
 from jeton._clock import uptime
-from jeton._operations.asker import (
-    Asker,
+from jeton._operations.base import (
     Key,
     Listing,
+    RequestSender,
     consistency,
-    decided,
-    given,
     key_digest,
-    message_of,
+    outcome_or_refusal,
     pairs,
     preconditions,
-    unless_refused,
+    required,
+    result_or_refusal,
+    to_message,
     with_criteria,
 )
 from jeton._wire import messages as m
@@ -55,21 +55,21 @@ from jeton.tokens import (
 )
 
 Refreshed = Issued | Superseded | Refusal
-"""What became of a presented token."""
+"""The result of `Tenant.refresh`."""
 NO_TOKEN = Refusal(RefusalCode.NOT_FOUND, "there is no such token")
 _REQUEST_ID_TTL = 600.0
 """Seconds for which the cluster remembers a request ID."""
 
 
 class _Unbound(str):
-    """The empty text of a session that is left out. A plain empty text is a caller's mistake."""
+    """Sentinel type that distinguishes an omitted session from an accidental empty string."""
 
 
 _UNBOUND = _Unbound()
 
 
-def parsed(token: Token | str) -> Token | None:
-    """A token; `None`: this text can't be one, so there is none."""
+def parse_or_none(token: Token | str) -> Token | None:
+    """Parses a token. Returns None if the string is malformed."""
     if isinstance(token, Token | None):
         return token
     if not isinstance(token, str):
@@ -82,21 +82,23 @@ def parsed(token: Token | str) -> Token | None:
 
 @dataclass(frozen=True, slots=True)
 class Code:
-    """A one-time record, and what is shown for it."""
+    """Identifies a one-time record to consume, such as an authorization code."""
 
     kind: str
+    """The record's kind."""
     key: Key = field(repr=False)
+    """The record's key, or its 16-byte digest."""
     shown: Mapping[str, Key] | None = field(default=None, repr=False)
-    """All that the record asks for, and nothing else."""
+    """Values for the record's preconditions. They must match exactly, with no extra names."""
     guesser: Key = field(default=b"", repr=False)
-    """The guesser, in kinds that count misses: a session, an address."""
+    """Identifies the caller, such as by IP address, if the kind limits failed lookups."""
     revoke_on_replay: bool = False
-    """If it was consumed before, what was made from it is revoked: its family, and its grant."""
+    """Whether a second consumption revokes the family and the grant derived from the record."""
     keep_value: bool = False
-    """Later reads still show its value, and when it was consumed."""
+    """Whether later reads still return the value, along with the time of consumption."""
 
     def message(self) -> m.Consumption:
-        """As the cluster takes it."""
+        """Converts this value to its protobuf message."""
         return m.Consumption(
             kind=self.kind,
             key=key_digest(self.key),
@@ -117,9 +119,9 @@ class IdempotencyKey(Secret):
     __slots__ = ("_expires_at", "_family_id", "_request_id")
 
     def __init__(self) -> None:
-        super().__init__(sealing.draw(32))
-        self._family_id = sealing.draw(16)
-        self._request_id = sealing.draw(16)
+        super().__init__(sealing.random_bytes(32))
+        self._family_id = sealing.random_bytes(16)
+        self._request_id = sealing.random_bytes(16)
         self._expires_at = uptime() + _REQUEST_ID_TTL
 
 
@@ -133,8 +135,8 @@ def _check_idempotency_key(key: IdempotencyKey) -> None:
         raise error
 
 
-class Families(Asker):
-    """See `docs/reference/tokens.md` and `families.md`."""
+class Families(RequestSender):
+    """Refresh token operations. See `docs/reference/tokens.md` and `families.md`."""
 
     async def create_family(
         self,
@@ -160,34 +162,47 @@ class Families(Asker):
         idempotency_key: IdempotencyKey | None = None,
         timeout: Seconds | None = None,
     ) -> Issued | Refusal:
-        """Starts a family of refresh tokens, and gives its first one.
+        """Creates a refresh token family, and returns its first token or a `Refusal`.
 
-        Its tokens are native, minted here, unless `token` is given: then they are opaque,
-        and that is the first one. With `code` a one-time record is consumed in the same
-        command, or no family is made.
+        * `subject`, `client`, `device`, `ip`: the user, the OAuth client and the login's origin.
+        * `session`: a session whose end also ends the family.
+        * `binding`: keys that the client must prove on each refresh.
+        * `attributes`, `payload`: application data. Listings and revocations can match attributes.
+        * `lifetime`, `idle`: the absolute lifetime and the idle timeout. Default: the tenant's.
+        * `grace`: how long a spent token still returns its successor. Default: the tenant's, or 30
+          s with `grace_until_used=True`.
+        * `grace_until_used`: True extends the grace period until the successor is first used. False
+          means unset, so the tenant's default applies. To opt out of that default, pass `grace`.
+        * `authenticated_at`: the result of `position()` from before the credentials were checked.
+        * `cap`: a limit on the subject's active families.
+        * `code`: a one-time record to consume atomically. If it is refused, no family is created.
+        * `grant`: a name that you choose, by which `revoke_where` can revoke the family.
+        * `parent`: in a token exchange, the original family, whose end also ends the new family.
+        * `token`: the first token of an opaque family. Default: a new native token.
+        * `idempotency_key`: makes retries with equal arguments return the same family and token.
+          Different arguments fail with `NAME_REUSED`, and an expired key with `STALE_REQUEST`.
 
-        `grant` is a name of yours: `revoke_where` ends all that belongs to it. `parent` is the
-        family whose token was exchanged for this one, which ends with it at the latest.
+        Raises `Error` if the call fails.
         """
         if not session and session is not _UNBOUND:
             error = invalid("session", "is None or empty: leave it out if you don't mean it")
             self._raise_if_strict(error, "the family outlasts all sessions")
         if idempotency_key is None:
-            own = _opaque(token, "token") or sealing.draw(32)
-            family = sealing.draw(16)
+            new_secret = _check_opaque(token, "token") or sealing.random_bytes(32)
+            family = sealing.random_bytes(16)
             request_id = None
         else:
             _check_idempotency_key(idempotency_key)
-            own = _opaque(token, "token") or idempotency_key._bytes
+            new_secret = _check_opaque(token, "token") or idempotency_key._bytes
             family = idempotency_key._family_id
             request_id = idempotency_key._request_id
         request = m.CreateFamilyRequest(
             family_id=family,
-            secret_digest=_digest(own),
+            secret_digest=_digest(new_secret),
             subject=subject,
             client=client,
             device=device,
-            binding=message_of(binding, Binding),
+            binding=to_message(binding, Binding),
             ip=ip,
             attributes=pairs(attributes),
             payload=payload,
@@ -196,22 +211,22 @@ class Families(Asker):
             grace_ms=maybe_ms(grace),
             grace_until_used=grace_until_used,
             authenticated_at_position=authenticated_at,
-            cap=message_of(cap, Cap),
+            cap=to_message(cap, Cap),
             session=session,
             opaque=token is not None,
-            code=message_of(code, Code),
+            code=to_message(code, Code),
             grant=grant,
             parent_family_id=family_id(parent),
         )
-        answer = await self._ask(m.CREATE_FAMILY, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        created = given(answer.created, "token")
+        response = await self._request(m.CREATE_FAMILY, request, timeout, request_id)
+        if response.refusal is not None:
+            return Refusal.of(response.refusal)
+        created = required(response.created, "token")
         if created.family_id != family or created.generation:
             raise ProtocolError("the first token is of another family or generation")
-        issued = self._issued(created, answer.position, own)
-        issued.evicted = tuple(answer.evicted_family_ids)
-        issued.over_soft_quota = answer.over_soft_quota
+        issued = self._build_issued(created, response.position, new_secret)
+        issued.evicted = tuple(response.evicted_family_ids)
+        issued.over_soft_quota = response.over_soft_quota
         return issued
 
     async def refresh(
@@ -229,38 +244,48 @@ class Families(Asker):
     ) -> Refreshed:
         """Exchanges a refresh token for its successor.
 
-        However many callers present the same token at once, in any number of processes, one of
-        them rotates, and all get the identical successor.
+        Returns `Issued` on success, `Superseded` if another caller already holds a newer token, or
+        a `Refusal`. Concurrent callers in any number of processes get the identical successor.
 
-        The successor of an opaque token is minted here, unless one is given. With `adopt`, callers
-        that lose the race keep the successor that they sent, which is as valid as the winner's.
+        For an opaque token, the library generates a successor unless you pass `successor`. With
+        `adopt`, a caller that loses a race keeps its own successor, which is as valid as the
+        winner's.
+
+        Raises `Error` if the call fails.
         """
-        shown = parsed(token)
-        if shown is None:
+        presented = parse_or_none(token)
+        if presented is None:
             return NO_TOKEN
-        if isinstance(shown, RefreshToken) and (successor is not None or adopt):
+        if isinstance(presented, RefreshToken) and (successor is not None or adopt):
             field = "adopt" if adopt else "successor"
             raise invalid(field, "is for opaque tokens: this one is native")
         request = m.RotateRequest(
-            token=shown._presented(),
+            token=presented._to_message(),
             client=client,
-            binding=message_of(binding, Binding),
+            binding=to_message(binding, Binding),
             origin=m.Origin(device=device, ip=ip) if device or ip else None,
             losers=m.Losers.ADOPT if adopt else m.Losers.UNSPECIFIED,
         )
-        successor = _opaque(successor, "successor")
-        rotate = partial(self._rotate, shown, request, successor, timeout, request_id, monotonic())
+        successor = _check_opaque(successor, "successor")
+        rotate = partial(
+            self._rotate, presented, request, successor, timeout, request_id, monotonic()
+        )
         if successor is not None or adopt or request_id is not None:
             return await rotate()
-        return await self._shared((shown, encoded(client, "client"), binding), rotate, timeout)
+        return await self._coalesce(
+            (presented, encoded(client, "client"), binding), rotate, timeout
+        )
 
-    async def _shared(
+    async def _coalesce(
         self,
         key: tuple[object, ...],
         work: Callable[[], Awaitable[Refreshed]],
         timeout: Seconds | None,
     ) -> Refreshed:
-        """One call serves all equal concurrent ones of this process."""
+        """Runs `work`.
+
+        `Tenant` overrides this method to coalesce concurrent calls with equal keys.
+        """
         return await work()
 
     async def _rotate(
@@ -272,53 +297,63 @@ class Families(Asker):
         request_id: bytes | None,
         began: float,
     ) -> Refreshed:
-        own: bytes | OpaqueToken
+        new_secret: bytes | OpaqueToken
         client = request.client
         if isinstance(token, RefreshToken):
-            own = sealing.draw(32)
+            new_secret = sealing.random_bytes(32)
             seal = sealing.native(self.name, token.family, token.generation, client, token._secret)
         else:
-            own = successor or OpaqueToken()
+            new_secret = successor or OpaqueToken()
             seal = sealing.opaque(self.name, token.digest, client, token._bytes)
-        sealed = seal.close(own._bytes if isinstance(own, OpaqueToken) else own)
-        request.successor = m.Successor(secret_digest=_digest(own), seal=sealed)
-        answer = await self._ask(m.ROTATE, request, timeout, request_id, began)
-        if answer.superseded is not None:
-            return Superseded(answer.superseded.head_generation, answer.position)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        if answer.adopted is not None and request.losers is not m.Losers.ADOPT:
+        sealed = seal.close(
+            new_secret._bytes if isinstance(new_secret, OpaqueToken) else new_secret
+        )
+        request.successor = m.Successor(secret_digest=_digest(new_secret), seal=sealed)
+        response = await self._request(m.ROTATE, request, timeout, request_id, began)
+        if response.superseded is not None:
+            return Superseded(response.superseded.head_generation, response.position)
+        if response.refusal is not None:
+            return Refusal.of(response.refusal)
+        if response.adopted is not None and request.losers is not m.Losers.ADOPT:
             raise ProtocolError("a successor was adopted without a request for that")
-        it, secret = answer.rotated or answer.adopted, own
-        if answer.replayed is not None:
-            it = answer.replayed.token
-            secret = _successor(token, seal.open(answer.replayed.seal))
-        issued = self._issued(given(it, "token"), answer.position, secret)
-        place = issued.family, issued.generation - 1
-        if isinstance(token, RefreshToken) and place != (token.family, token.generation):
+        message = response.rotated or response.adopted
+        secret = new_secret
+        if response.replayed is not None:
+            message = response.replayed.token
+            secret = _parse_successor(token, seal.open(response.replayed.seal))
+        issued = self._build_issued(required(message, "token"), response.position, secret)
+        predecessor = issued.family, issued.generation - 1
+        if isinstance(token, RefreshToken) and predecessor != (token.family, token.generation):
             raise ProtocolError("the successor is not of the next generation")
-        # What an earlier attempt of this very call did is this call's own rotation.
-        issued.replayed, issued.adopted = secret != own, answer.adopted is not None
+        # A rotation by an earlier attempt of this call does not count as a replay.
+        issued.replayed = secret != new_secret
+        issued.adopted = response.adopted is not None
         return issued
 
-    def _issued(self, it: m.IssuedToken, position: int, own: bytes | OpaqueToken) -> Issued:
-        """A token, made of its secret and of what the cluster adds to it."""
-        is_opaque = isinstance(own, OpaqueToken)
-        if is_opaque == bool(it.mac) or (it.mac and (len(it.mac) != 16 or len(it.family_id) != 16)):
+    def _build_issued(
+        self, message: m.IssuedToken, position: int, new_secret: bytes | OpaqueToken
+    ) -> Issued:
+        """Assembles a token from its local secret and the fields that the cluster returned."""
+        is_opaque = isinstance(new_secret, OpaqueToken)
+        if is_opaque == bool(message.mac) or (
+            message.mac and (len(message.mac) != 16 or len(message.family_id) != 16)
+        ):
             raise ProtocolError("a native token has no mac, or an opaque one has one")
         token: Token
-        if isinstance(own, OpaqueToken):
-            token = own
+        if isinstance(new_secret, OpaqueToken):
+            token = new_secret
         else:
             tag = tenant_tag(self.name)
-            token = RefreshToken._made(tag, it.kid, it.family_id, it.generation, own, it.mac)
+            token = RefreshToken._from_parts(
+                tag, message.kid, message.family_id, message.generation, new_secret, message.mac
+            )
         return Issued(
             token=token,
-            family=it.family_id,
-            generation=it.generation,
+            family=message.family_id,
+            generation=message.generation,
             position=position,
-            expires_at=instant(it.expires_at_unix_ms),
-            idle_expires_at=instant(it.idle_expires_at_unix_ms),
+            expires_at=instant(message.expires_at_unix_ms),
+            idle_expires_at=instant(message.idle_expires_at_unix_ms),
         )
 
     async def validate(
@@ -331,21 +366,28 @@ class Families(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Family | Refusal:
-        """Checks whether a token is the newest of an active family. Detects no reuse.
+        """Returns the token's family if it is active and this token is its newest, or a `Refusal`.
 
-        Unlike `refresh`, it checks `client` and `binding` only if they are given and not empty.
+        Unlike `refresh`, this method does not detect reuse, and checks `client` and `binding` only
+        if they are given and not empty.
+
+        Raises `Error` if the call fails.
         """
-        shown = parsed(token)
-        if shown is None:
+        presented = parse_or_none(token)
+        if presented is None:
             return NO_TOKEN
         request = m.ValidateRequest(
-            token=shown._presented(),
+            token=presented._to_message(),
             client=client,
-            binding=message_of(binding, Binding),
+            binding=to_message(binding, Binding),
             consistency=consistency(at_least, max_age),
         )
-        answer = await self._ask(m.VALIDATE, request, timeout)
-        return decided(answer, answer.active, lambda it: Family.of(it, ReadMark.of(answer.read)))
+        response = await self._request(m.VALIDATE, request, timeout)
+        return outcome_or_refusal(
+            response,
+            response.active,
+            lambda message: Family.of(message, ReadMark.of(response.read)),
+        )
 
     async def touch(
         self,
@@ -354,17 +396,18 @@ class Families(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Done | Refusal:
-        """Confirms that a token arrived at its client.
+        """Confirms that the client received a token, and returns `Done` or a `Refusal`.
 
-        From 5 s later on its predecessor is no more answered with it.
-        Only the newest can be confirmed.
+        The predecessor's grace period ends 5 s later. Only the newest token can be confirmed.
+
+        Raises `Error` if the call fails.
         """
-        shown = parsed(token)
-        if shown is None:
+        presented = parse_or_none(token)
+        if presented is None:
             return NO_TOKEN
-        request = m.TouchRequest(token=shown._presented())
-        answer = await self._ask(m.TOUCH, request, timeout, request_id)
-        return unless_refused(answer, lambda: Done(answer.position))
+        request = m.TouchRequest(token=presented._to_message())
+        response = await self._request(m.TOUCH, request, timeout, request_id)
+        return result_or_refusal(response, lambda: Done(response.position))
 
     async def update_family(
         self,
@@ -378,7 +421,14 @@ class Families(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Updated | Refusal:
-        """Changes a family, if it is still at the version that was read. What is None stays."""
+        """Updates a family that is still at `version`, and returns `Updated` or a `Refusal`.
+
+        Arguments that are None leave their fields unchanged. `grace_until_used=False` alone changes
+        nothing: to turn the option off, pass `grace`. True without `grace` also sets the grace
+        period to 30 s.
+
+        Raises `Error` if the call fails.
+        """
         request = m.UpdateFamilyRequest(
             family_id=family_id(family),
             version=version,
@@ -387,8 +437,8 @@ class Families(Asker):
             grace_ms=maybe_ms(grace),
             grace_until_used=grace_until_used,
         )
-        answer = await self._ask(m.UPDATE_FAMILY, request, timeout, request_id)
-        return unless_refused(answer, lambda: Updated(answer.position, answer.version))
+        response = await self._request(m.UPDATE_FAMILY, request, timeout, request_id)
+        return result_or_refusal(response, lambda: Updated(response.position, response.version))
 
     async def get_family(
         self,
@@ -398,19 +448,26 @@ class Families(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Family | Refusal:
-        """Returns a family, active or not: by its id, or by any of its tokens, newest or old.
+        """Returns a family, active or not, by its ID or any of its tokens, or else a `Refusal`.
 
-        Only here a text is never an id: opaque tokens may look alike, and ids are not secret.
+        Pass an ID as bytes. A string is always treated as a token, because opaque tokens can look
+        like IDs, and IDs are not secret.
+
+        Raises `Error` if the call fails.
         """
         request = m.GetFamilyRequest(consistency=consistency(at_least, max_age))
         if isinstance(family, bytes):
             request.family_id = family
-        elif shown := parsed(family):
-            request.token = shown._presented()
+        elif presented := parse_or_none(family):
+            request.token = presented._to_message()
         else:
             return NO_TOKEN
-        answer = await self._ask(m.GET_FAMILY, request, timeout)
-        return decided(answer, answer.family, lambda it: Family.of(it, ReadMark.of(answer.read)))
+        response = await self._request(m.GET_FAMILY, request, timeout)
+        return outcome_or_refusal(
+            response,
+            response.family,
+            lambda message: Family.of(message, ReadMark.of(response.read)),
+        )
 
     @with_criteria
     def list_families(
@@ -428,10 +485,12 @@ class Families(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Listing[Family]:
-        """The families that have all that is named.
+        """Returns an iterator over the families that match all given criteria.
 
-        A subject, client, device, session or grant has to be. Whichever matches all the while
-        appears exactly once. `timeout` is for each page.
+        A subject, client, device, session or grant is required. `include_dead` also lists inactive
+        families. A family that matches throughout the iteration appears exactly once.
+
+        `timeout` applies to each page. Iteration can raise `Refused` or `Error`.
         """
         request = m.ListFamiliesRequest(
             filter=_filter(subject, client, device, session, grant, attributes, include_dead),
@@ -455,33 +514,38 @@ class Families(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Count | Refusal:
-        """How many `list_families` would list: exact up to 10,000."""
+        """Returns the number of matching families, exact up to 10,000, or a `Refusal`.
+
+        Raises `Error` if the call fails.
+        """
         request = m.CountFamiliesRequest(
             filter=_filter(subject, client, device, session, grant, attributes, include_dead),
             consistency=consistency(at_least, max_age),
         )
-        answer = await self._ask(m.COUNT_FAMILIES, request, timeout)
-        return decided(answer, answer.count, lambda it: Count(it.families, it.at_least))
+        response = await self._request(m.COUNT_FAMILIES, request, timeout)
+        return outcome_or_refusal(
+            response, response.count, lambda message: Count(message.families, message.at_least)
+        )
 
 
-def _successor(token: Token, plain: bytes) -> bytes | OpaqueToken:
-    """The successor that the winner has sealed."""
+def _parse_successor(token: Token, plain: bytes) -> bytes | OpaqueToken:
+    """Parses the decrypted successor from another caller's rotation. Raises `SealError`."""
     if isinstance(token, OpaqueToken):
         with suppress(ValueError):
             return OpaqueToken(plain.decode())
     elif len(plain) == 32:
         return plain
-    raise SealError("what was sealed is no token")
+    raise SealError("the decrypted successor is not a valid token")
 
 
-def _opaque(token: OpaqueToken | None, field: str) -> OpaqueToken | None:
+def _check_opaque(token: OpaqueToken | None, field: str) -> OpaqueToken | None:
     if not isinstance(token, OpaqueToken | None):
         raise mistyped(field, token, "a jeton.OpaqueToken")
     return token
 
 
-def _digest(own: bytes | OpaqueToken) -> bytes:
-    return own.digest if isinstance(own, OpaqueToken) else digest(own)
+def _digest(new_secret: bytes | OpaqueToken) -> bytes:
+    return new_secret.digest if isinstance(new_secret, OpaqueToken) else digest(new_secret)
 
 
 def _filter(

@@ -1,14 +1,14 @@
-"""What a lock's state is. What acquires and keeps locks is `jeton.locks`."""
+"""Reads the state of locks. `jeton.locks` acquires and renews them."""
 
 from __future__ import annotations
 
-from jeton._operations.asker import Asker, consistency, decided
+from jeton._operations.base import RequestSender, consistency, outcome_or_refusal
 from jeton._wire import messages as m
 from jeton.model import LockState, Refusal, Seconds
 
 
-class LockStates(Asker):
-    """See `docs/reference/locks.md`."""
+class LockStates(RequestSender):
+    """Lock queries. See `docs/reference/locks.md`."""
 
     async def get_lock(
         self,
@@ -18,7 +18,12 @@ class LockStates(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> LockState | Refusal:
-        """Returns a lock's holder, and how many callers wait."""
+        """Returns a lock's holder and number of waiters, or a `Refusal`.
+
+        Raises `Error` if the call fails.
+        """
         request = m.GetLockRequest(lock=lock, consistency=consistency(at_least, max_age))
-        answer = await self._ask(m.GET_LOCK, request, timeout)
-        return decided(answer, answer.lock, lambda it: LockState.of(it, answer.read))
+        response = await self._request(m.GET_LOCK, request, timeout)
+        return outcome_or_refusal(
+            response, response.lock, lambda message: LockState.of(message, response.read)
+        )

@@ -6,18 +6,18 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 
 from jeton import _sealing as sealing
-from jeton._operations.asker import (
-    Asker,
+from jeton._operations.base import (
     Key,
     Listing,
+    RequestSender,
     consistency,
-    decided,
-    given,
     key_digest,
-    message_of,
-    unless_refused,
+    outcome_or_refusal,
+    required,
+    result_or_refusal,
+    to_message,
 )
-from jeton._operations.asker import preconditions as fixed
+from jeton._operations.base import preconditions as encode_preconditions
 from jeton._operations.families import Code
 from jeton._wire import messages as m
 from jeton.errors import invalid
@@ -43,8 +43,8 @@ from jeton.model import (
 from jeton.tokens import Secret
 
 
-class Records(Asker):
-    """See `docs/reference/records.md`."""
+class Records(RequestSender):
+    """Record operations. See `docs/reference/records.md`."""
 
     async def put_record(
         self,
@@ -67,15 +67,22 @@ class Records(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Updated | Refusal:
-        """Creates a record, or replaces it as a whole.
+        """Creates or replaces a record, and returns `Updated` or a `Refusal`.
 
-        With `absent` only if there is none, with `version` only the one at that version, with
-        `created` only the one that was created at that position: a later one is another one.
-        `preconditions` is what a caller must show to consume it.
+        * `absent`: write only if the record does not exist.
+        * `version`: write only if the record is at this version.
+        * `created`: write only if the record was created at this position, and not recreated since.
+        * `lifetime`, `expires_at`: when the record expires.
+        * `idle`: the record also expires after this long without a read or an update.
+        * `index_keys`: secondary keys by which the record can be found.
+        * `roots`: owners whose revocation also ends the record.
+        * `family`: the family that the record refers to.
+        * `preconditions`: values that a caller must present to consume the record.
+        * `authenticated_at`: the result of `position()` from before the credentials were checked.
+        * `made_from`: the kind and key of a source record. Revocations since the source's creation
+          also apply to the new record.
 
-        It ends after its `lifetime`, or at `expires_at`; with `idle` also when it was neither read
-        nor updated for so long. `made_from` is the kind and key of the record that it is made from:
-        what was revoked since that one was made holds for this one, too.
+        Raises `Error` if the call fails.
         """
         if absent and (version, created) != (None, None):
             field = "created" if version is None else "version"
@@ -90,9 +97,9 @@ class Records(Asker):
             expires_at_unix_ms=maybe_unix_ms(expires_at),
             idle_ms=maybe_ms(idle),
             index_keys=_digests(index_keys),
-            roots=message_of(roots, Roots),
+            roots=to_message(roots, Roots),
             family_id=family_id(family),
-            preconditions=fixed(preconditions),
+            preconditions=encode_preconditions(preconditions),
             authenticated_at_position=authenticated_at,
             made_from=None
             if made_from is None
@@ -100,9 +107,9 @@ class Records(Asker):
             created_position=created,
         )
         if request.roots is not None:
-            self._check_named({name: getattr(roots, name) for name in Roots.__slots__})
-        answer = await self._ask(m.PUT_RECORD, request, timeout, request_id)
-        return unless_refused(answer, lambda: Updated(answer.position, answer.version))
+            self._check_not_none({name: getattr(roots, name) for name in Roots.__slots__})
+        response = await self._request(m.PUT_RECORD, request, timeout, request_id)
+        return result_or_refusal(response, lambda: Updated(response.position, response.version))
 
     async def update_record(
         self,
@@ -118,10 +125,12 @@ class Records(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Updated | Refusal:
-        """Changes a record. What is None stays, and so does all else, as its roots.
+        """Updates the given fields of a record, and returns `Updated` or a `Refusal`.
 
-        With `version` only the one at that version, with `created` only the one that was created at
-        that position. Renews an idle lifetime, too.
+        All other fields, including the roots, are unchanged. The idle timeout restarts. `version`
+        and `created` make the update conditional on the record's version and creation position.
+
+        Raises `Error` if the call fails.
         """
         request = m.UpdateRecordRequest(
             kind=kind,
@@ -133,8 +142,8 @@ class Records(Asker):
             index_keys=None if index_keys is None else m.IndexKeys(keys=_digests(index_keys)),
             created_position=created,
         )
-        answer = await self._ask(m.UPDATE_RECORD, request, timeout, request_id)
-        return unless_refused(answer, lambda: Updated(answer.position, answer.version))
+        response = await self._request(m.UPDATE_RECORD, request, timeout, request_id)
+        return result_or_refusal(response, lambda: Updated(response.position, response.version))
 
     async def get_record(
         self,
@@ -147,12 +156,14 @@ class Records(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Record | Refusal:
-        """Shows a record: by its key, or the newest that has an index key.
+        """Returns the record with `key`, the newest record with `index_key`, or a `Refusal`.
 
         `include_suspended` also returns a record that a suspension hides. Set it only to find what
         a logout must end, never to grant access.
+
+        Raises `Error` if the call fails.
         """
-        _one_of(key, index_key)
+        _require_one_key(key, index_key)
         request = m.GetRecordRequest(
             kind=kind,
             key=b"" if key is None else key_digest(key),
@@ -160,8 +171,12 @@ class Records(Asker):
             consistency=consistency(at_least, max_age),
             include_suspended=include_suspended,
         )
-        answer = await self._ask(m.GET_RECORD, request, timeout)
-        return decided(answer, answer.record, lambda it: Record.of(it, ReadMark.of(answer.read)))
+        response = await self._request(m.GET_RECORD, request, timeout)
+        return outcome_or_refusal(
+            response,
+            response.record,
+            lambda message: Record.of(message, ReadMark.of(response.read)),
+        )
 
     def find_records(
         self,
@@ -174,10 +189,12 @@ class Records(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Listing[Record]:
-        """The records that have an index key. `timeout` is for each page.
+        """Returns an iterator over the records that have an index key.
 
         `include_suspended` also lists records that a suspension hides. Set it only to find what a
         logout must end, never to grant access.
+
+        `timeout` applies to each page. Iteration can raise `Refused` or `Error`.
         """
         request = m.FindRecordsRequest(
             kind=kind,
@@ -198,20 +215,25 @@ class Records(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Record | Refusal:
-        """Returns a record of a kind that counts misses, by its key or an index key.
+        """Returns a record by key or index key, or a `Refusal`, and counts failed lookups.
 
-        `guesser` names the caller: a session, an address.
+        Use this method for kinds that limit guessing. `guesser` identifies the caller, such as by
+        session or IP address.
+
+        Raises `Error` if the call fails.
         """
-        _one_of(key, index_key)
+        _require_one_key(key, index_key)
         request = m.LookUpRecordRequest(
             kind=kind,
             key=None if key is None else key_digest(key),
             index_key=None if index_key is None else key_digest(index_key),
             guesser=key_digest(guesser),
         )
-        answer = await self._ask(m.LOOK_UP_RECORD, request, timeout, request_id)
-        read = ReadMark(answer.position, None)
-        return decided(answer, answer.record, lambda it: Record.of(it, read))
+        response = await self._request(m.LOOK_UP_RECORD, request, timeout, request_id)
+        read = ReadMark(response.position, None)
+        return outcome_or_refusal(
+            response, response.record, lambda message: Record.of(message, read)
+        )
 
     async def delete_record(
         self,
@@ -223,16 +245,19 @@ class Records(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Deleted | Refusal:
-        """Deletes a record. That it was consumed is still known.
+        """Deletes a record, and returns `Deleted` or a `Refusal`.
 
-        With `created` only the one that was created at that position: so the holder of a lock that
-        is a record releases only its own.
+        The cluster still remembers whether the record was consumed. `version` and `created` make
+        the deletion conditional on the record's version and creation position. If a record serves
+        as a lock, `created` prevents releasing a later holder's lock.
+
+        Raises `Error` if the call fails.
         """
         request = m.DeleteRecordRequest(
             kind=kind, key=key_digest(key), version=version, created_position=created
         )
-        answer = await self._ask(m.DELETE_RECORD, request, timeout, request_id)
-        return unless_refused(answer, lambda: Deleted(answer.position, answer.existed))
+        response = await self._request(m.DELETE_RECORD, request, timeout, request_id)
+        return result_or_refusal(response, lambda: Deleted(response.position, response.existed))
 
     async def delete_records(
         self,
@@ -242,10 +267,13 @@ class Records(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Done | Refusal:
-        """Deletes all records that have an index key: gone at once, however many they are."""
+        """Atomically deletes all records with an index key, and returns `Done` or a `Refusal`.
+
+        Raises `Error` if the call fails.
+        """
         request = m.DeleteRecordsRequest(kind=kind, index_key=key_digest(index_key))
-        answer = await self._ask(m.DELETE_RECORDS, request, timeout, request_id)
-        return unless_refused(answer, lambda: Done(answer.position))
+        response = await self._request(m.DELETE_RECORDS, request, timeout, request_id)
+        return result_or_refusal(response, lambda: Done(response.position))
 
     async def collect_expired(
         self,
@@ -256,12 +284,17 @@ class Records(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Collected | Refusal:
-        """Deletes records that were kept after they expired, at most 1,000 at once."""
+        """Deletes up to 1,000 retained expired records, and returns `Collected` or a `Refusal`.
+
+        Raises `Error` if the call fails.
+        """
         request = m.CollectExpiredRequest(
             kind=kind, before_unix_ms=unix_ms(before), records_max=records_max
         )
-        answer = await self._ask(m.COLLECT_EXPIRED, request, timeout, request_id)
-        return unless_refused(answer, lambda: Collected(answer.position, answer.count, answer.more))
+        response = await self._request(m.COLLECT_EXPIRED, request, timeout, request_id)
+        return result_or_refusal(
+            response, lambda: Collected(response.position, response.count, response.more)
+        )
 
     async def consume(
         self,
@@ -276,25 +309,30 @@ class Records(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Consumed | Refusal:
-        """Takes a record's value: exactly one caller in the world gets it.
+        """Consumes a one-time record. One caller gets `Consumed`, and all others a `Refusal`.
 
-        `shown` is what is shown for it: all that it asks for, and nothing else. With `keep_value`
-        later reads still show the value, and when it was consumed. `family` is what will be made
-        from it. To make that in the same step, give a `Code` to `create_family`.
+        * `shown`: values for the record's preconditions, which must match exactly.
+        * `guesser`: identifies the caller, if the kind limits failed lookups.
+        * `revoke_on_replay`: a second consumption revokes the derived family and grant.
+        * `keep_value`: later reads still return the value, along with the time of consumption.
+        * `family`: the family that will be derived from the record. To create it atomically, pass a
+          `Code` to `create_family` instead.
+
+        Raises `Error` if the call fails.
         """
         record = Code(kind, key, shown, guesser, revoke_on_replay, keep_value).message()
         request = m.ConsumeRequest(record=record, family_id=family_id(family))
-        answer = await self._ask(m.CONSUME, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        it = given(answer.first, "value")
+        response = await self._request(m.CONSUME, request, timeout, request_id)
+        if response.refusal is not None:
+            return Refusal.of(response.refusal)
+        message = required(response.first, "value")
         return Consumed(
-            value=it.value,
-            position=answer.position,
-            created_at=instant(it.created_at_unix_ms),
-            origin_position=it.origin_position,
-            authenticated_at=it.authenticated_at_position,
-            expires_at=maybe_instant(it.expires_at_unix_ms),
+            value=message.value,
+            position=response.position,
+            created_at=instant(message.created_at_unix_ms),
+            origin_position=message.origin_position,
+            authenticated_at=message.authenticated_at_position,
+            expires_at=maybe_instant(message.expires_at_unix_ms),
         )
 
     async def seen_once(
@@ -308,10 +346,12 @@ class Records(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Done | Refusal:
-        """Checks that a proof is presented for the first time: a client assertion, a DPoP proof.
+        """Records a client assertion or DPoP proof, and returns `Done` on its first use.
 
         A replay is refused with `REPLAY`. Pass the proof's `iat` as `issued_at`: without it, a
         restored cluster can't tell a new proof from one that was used before the restore.
+
+        Raises `Error` if the call fails.
         """
         request = m.SeenOnceRequest(
             kind=kind,
@@ -320,37 +360,37 @@ class Records(Asker):
             expires_at_unix_ms=unix_ms(expires_at),
             issued_at_unix_ms=None if issued_at is None else unix_ms(issued_at, "issued_at"),
         )
-        answer = await self._ask(m.SEEN_ONCE, request, timeout, request_id)
-        return unless_refused(answer, lambda: Done(answer.position))
+        response = await self._request(m.SEEN_ONCE, request, timeout, request_id)
+        return result_or_refusal(response, lambda: Done(response.position))
 
     def seal_value(self, kind: str, key: Key, value: bytes, openers: Sequence[Secret]) -> bytes:
-        """Seals a value for this record, to be opened by the holder of any of its openers.
+        """Returns `value` encrypted for this record, so that any of `openers` can decrypt it.
 
-        A key that can't be guessed opens by itself, `Secret(key)`; one that could be guessed by
-        `Pepper.opener(key)`. It grows by 42 bytes, and 72 for each opener, of which there are 1 to
-        9.
+        Use `Secret(key)` for a random key, and `Pepper.opener(key)` for a guessable key. The
+        overhead is 42 bytes, plus 72 per opener. Raises `InvalidRequest` unless there are 1 to 9
+        openers.
         """
         if not 0 < len(openers) <= sealing.OPENERS_MAX:
             raise invalid("openers", f"has {len(openers)}: give 1 to {sealing.OPENERS_MAX}")
-        random = sealing.draw(sealing.KEY_BYTES + (len(openers) + 1) * sealing.NONCE_BYTES)
+        random = sealing.random_bytes(sealing.KEY_BYTES + (len(openers) + 1) * sealing.NONCE_BYTES)
         secrets = [opener._bytes for opener in openers]
-        return sealing.seal_record(self._place(kind, key), secrets, value, random)
+        return sealing.seal_record(self._seal_context(kind, key), secrets, value, random)
 
     def open_value(self, kind: str, key: Key, sealed: bytes, opener: Secret) -> bytes:
-        """Opens a value that was sealed for this record.
+        """Decrypts the output of `seal_value`, and returns the plaintext.
 
-        Raises `SealError`.
+        Raises `SealError` if the value was altered, or belongs to another record or opener.
         """
-        return sealing.open_record(self._place(kind, key), opener._bytes, sealed)
+        return sealing.open_record(self._seal_context(kind, key), opener._bytes, sealed)
 
-    def _place(self, kind: str, key: Key) -> bytes:
+    def _seal_context(self, kind: str, key: Key) -> bytes:
         return sealing.text(self.name) + sealing.text(kind) + key_digest(key)
 
 
 def _digests(index_keys: Iterable[Key]) -> list[bytes]:
-    return [key_digest(it) for it in listed(index_keys, "index_keys")]
+    return [key_digest(index_key) for index_key in listed(index_keys, "index_keys")]
 
 
-def _one_of(key: Key | None, index_key: Key | None) -> None:
+def _require_one_key(key: Key | None, index_key: Key | None) -> None:
     if (key is None) == (index_key is None):
-        raise invalid("key", "or index_key has to be given, one of them")
+        raise invalid("key", "or index_key is required, but not both")

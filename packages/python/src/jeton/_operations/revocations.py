@@ -1,4 +1,4 @@
-"""Revocation, suspension, and whether access tokens may still be used."""
+"""Revocation, suspension and access token checks."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from jeton._operations.asker import (
-    Asker,
+from jeton._operations.base import (
+    RequestSender,
     consistency,
-    decided,
-    given,
-    message_of,
+    outcome_or_refusal,
     pairs,
-    unless_refused,
+    required,
+    result_or_refusal,
+    to_message,
     with_criteria,
 )
-from jeton._operations.families import NO_TOKEN, parsed
+from jeton._operations.families import NO_TOKEN, parse_or_none
 from jeton._wire import messages as m
 from jeton.errors import ProtocolError, invalid
 from jeton.model import (
@@ -43,11 +43,11 @@ from jeton.model import (
 from jeton.tokens import Token
 
 _UNIX_MS_MIN = 978_307_200_000
-"""The start of 2001. An earlier time was made from the wrong unit."""
+"""The start of 2001. An earlier timestamp indicates a wrong unit."""
 
 
-class Revocations(Asker):
-    """See `docs/reference/revocation.md` and `access.md`."""
+class Revocations(RequestSender):
+    """Revocation operations. See `docs/reference/revocation.md` and `access.md`."""
 
     async def revoke_token(
         self,
@@ -57,16 +57,18 @@ class Revocations(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Revocation | Refusal:
-        """Revokes the family of a refresh token (RFC 7009): any genuine token of it does.
+        """Revokes a refresh token's family (RFC 7009), and returns a `Revocation` or a `Refusal`.
 
-        An unknown token is success, with a result of its own. A text that can't be a token is
-        refused with `NOT_FOUND`: the intended token may be active.
+        Spent tokens work, too. An unknown token succeeds with the result `UNKNOWN`. A malformed
+        token is refused with `NOT_FOUND`, because the intended token may still be active.
+
+        Raises `Error` if the call fails.
         """
-        shown = parsed(token)
-        if shown is None:
+        presented = parse_or_none(token)
+        if presented is None:
             return NO_TOKEN
-        request = m.RevokeTokenRequest(token=shown._presented(), client=client)
-        return _revocation(await self._ask(m.REVOKE_TOKEN, request, timeout, request_id))
+        request = m.RevokeTokenRequest(token=presented._to_message(), client=client)
+        return _parse_revocation(await self._request(m.REVOKE_TOKEN, request, timeout, request_id))
 
     async def revoke_family(
         self,
@@ -76,9 +78,14 @@ class Revocations(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Revocation | Refusal:
-        """Revokes one family. Refused callers see the reason."""
+        """Revokes a family by its ID, and returns a `Revocation` or a `Refusal`.
+
+        Later refusals of the family's tokens include `reason`.
+
+        Raises `Error` if the call fails.
+        """
         request = m.RevokeFamilyRequest(family_id=family_id(family), reason=reason)
-        return _revocation(await self._ask(m.REVOKE_FAMILY, request, timeout, request_id))
+        return _parse_revocation(await self._request(m.REVOKE_FAMILY, request, timeout, request_id))
 
     async def revoke_access_token(
         self,
@@ -89,14 +96,19 @@ class Revocations(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Revocation | Refusal:
-        """Denies an access token by its `jti` until it has expired.
+        """Revokes an access token by its `jti`, and returns a `Revocation` or a `Refusal`.
 
-        An expiry before 2001 counts as none: the token is denied as long as the tenant allows.
+        The revocation lasts until `expires_at`. If that is missing or before 2001, it lasts for the
+        tenant's maximum access token lifetime.
+
+        Raises `Error` if the call fails.
         """
         expiry = self._zoned_unix_ms(expires_at, "expires_at")
         expiry = expiry if expiry and expiry >= _UNIX_MS_MIN else None
         request = m.RevokeAccessTokenRequest(jti=jti, client=client, expires_at_unix_ms=expiry)
-        return _revocation(await self._ask(m.REVOKE_ACCESS_TOKEN, request, timeout, request_id))
+        return _parse_revocation(
+            await self._request(m.REVOKE_ACCESS_TOKEN, request, timeout, request_id)
+        )
 
     @with_criteria
     async def revoke_where(
@@ -119,12 +131,15 @@ class Revocations(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Cutoff | Refusal:
-        """Revokes all that matches everything that is named, at once, however much that is.
+        """Atomically revokes everything that matches all criteria. Returns `Cutoff` or `Refusal`.
 
-        `grant` stands alone: it ends all that belongs to it, and what is made later from such
-        records. With `dry_run` nothing is revoked, and only `matched` is answered.
+        `grant` cannot be combined with other criteria, and also covers anything derived later from
+        the grant's records. `except_families` and `except_sessions` are exempt. `dry_run` only
+        counts the matches.
 
         `whole_tenant` also destroys registered clients. `log_out_all_users` ends only the logins.
+
+        Raises `Error` if the call fails.
         """
         before = self._zoned_unix_ms(created_before, "created_before")
         if before is not None and before < _UNIX_MS_MIN:
@@ -141,7 +156,9 @@ class Revocations(Asker):
             attributes=pairs(attributes),
             created_before_unix_ms=before,
             whole_tenant=whole_tenant,
-            except_family_ids=[family_id(it) for it in listed(except_families, "except_families")],
+            except_family_ids=[
+                family_id(family_ref) for family_ref in listed(except_families, "except_families")
+            ],
             except_sessions=listed(except_sessions, "except_sessions"),
             reason=reason,
             dry_run=dry_run,
@@ -151,15 +168,15 @@ class Revocations(Asker):
     async def _revoke(
         self, request: m.RevokeWhereRequest, timeout: Seconds | None, request_id: bytes | None
     ) -> Cutoff | Refusal:
-        answer = await self._ask(m.REVOKE_WHERE, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
+        response = await self._request(m.REVOKE_WHERE, request, timeout, request_id)
+        if response.refusal is not None:
+            return Refusal.of(response.refusal)
         return Cutoff(
-            position=answer.position,
-            matched=None if answer.matched is None else _matched(answer.matched),
-            predicate=answer.predicate,
-            kept_families=tuple(answer.kept_family_ids),
-            kept_sessions=tuple(answer.kept_sessions),
+            position=response.position,
+            matched=None if response.matched is None else _parse_match_count(response.matched),
+            predicate=response.predicate,
+            kept_families=tuple(response.kept_family_ids),
+            kept_sessions=tuple(response.kept_sessions),
         )
 
     async def get_revocation(
@@ -170,28 +187,31 @@ class Revocations(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> RevocationProgress | Refusal:
-        """What became of a `revoke_where`, by the position that it answered."""
+        """Returns the progress of the `revoke_where` at `position`, or a `Refusal`.
+
+        Raises `Error` if the call fails.
+        """
         request = m.GetRevocationRequest(
             revocation=position, consistency=consistency(at_least, max_age)
         )
-        answer = await self._ask(m.GET_REVOCATION, request, timeout)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        it = given(answer.revocation, "revocation")
-        sweep = it.sweep or m.RevocationSweep()
+        response = await self._request(m.GET_REVOCATION, request, timeout)
+        if response.refusal is not None:
+            return Refusal.of(response.refusal)
+        message = required(response.revocation, "revocation")
+        sweep = message.sweep or m.RevocationSweep()
         return RevocationProgress(
-            position=it.revocation,
-            at=instant(it.at_unix_ms),
-            reason=it.reason,
-            kept_families=tuple(it.kept_family_ids),
-            kept_sessions=tuple(it.kept_sessions),
+            position=message.revocation,
+            at=instant(message.at_unix_ms),
+            reason=message.reason,
+            kept_families=tuple(message.kept_family_ids),
+            kept_sessions=tuple(message.kept_sessions),
             rows_looked_at=sweep.rows_looked_at,
             rows_estimate=sweep.rows_estimate,
             families_marked=sweep.families_marked,
             sessions_marked=sweep.sessions_marked,
             done_at=maybe_instant(sweep.done_at_unix_ms),
-            has_sweep=it.sweep is not None,
-            read=ReadMark.of(answer.read),
+            has_sweep=message.sweep is not None,
+            read=ReadMark.of(response.read),
         )
 
     async def require_reauthentication(
@@ -202,10 +222,13 @@ class Revocations(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Done | Refusal:
-        """Revokes what was made from an earlier authentication of a subject."""
+        """Revokes everything from a subject's earlier authentications. Returns `Done` or `Refusal`.
+
+        Raises `Error` if the call fails.
+        """
         request = m.RequireReauthenticationRequest(subject=subject, reason=reason)
-        answer = await self._ask(m.REQUIRE_REAUTHENTICATION, request, timeout, request_id)
-        return unless_refused(answer, lambda: Done(answer.position))
+        response = await self._request(m.REQUIRE_REAUTHENTICATION, request, timeout, request_id)
+        return result_or_refusal(response, lambda: Done(response.position))
 
     @with_criteria
     async def suspend(
@@ -219,11 +242,14 @@ class Revocations(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Suspension | Refusal:
-        """Blocks all that belongs to one of these until `resume`."""
+        """Blocks one subject, client, family or the whole tenant until `resume` is called.
+
+        Returns a `Suspension` or a `Refusal`. Raises `Error` if the call fails.
+        """
         what = _suspendable(subject, client, family, whole_tenant)
         request = m.SuspendRequest(what=what, reason=reason)
-        answer = await self._ask(m.SUSPEND, request, timeout, request_id)
-        return unless_refused(answer, lambda: Suspension(answer.position, answer.already))
+        response = await self._request(m.SUSPEND, request, timeout, request_id)
+        return result_or_refusal(response, lambda: Suspension(response.position, response.already))
 
     @with_criteria
     async def resume(
@@ -236,10 +262,13 @@ class Revocations(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Suspension | Refusal:
-        """Ends a suspension. What was not revoked otherwise is active again."""
+        """Lifts a suspension. Anything that was revoked in the meantime stays revoked.
+
+        Returns a `Suspension` or a `Refusal`. Raises `Error` if the call fails.
+        """
         request = m.ResumeRequest(what=_suspendable(subject, client, family, whole_tenant))
-        answer = await self._ask(m.RESUME, request, timeout, request_id)
-        return unless_refused(answer, lambda: Suspension(answer.position, answer.already))
+        response = await self._request(m.RESUME, request, timeout, request_id)
+        return result_or_refusal(response, lambda: Suspension(response.position, response.already))
 
     async def check_access(
         self,
@@ -249,26 +278,31 @@ class Revocations(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> list[Access] | Refusal:
-        """Whether access tokens may still be used: an answer for each of 1 to 256, in order."""
-        claims = [message_of(it, Claims) for it in listed(tokens, "tokens")]
+        """Checks 1 to 256 access tokens for revocation.
+
+        Returns one `Access` per token, in order, or a `Refusal`. Raises `Error` if the call fails.
+        """
+        claims = [to_message(token, Claims) for token in listed(tokens, "tokens")]
         request = m.CheckAccessRequest(tokens=claims, consistency=consistency(at_least, max_age))
-        answer = await self._ask(m.CHECK_ACCESS, request, timeout)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        if len(answer.answers) != len(claims):
-            raise ProtocolError("there are not as many answers as access tokens")
-        return [_access(it) for it in answer.answers]
+        response = await self._request(m.CHECK_ACCESS, request, timeout)
+        if response.refusal is not None:
+            return Refusal.of(response.refusal)
+        if len(response.answers) != len(claims):
+            raise ProtocolError("the number of responses differs from that of access tokens")
+        return [_parse_access(result) for result in response.answers]
 
     async def position(self, *, timeout: Seconds | None = None) -> int:
-        """Where the order of everything is now: for `authenticated_at`.
+        """Returns the cluster's current log position, for use as `authenticated_at`.
 
-        Read it when you check the user's credentials, and keep it until the family or
-        session is made: what is revoked meanwhile then holds for it, too. Raises an
-        `Error` if there is no such tenant.
+        Read it before you check the user's credentials. A revocation between that check and the
+        creation of the family or session then applies, too. Raises `Error` if the call fails or the
+        tenant does not exist.
         """
         request = m.CheckAccessRequest(tokens=[m.AccessClaims()])
-        answer = await self._ask(m.CHECK_ACCESS, request, timeout)
-        return unwrap(unless_refused(answer, lambda: given(answer.read, "position").position))
+        response = await self._request(m.CHECK_ACCESS, request, timeout)
+        return unwrap(
+            result_or_refusal(response, lambda: required(response.read, "position").position)
+        )
 
     async def track_access_token(
         self,
@@ -278,12 +312,19 @@ class Revocations(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Tracked | Refusal:
-        """Gives an access token that you are about to issue its place in a status list."""
+        """Allocates a status list entry for a new access token. Returns `Tracked` or `Refusal`.
+
+        Raises `Error` if the call fails.
+        """
         request = m.TrackAccessTokenRequest(
-            claims=message_of(claims, Claims), expires_at_unix_ms=maybe_unix_ms(expires_at)
+            claims=to_message(claims, Claims), expires_at_unix_ms=maybe_unix_ms(expires_at)
         )
-        answer = await self._ask(m.TRACK_ACCESS_TOKEN, request, timeout, request_id)
-        return decided(answer, answer.place, lambda it: Tracked(answer.position, it.uri, it.idx))
+        response = await self._request(m.TRACK_ACCESS_TOKEN, request, timeout, request_id)
+        return outcome_or_refusal(
+            response,
+            response.place,
+            lambda message: Tracked(response.position, message.uri, message.idx),
+        )
 
     async def send_signal(
         self,
@@ -294,37 +335,49 @@ class Revocations(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Done | Refusal:
-        """Sends an event of OpenID CAEP, such as `credential-change`, to the tenant's receivers."""
+        """Sends an OpenID CAEP event, such as `credential-change`, to the tenant's receivers.
+
+        Returns `Done` or a `Refusal`. Raises `Error` if the call fails.
+        """
         try:
             text = json.dumps(dict(details))
         except (TypeError, ValueError):
             raise invalid("details", "must be a dict that JSON can represent") from None
         request = m.SendSignalRequest(subject=subject, event=event, details=text)
-        answer = await self._ask(m.SEND_SIGNAL, request, timeout, request_id)
-        return unless_refused(answer, lambda: Done(answer.position))
+        response = await self._request(m.SEND_SIGNAL, request, timeout, request_id)
+        return result_or_refusal(response, lambda: Done(response.position))
 
     def _zoned_unix_ms(self, at: datetime | float | None, field: str) -> int | None:
-        """Checks for a naive time: that of `utcnow()` may be hours early, and revoke too little."""
+        """Converts to Unix milliseconds. Reports naive datetimes, which may revoke too little."""
         if isinstance(at, datetime) and at.utcoffset() is None:
             error = invalid(field, "has no time zone: give one, such as timezone.utc")
             self._raise_if_strict(error, "it counts as local time")
         return maybe_unix_ms(at)
 
 
-def _revocation(
-    answer: m.RevokeTokenResponse | m.RevokeFamilyResponse | m.RevokeAccessTokenResponse,
+def _parse_revocation(
+    response: m.RevokeTokenResponse | m.RevokeFamilyResponse | m.RevokeAccessTokenResponse,
 ) -> Revocation | Refusal:
-    return decided(answer, answer.result, lambda result: Revocation(answer.position, result))
+    return outcome_or_refusal(
+        response, response.result, lambda result: Revocation(response.position, result)
+    )
 
 
-def _matched(it: m.MatchCount) -> Matched:
-    return Matched(it.families, it.sessions, it.exact, it.records, it.redis_keys, it.others_exact)
+def _parse_match_count(message: m.MatchCount) -> Matched:
+    return Matched(
+        message.families,
+        message.sessions,
+        message.exact,
+        message.records,
+        message.redis_keys,
+        message.others_exact,
+    )
 
 
-def _access(it: m.Access) -> Access:
-    if it.active:
+def _parse_access(message: m.Access) -> Access:
+    if message.active:
         return Access(active=True)
-    denied = given(it.denied, "verdict")
+    denied = required(message.denied, "verdict")
     by = denied.revoked or m.Revoked()
     return Access(False, denied.basis, by.cause, by.position, instant(by.at_unix_ms))
 
@@ -333,7 +386,7 @@ def _suspendable(
     subject: str | None, client: str | None, family: bytes | str | None, whole_tenant: bool
 ) -> m.Suspendable:
     named = [subject, client, family, whole_tenant or None]
-    if sum(it is not None for it in named) != 1:
+    if sum(criterion is not None for criterion in named) != 1:
         raise invalid("what", "has to be one of subject, client, family and whole_tenant")
     family = None if family is None else family_id(family)
     return m.Suspendable(

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from jeton._operations.asker import Asker, Listing, consistency, decided, given, message_of, pairs
+from jeton._operations.base import (
+    Listing,
+    RequestSender,
+    consistency,
+    outcome_or_refusal,
+    pairs,
+    required,
+    to_message,
+)
 from jeton._wire import messages as m
 from jeton.model import (
     CreatedSession,
@@ -20,8 +28,8 @@ from jeton.model import (
 )
 
 
-class Sessions(Asker):
-    """See `docs/reference/sessions.md`."""
+class Sessions(RequestSender):
+    """Session operations. See `docs/reference/sessions.md`."""
 
     async def create_session(
         self,
@@ -38,9 +46,12 @@ class Sessions(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> CreatedSession | Refusal:
-        """Starts a session under a name of yours, which must be random.
+        """Creates a session, and returns `CreatedSession` or a `Refusal`.
 
-        `proof` is how the user has signed in, for services that ask for more.
+        `session` is a random ID that you generate. `proof` records how the user signed in, for
+        step-up authentication.
+
+        Raises `Error` if the call fails.
         """
         request = m.CreateSessionRequest(
             session=session,
@@ -51,14 +62,15 @@ class Sessions(Asker):
             lifetime_ms=maybe_ms(lifetime),
             idle_ms=maybe_ms(idle),
             authenticated_at_position=authenticated_at,
-            proof=message_of(proof, Proof),
+            proof=to_message(proof, Proof),
         )
-        answer = await self._ask(m.CREATE_SESSION, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        it = given(answer.created, "session")
-        ends, idle_ends = instant(it.expires_at_unix_ms), instant(it.idle_expires_at_unix_ms)
-        return CreatedSession(session, answer.position, ends, idle_ends)
+        response = await self._request(m.CREATE_SESSION, request, timeout, request_id)
+        if response.refusal is not None:
+            return Refusal.of(response.refusal)
+        message = required(response.created, "session")
+        ends = instant(message.expires_at_unix_ms)
+        idle_ends = instant(message.idle_expires_at_unix_ms)
+        return CreatedSession(session, response.position, ends, idle_ends)
 
     async def touch_session(
         self,
@@ -72,10 +84,13 @@ class Sessions(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> TouchedSession | Refusal:
-        """Keeps a session from ending idle. Changes need the version that was read.
+        """Restarts a session's idle timeout, and returns `TouchedSession` or a `Refusal`.
 
-        `client` is one that the user has signed in to, and that got no refresh token: `end_session`
-        names it, too. `proof` is how they have signed in now. Neither needs the version.
+        Changing `attributes` or `payload` requires the current `version`. `client` adds a client
+        without a refresh token to those that `end_session` returns. `proof` records a new
+        authentication. Neither `client` nor `proof` requires `version`.
+
+        Raises `Error` if the call fails.
         """
         request = m.TouchSessionRequest(
             session=session,
@@ -83,13 +98,15 @@ class Sessions(Asker):
             attributes=None if attributes is None else m.Attributes(values=pairs(attributes)),
             payload=payload,
             client=client,
-            proof=message_of(proof, Proof),
+            proof=to_message(proof, Proof),
         )
-        answer = await self._ask(m.TOUCH_SESSION, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        it = given(answer.touched, "session")
-        return TouchedSession(answer.position, it.version, instant(it.idle_expires_at_unix_ms))
+        response = await self._request(m.TOUCH_SESSION, request, timeout, request_id)
+        if response.refusal is not None:
+            return Refusal.of(response.refusal)
+        message = required(response.touched, "session")
+        return TouchedSession(
+            response.position, message.version, instant(message.idle_expires_at_unix_ms)
+        )
 
     async def end_session(
         self,
@@ -99,14 +116,20 @@ class Sessions(Asker):
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> EndedSession | Refusal:
-        """Ends a session and all that is bound to it, and returns the clients to notify."""
+        """Ends a session and everything bound to it. Returns the clients to notify, or a `Refusal`.
+
+        Raises `Error` if the call fails.
+        """
         request = m.EndSessionRequest(session=session, reason=reason)
-        answer = await self._ask(m.END_SESSION, request, timeout, request_id)
-        if answer.refusal is not None:
-            return Refusal.of(answer.refusal)
-        it = given(answer.ended, "result")
+        response = await self._request(m.END_SESSION, request, timeout, request_id)
+        if response.refusal is not None:
+            return Refusal.of(response.refusal)
+        message = required(response.ended, "result")
         return EndedSession(
-            answer.position, it.result, tuple(it.clients), it.next_page_token or None
+            response.position,
+            message.result,
+            tuple(message.clients),
+            message.next_page_token or None,
         )
 
     async def get_session(
@@ -117,10 +140,17 @@ class Sessions(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Session | Refusal:
-        """Returns a session, active or ended."""
+        """Returns a session, active or ended, or else a `Refusal`.
+
+        Raises `Error` if the call fails.
+        """
         request = m.GetSessionRequest(session=session, consistency=consistency(at_least, max_age))
-        answer = await self._ask(m.GET_SESSION, request, timeout)
-        return decided(answer, answer.session, lambda it: Session.of(it, ReadMark.of(answer.read)))
+        response = await self._request(m.GET_SESSION, request, timeout)
+        return outcome_or_refusal(
+            response,
+            response.session,
+            lambda message: Session.of(message, ReadMark.of(response.read)),
+        )
 
     def list_sessions(
         self,
@@ -132,7 +162,10 @@ class Sessions(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Listing[Session]:
-        """A subject's sessions. `timeout` is for each page."""
+        """Returns an iterator over a subject's sessions.
+
+        `timeout` applies to each page. Iteration can raise `Refused` or `Error`.
+        """
         request = m.ListSessionsRequest(
             subject=subject,
             include_ended=include_ended,
@@ -151,9 +184,11 @@ class Sessions(Asker):
         max_age: Seconds | None = None,
         timeout: Seconds | None = None,
     ) -> Listing[str]:
-        """The clients that families of a session were bound for, each once.
+        """Returns an iterator over the distinct clients of a session.
 
-        With the page token of an `EndedSession` it lists those that are not in that.
+        Pass `EndedSession.next_page_token` to list only the clients that `end_session` omitted.
+
+        `timeout` applies to each page. Iteration can raise `Refused` or `Error`.
         """
         request = m.ListSessionClientsRequest(
             session=session,
@@ -161,4 +196,6 @@ class Sessions(Asker):
             page_token=page_token,
             consistency=consistency(at_least, max_age),
         )
-        return self._list(m.LIST_SESSION_CLIENTS, request, timeout, "clients", lambda it, _: it)
+        return self._list(
+            m.LIST_SESSION_CLIENTS, request, timeout, "clients", lambda message, _: message
+        )

@@ -1,14 +1,8 @@
-"""How operations get to the cluster, and answers back.
+"""The transport layer between the operations and the cluster.
 
-```text
- router         which node to talk to
- ├ hints        the members, and whether to call them
- ├ scout        which endpoints are near
- ├ retry        what may be repeated, when, and what to say in the end
- └ link         a connection to one node
-   ├ pipeline   many operations on one stream of it
-   └ http2      its protocol: bytes in, bytes out, no I/O
-```
-
-`asynchronous` and `blocking` are the two ways to do the I/O, behind one `runtime`.
+* `router` routes calls, using `hints` (known members), `selector` (latencies) and `retry`.
+* `link` is a connection to one node.
+* `pipeline` multiplexes operations on one stream.
+* `http2` and `hpack` implement the protocol, without I/O.
+* `asynchronous` and `blocking` implement the I/O behind the `runtime` interface.
 """

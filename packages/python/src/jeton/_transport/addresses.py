@@ -1,4 +1,4 @@
-"""Connections to hosts that have several addresses, one of which may be silent."""
+"""Connects to hosts with several addresses, some of which may be unresponsive."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from itertools import zip_longest
 from time import monotonic
 from typing import Any
 
-# How long an address may be silent before the next is tried beside it.
-NEXT_AFTER = 0.2
+# Seconds to wait for an address before trying the next address in parallel.
+CONNECTION_ATTEMPT_DELAY = 0.2
 
-Found = tuple[Any, ...]
+AddressInfo = tuple[Any, ...]
 
 
 def connect(host: str, port: int, timeout: float) -> socket.socket:
@@ -22,51 +22,53 @@ def connect(host: str, port: int, timeout: float) -> socket.socket:
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except UnicodeError:
-        # `node..example.com`, for example.
+        # The host name is invalid, such as `node..example.com`.
         raise socket.gaierror("no host can have this name") from None
-    return connect_any(by_turns(found), monotonic() + timeout)
+    return connect_any(interleave_families(found), monotonic() + timeout)
 
 
-def by_turns(found: list[Found]) -> Iterator[Found]:
-    """IPv6 and IPv4 by turns, each in the order of the system: often only one of the two works."""
-    one = [it for it in found if it[0] == found[0][0]]
-    other = [it for it in found if it[0] != found[0][0]]
-    return (it for pair in zip_longest(one, other) for it in pair if it)
+def interleave_families(found: list[AddressInfo]) -> Iterator[AddressInfo]:
+    """Interleaves IPv6 and IPv4 addresses, because often only one address family works."""
+    one = [item for item in found if item[0] == found[0][0]]
+    other = [item for item in found if item[0] != found[0][0]]
+    return (item for pair in zip_longest(one, other) for item in pair if item)
 
 
-def connect_any(addresses: Iterator[Found], deadline: float) -> socket.socket:
+def connect_any(addresses: Iterator[AddressInfo], deadline: float) -> socket.socket:
     failed: OSError = socket.gaierror("the host has no address")
-    with selectors.DefaultSelector() as trying:
+    with selectors.DefaultSelector() as selector:
         try:
             while True:
                 following = next(addresses, None)
                 if following is not None:
                     try:
-                        trying.register(_begin(following), selectors.EVENT_WRITE)
+                        selector.register(_start_connect(following), selectors.EVENT_WRITE)
                     except OSError as error:
                         failed = error
                         continue
-                elif not trying.get_map():
+                elif not selector.get_map():
                     raise failed
-                left = deadline - monotonic()
-                if left <= 0:
+                remaining = deadline - monotonic()
+                if remaining <= 0:
                     raise TimeoutError("it did not answer in time")
-                for key, _ in trying.select(min(left, NEXT_AFTER) if following else left):
+                for key, _ in selector.select(
+                    min(remaining, CONNECTION_ATTEMPT_DELAY) if following else remaining
+                ):
                     done: socket.socket = key.fileobj  # type: ignore[assignment]
-                    trying.unregister(done)
+                    selector.unregister(done)
                     code = done.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                     if code == 0:
-                        # This process may have been stopped for longer than there was time.
+                        # The deadline may have passed while the process was paused.
                         done.settimeout(max(0.001, deadline - monotonic()))
                         return done
                     done.close()
                     failed = OSError(code, os.strerror(code))
         finally:
-            for key in list(trying.get_map().values()):
+            for key in list(selector.get_map().values()):
                 key.fileobj.close()  # type: ignore[union-attr]
 
 
-def _begin(found: Found) -> socket.socket:
+def _start_connect(found: AddressInfo) -> socket.socket:
     family, kind, protocol, _, address = found
     sock = socket.socket(family, kind, protocol)
     try:

@@ -1,4 +1,4 @@
-"""Connections and waiting with asyncio."""
+"""The asyncio implementation of the transport."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from typing import Any, TypeVar, cast
 
 from jeton._transport import addresses
 from jeton._transport.failure import NotSent
-from jeton._transport.identity import Shown
+from jeton._transport.identity import Credentials
 from jeton._transport.link import Link, Waiter
-from jeton._transport.runtime import PATIENCE, Cancel, Runtime, Signal
+from jeton._transport.runtime import SHUTDOWN_TIMEOUT, Cancel, Runtime, Signal
 from jeton._transport.settings import Address, Settings
 from jeton._wire.codec import WireError
 
@@ -43,15 +43,15 @@ class _Waiter:
 
 
 class AsyncLink(Link, asyncio.Protocol):
-    """A connection whose bytes the event loop brings."""
+    """A connection driven by the event loop."""
 
     lock = nullcontext()
 
-    def __init__(self, address: Address, settings: Settings, shown: Shown) -> None:
-        super().__init__(address, settings, shown)
+    def __init__(self, address: Address, settings: Settings, credentials: Credentials) -> None:
+        super().__init__(address, settings, credentials)
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
-        self._flushes = False
+        self._is_flush_scheduled = False
         self._has_received = True
         self._timer: asyncio.TimerHandle | None = None
 
@@ -63,16 +63,16 @@ class AsyncLink(Link, asyncio.Protocol):
         return waiter.future.done() or await waiter.wait(deadline - monotonic())
 
     def flush(self) -> None:
-        """Sends a single operation at once, several after all ready tasks have run."""
+        """Sends a lone operation immediately, and batches several until the next loop iteration."""
         pipeline = self.pipeline
         if self.http.out or pipeline is None or len(pipeline.slots) < 2:
             self._send()
-        elif not self._flushes:
-            self._flushes = True
+        elif not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
             self._loop.call_soon(self._send)
 
     def _send(self) -> None:
-        self._flushes = False
+        self._is_flush_scheduled = False
         if self.pipeline is not None:
             self.pipeline.flush()
         out = self.http.out
@@ -81,52 +81,52 @@ class AsyncLink(Link, asyncio.Protocol):
             out.clear()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # Those of uvloop are no subclass.
+        # uvloop's transports do not inherit from `asyncio.Transport`.
         self._transport = cast(asyncio.Transport, transport)
-        self._timer = self._loop.call_later(self.settings.keep_alive, self._look)
+        self._timer = self._loop.call_later(self.settings.keep_alive, self._check_keep_alive)
 
     def data_received(self, data: bytes) -> None:
         self._has_received = True
         try:
             self.http.receive(data)
         except WireError as error:
-            self._break(str(error))
+            self._abort(str(error))
         if self.http.out:
             self._send()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._break(str(exc) if exc else "the node closed the connection")
+        self._abort(str(exc) if exc else "the node closed the connection")
 
-    def _look(self) -> None:
-        """Leaves a node that owes answers and gives no sign of life."""
+    def _check_keep_alive(self) -> None:
+        """Pings a silent node with pending requests, and disconnects if the ping times out."""
         keep_alive = self.settings.keep_alive
-        self._timer = self._loop.call_later(keep_alive, self._look)
+        self._timer = self._loop.call_later(keep_alive, self._check_keep_alive)
         if self._has_received:
             self._has_received = False
         elif self.http.pinged:
-            self._break(f"the node gave no sign of life for {keep_alive} s")
+            self._abort(f"the node did not respond to a ping within {keep_alive} s")
         elif self.pipeline is not None and self.pipeline.slots:
             self.http.ping()
             self._send()
 
-    def _break(self, why: str) -> None:
-        self.end(why)
+    def _abort(self, reason: str) -> None:
+        self.end(reason)
         if self._timer is not None:
             self._timer.cancel()
         if self._transport is not None and not self._loop.is_closed():
             self._transport.abort()
 
     def close(self) -> None:
-        self._break("the client was closed")
+        self._abort("the client was closed")
 
     def abandon(self) -> None:
-        # If the event loop has ended, its connections have, too.
+        # The event loop may already be closed, which also ends its connections.
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self.close)
 
 
 class _Signal(Signal):
-    """Waits without a task: `asyncio.run` cancels all tasks in the end."""
+    """An event that waits without a helper task, which `asyncio.run` would cancel at exit."""
 
     def __init__(self) -> None:
         self._is_set = False
@@ -151,53 +151,53 @@ class _Signal(Signal):
             self._waiting.discard(waiter)
 
 
-class _Lasting(asyncio.Task[T]):
-    """A task that the end of its event loop waits for.
+class _ShieldedTask(asyncio.Task[T]):
+    """A task that delays the shutdown of its event loop.
 
-    `asyncio.run` cancels the remaining tasks when its loop stands still, and then lets them run
-    until all are done. Only that is ignored: a timeout, for example, cancels while the loop runs.
+    `asyncio.run` cancels the remaining tasks while the loop is stopped, and then awaits them. Only
+    that cancellation is deferred. Cancellations from a running loop, such as timeouts, work as
+    usual.
     """
 
     def cancel(self, msg: Any | None = None) -> bool:
         try:
             asyncio.get_running_loop()
         except RuntimeError:
-            self.get_loop().call_later(PATIENCE, super().cancel)
+            self.get_loop().call_later(SHUTDOWN_TIMEOUT, super().cancel)
             return False
         return super().cancel(msg)
 
 
-def _close_late(reaching: Future[socket.socket]) -> None:
+def _close_late(pending_socket: Future[socket.socket]) -> None:
     """Closes a connection that comes after its caller has given up."""
-    if reaching.exception() is None:
-        reaching.result().close()
+    if pending_socket.exception() is None:
+        pending_socket.result().close()
 
 
 async def _socket_to(address: Address, seconds: float) -> socket.socket:
-    """Connects in a thread, which the look-up of the name needs.
+    """Connects in a thread, because DNS resolution blocks.
 
-    It is a thread of its own, as a program's jobs may occupy all those of the event loop, and the
-    end of the process doesn't wait for it.
+    A dedicated daemon thread works even if the loop's executor is full, and never delays exit.
     """
-    reaching: Future[socket.socket] = Future()
-    reaching.set_running_or_notify_cancel()
+    pending_socket: Future[socket.socket] = Future()
+    pending_socket.set_running_or_notify_cancel()
 
-    def reach() -> None:
+    def connect_socket() -> None:
         try:
-            reaching.set_result(addresses.connect(address.host, address.port, seconds))
+            pending_socket.set_result(addresses.connect(address.host, address.port, seconds))
         except Exception as error:
-            reaching.set_exception(error)
+            pending_socket.set_exception(error)
 
-    threading.Thread(target=reach, name="jeton-connect", daemon=True).start()
+    threading.Thread(target=connect_socket, name="jeton-connect", daemon=True).start()
     try:
-        return await asyncio.wrap_future(reaching)
+        return await asyncio.wrap_future(pending_socket)
     except asyncio.CancelledError:
-        reaching.add_done_callback(_close_late)
+        pending_socket.add_done_callback(_close_late)
         raise
 
 
 class AsyncRuntime(Runtime):
-    """The running event loop."""
+    """A runtime backed by the running event loop."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -211,31 +211,34 @@ class AsyncRuntime(Runtime):
     def post(
         self, loop: asyncio.AbstractEventLoop, work: Callable[[], Coroutine[Any, Any, None]]
     ) -> None:
-        # It may end just now: then its connections have, too.
+        # The event loop may already be closed, which also ends its connections.
         with suppress(RuntimeError):
-            loop.call_soon_threadsafe(partial(self.start, work, "jeton-closing", lasting=True))
+            loop.call_soon_threadsafe(partial(self.start, work, "jeton-closing", shielded=True))
 
     def abandon(self) -> None:
-        # Transports belong to an event loop that doesn't run here.
+        # The inherited tasks belong to the parent's event loop.
         self._tasks = set()
 
-    async def _reach(self, address: Address, settings: Settings, deadline: float) -> Link:
+    async def _open_link(self, address: Address, settings: Settings, deadline: float) -> Link:
         loop = asyncio.get_running_loop()
-        shown, left = settings.shown(address), max(0.001, deadline - monotonic())
+        credentials = settings.credentials(address)
+        remaining = max(0.001, deadline - monotonic())
 
         async def connecting() -> AsyncLink:
-            _, made = await loop.create_connection(
-                lambda: AsyncLink(address, settings, shown),
-                sock=await _socket_to(address, left),
-                ssl=shown.context,
-                server_hostname=shown.server_name if shown.context else None,
+            _, link = await loop.create_connection(
+                lambda: AsyncLink(address, settings, credentials),
+                sock=await _socket_to(address, remaining),
+                ssl=credentials.context,
+                server_hostname=credentials.server_name if credentials.context else None,
             )
-            return made
+            return link
 
-        # Older `wait_for` makes a task, which lasting work may still need when the loop ends.
-        work = connecting() if sys.version_info >= (3, 12) else _Lasting(connecting(), loop=loop)
+        # Before Python 3.12, `wait_for` creates a task, which must survive the loop's shutdown.
+        work = (
+            connecting() if sys.version_info >= (3, 12) else _ShieldedTask(connecting(), loop=loop)
+        )
         try:
-            return await asyncio.wait_for(work, left)
+            return await asyncio.wait_for(work, remaining)
         except asyncio.TimeoutError:
             raise NotSent("it did not answer in time") from None
 
@@ -243,10 +246,10 @@ class AsyncRuntime(Runtime):
         return _Signal()
 
     def start(
-        self, work: Callable[[], Coroutine[Any, Any, None]], name: str, *, lasting: bool = False
+        self, work: Callable[[], Coroutine[Any, Any, None]], name: str, *, shielded: bool = False
     ) -> Cancel:
         loop = asyncio.get_running_loop()
-        create = partial(_Lasting, loop=loop) if lasting else loop.create_task
+        create = partial(_ShieldedTask, loop=loop) if shielded else loop.create_task
         task = create(work(), name=name)
         # The event loop itself holds tasks weakly.
         self._tasks.add(task)

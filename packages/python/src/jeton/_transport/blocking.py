@@ -1,16 +1,16 @@
-"""Connections and waiting with threads.
+"""The threaded implementation of the transport.
 
-No thread of the client's own stands between a caller and the socket: a thread that waits for an
-answer reads, and passes the others theirs. When it has its own, it wakes the next one to read.
+There is no reader thread. One waiting caller reads the socket, and dispatches responses to the
+others. Once its own response arrives, it wakes another caller to take over.
 
 ```text
- caller A ─ sends ─ reads ───▶ A's answer, B's answer … ─ goes
+ caller A ─ sends ─ reads ───▶ A's response, B's response … ─ goes
  caller B ─ sends ─ waits ──────────────────▶ woken, has it
  caller C ─ sends ─ waits ─────────────────────────────────▶ woken to read
 ```
 
-A write waits for no reader and the other way round. What other threads send meanwhile, the writing
-thread sends in its next message.
+Reads and writes do not block each other. The writing thread also sends any requests that other
+threads queue in the meantime.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ from time import monotonic, sleep
 from typing import Any, TypeVar
 
 from jeton._transport import addresses
-from jeton._transport.identity import Shown
+from jeton._transport.identity import Credentials
 from jeton._transport.link import Link, Waiter
-from jeton._transport.runtime import PATIENCE, Cancel, Runtime, Signal
+from jeton._transport.runtime import SHUTDOWN_TIMEOUT, Cancel, Runtime, Signal
 from jeton._transport.settings import Address, Settings
 from jeton._wire.codec import WireError
 
 T = TypeVar("T")
 _READ_BYTES = 65_536
-_TEND_EVERY = 4.0
-"""Nodes wait 10 s for the answer to a ping."""
+_IDLE_POLL_INTERVAL = 4.0
+"""Seconds between polls of an idle connection. Nodes wait 10 s for a ping response."""
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
-    """The result of a coroutine whose awaits all have happened when they return."""
+    """Runs a coroutine that never suspends, and returns its result."""
     try:
         work.send(None)
     except StopIteration as done:
@@ -50,32 +50,34 @@ def run(work: Coroutine[Any, Any, T]) -> T:
 
 
 class _Waiter:
-    __slots__ = ("bell", "is_ready")
+    __slots__ = ("is_ready", "wakeup_lock")
 
     def __init__(self) -> None:
         self.is_ready = False
-        self.bell: threading.Lock | None = None
-        """Locked while a thread sleeps on it."""
+        self.wakeup_lock: threading.Lock | None = None
+        """The lock on which the waiting thread blocks."""
 
     def wake(self) -> None:
         self.is_ready = True
-        self.ring()
+        self.unblock()
 
-    def ring(self) -> None:
-        bell, self.bell = self.bell, None
-        if bell is not None:
-            bell.release()
+    def unblock(self) -> None:
+        wakeup_lock = self.wakeup_lock
+        self.wakeup_lock = None
+        if wakeup_lock is not None:
+            wakeup_lock.release()
 
 
 class _Tls:
-    """Encryption without a socket: OpenSSL's state is touched under the link's lock only."""
+    """TLS over memory buffers, so that the link's lock can protect OpenSSL's state."""
 
     def __init__(self, context: ssl.SSLContext, name: str) -> None:
-        self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._in = ssl.MemoryBIO()
+        self._out = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._in, self._out, server_hostname=name)
 
-    def shake_hands(self, sock: socket.socket) -> None:
-        """Agrees on keys."""
+    def handshake(self, sock: socket.socket) -> None:
+        """Performs the TLS handshake."""
         while True:
             try:
                 self._tls.do_handshake()
@@ -92,8 +94,8 @@ class _Tls:
         else:
             self._in.write_eof()
 
-    def opened(self, data: bytes) -> bytes:
-        """Bytes from the node."""
+    def decrypt(self, data: bytes) -> bytes:
+        """Decrypts bytes received from the node."""
         self.feed(data)
         plain = bytearray()
         with suppress(ssl.SSLWantReadError, ssl.SSLZeroReturnError):
@@ -101,48 +103,50 @@ class _Tls:
                 plain += part
         return bytes(plain)
 
-    def sealed(self, data: bytes) -> bytes:
-        """Bytes to the node."""
+    def encrypt(self, data: bytes) -> bytes:
+        """Encrypts bytes to send to the node."""
         if data:
             self._tls.write(data)
         return self._out.read()
 
 
 class BlockingLink(Link):
-    """A connection that its callers read by themselves."""
+    """A connection whose socket is read by the waiting callers."""
 
     def __init__(
-        self, address: Address, settings: Settings, shown: Shown, sock: socket.socket
+        self, address: Address, settings: Settings, credentials: Credentials, sock: socket.socket
     ) -> None:
-        super().__init__(address, settings, shown)
+        super().__init__(address, settings, credentials)
         self.lock = threading.Lock()
         self._in = sock
         self._timeout: float | None = None
         self._pinged_at = 0.0
-        # Timeouts belong to a socket object, and readers change theirs.
+        # Duplicate the socket, so that reads and writes have separate timeouts.
         self._out = sock.dup()
         self._out.settimeout(settings.attempt_timeout)
         self._tls: _Tls | None = None
-        self._reads = threading.Lock()
-        self._writes = threading.Lock()
+        self._read_lock = threading.Lock()
+        self._write_lock = threading.Lock()
         self._sleepers: dict[_Waiter, None] = {}
 
-    def encrypt(self) -> None:
-        """Begins TLS, if it is wanted."""
-        context = self.shown.context
+    def start_tls(self) -> None:
+        """Performs the TLS handshake if TLS is configured."""
+        context = self.credentials.context
         if context is not None:
-            self._tls = _Tls(context, self.shown.server_name)
-            self._tls.shake_hands(self._in)
+            self._tls = _Tls(context, self.credentials.server_name)
+            self._tls.handshake(self._in)
 
     async def start(self, deadline: float) -> None:
         await super().start(deadline)
         if self.is_open:
-            self.begin_tending()
+            self.start_idle_polling()
 
-    def begin_tending(self) -> None:
-        """Answers pings between calls, as long as this connection lasts."""
+    def start_idle_polling(self) -> None:
+        """Starts a thread that responds to pings while the connection is idle."""
         link = weakref.ref(self)
-        threading.Thread(target=_tend, args=(link,), name="jeton-tend", daemon=True).start()
+        threading.Thread(
+            target=_idle_poll_loop, args=(link,), name="jeton-tend", daemon=True
+        ).start()
 
     def waiter(self) -> _Waiter:
         return _Waiter()
@@ -152,50 +156,50 @@ class BlockingLink(Link):
         while not waiter.is_ready and not self.broken:
             if monotonic() >= deadline:
                 return False
-            if self._reads.acquire(blocking=False):
+            if self._read_lock.acquire(blocking=False):
                 try:
                     self._read(waiter, deadline)
                 finally:
-                    self._reads.release()
-                    self._pass_on()
+                    self._read_lock.release()
+                    self._hand_off_reading()
             else:
                 self._sleep(waiter, deadline)
         return waiter.is_ready
 
     def _read(self, waiter: _Waiter, deadline: float) -> None:
-        """Reads for all until this one is woken. With `_reads` held."""
+        """Dispatches responses until `waiter` is ready. The caller must hold `_read_lock`."""
         keep_alive = self.settings.keep_alive
         while not waiter.is_ready and not self.broken:
-            patience = min(deadline - monotonic(), keep_alive)
-            if patience <= 0:
+            read_timeout = min(deadline - monotonic(), keep_alive)
+            if read_timeout <= 0:
                 return
             try:
-                if patience != self._timeout:
-                    self._in.settimeout(patience)
-                    self._timeout = patience
+                if read_timeout != self._timeout:
+                    self._in.settimeout(read_timeout)
+                    self._timeout = read_timeout
                 data = self._in.recv(_READ_BYTES)
             except TimeoutError:
-                if patience == keep_alive and not self._is_alive():
-                    self._hang_up(f"the node gave no sign of life for {keep_alive} s")
+                if read_timeout == keep_alive and not self._try_ping():
+                    self._disconnect(f"the node did not respond to a ping within {keep_alive} s")
             except OSError as error:
-                self._hang_up(str(error))
+                self._disconnect(str(error))
             else:
-                self._take(data)
+                self._process_data(data)
 
-    def _take(self, data: bytes) -> None:
+    def _process_data(self, data: bytes) -> None:
         if not data:
-            self._hang_up("the node closed the connection")
+            self._disconnect("the node closed the connection")
             return
         try:
             with self.lock:
-                self.http.receive(self._tls.opened(data) if self._tls else data)
+                self.http.receive(self._tls.decrypt(data) if self._tls else data)
         except (WireError, ssl.SSLError) as error:
-            self._hang_up(str(error))
+            self._disconnect(str(error))
         if self.http.out:
             self.flush()
 
-    def _is_alive(self) -> bool:
-        """Whether the node may have been silent for want of something to say. Asks it."""
+    def _try_ping(self) -> bool:
+        """Sends a ping. Returns False instead if the previous ping is still unacknowledged."""
         if self.http.pinged:
             return False
         with self.lock:
@@ -204,39 +208,42 @@ class BlockingLink(Link):
         return True
 
     def _sleep(self, waiter: _Waiter, deadline: float) -> None:
-        """Waits until it is woken, or has to read."""
-        bell = threading.Lock()
-        bell.acquire()
+        """Blocks until the response arrives, or this thread must take over reading."""
+        wakeup_lock = threading.Lock()
+        wakeup_lock.acquire()
         with self.lock:
             if waiter.is_ready:
                 return
-            waiter.bell = bell
+            waiter.wakeup_lock = wakeup_lock
             self._sleepers[waiter] = None
         try:
-            # Else the reader has gone before it could see this one.
-            if self._reads.locked():
-                bell.acquire(timeout=max(0.0, deadline - monotonic()))
+            # If the reader has already left, no thread would wake this one.
+            if self._read_lock.locked():
+                wakeup_lock.acquire(timeout=max(0.0, deadline - monotonic()))
         finally:
             with self.lock:
-                waiter.bell = None
+                waiter.wakeup_lock = None
                 self._sleepers.pop(waiter, None)
-            # It may have been woken to read just when its time was over.
-            if not self._reads.locked():
-                self._pass_on()
+            # Hand off reading in case this thread was chosen just as it timed out.
+            if not self._read_lock.locked():
+                self._hand_off_reading()
 
-    def _pass_on(self) -> None:
+    def _hand_off_reading(self) -> None:
         """Wakes a sleeping thread to read, if there is one."""
         if self.broken:
-            self._bury()
+            self._close_sockets()
         if self._sleepers:
             with self.lock:
-                sleeper = next((it for it in self._sleepers if it.bell is not None), None)
+                sleeper = next(
+                    (waiter for waiter in self._sleepers if waiter.wakeup_lock is not None), None
+                )
                 if sleeper is not None:
-                    sleeper.ring()
+                    sleeper.unblock()
 
     def flush(self) -> None:
-        pipeline, http = self.pipeline, self.http
-        while self._writes.acquire(blocking=False):
+        pipeline = self.pipeline
+        http = self.http
+        while self._write_lock.acquire(blocking=False):
             try:
                 with self.lock:
                     if pipeline is not None:
@@ -244,66 +251,66 @@ class BlockingLink(Link):
                     data = bytes(http.out)
                     http.out.clear()
                     if self._tls is not None:
-                        data = self._tls.sealed(data)
+                        data = self._tls.encrypt(data)
                 if data and not self.broken:
                     self._out.sendall(data)
             except (OSError, ssl.SSLError) as error:
-                self._hang_up(str(error))
+                self._disconnect(str(error))
             finally:
-                self._writes.release()
-            # Threads that came meanwhile have left it to this one.
+                self._write_lock.release()
+            # Other threads rely on this thread to send the requests they queued meanwhile.
             if self.broken:
-                self._bury()
+                self._close_sockets()
                 return
             if not http.out and not (pipeline is not None and pipeline.has_more):
                 return
 
-    def tend(self) -> None:
-        """Reads what came while no caller waited: nodes disconnect clients that ignore pings.
+    def poll_idle(self) -> None:
+        """Reads from an idle connection, because nodes disconnect clients that ignore pings.
 
         Sends a ping, too: callers may wait too briefly to notice a silent node.
         """
-        if self.broken or not self._reads.acquire(blocking=False):
+        if self.broken or not self._read_lock.acquire(blocking=False):
             return
         try:
             self._in.settimeout(0)
             self._timeout = 0
             while not self.broken:
-                self._take(self._in.recv(_READ_BYTES))
+                self._process_data(self._in.recv(_READ_BYTES))
         except BlockingIOError:
             keep_alive = self.settings.keep_alive
-            if self._is_alive():
+            if self._try_ping():
                 self._pinged_at = monotonic()
             elif monotonic() - self._pinged_at >= keep_alive:
-                self._hang_up(f"the node gave no sign of life for {keep_alive} s")
+                self._disconnect(f"the node did not respond to a ping within {keep_alive} s")
         except OSError as error:
-            self._hang_up(str(error))
+            self._disconnect(str(error))
         finally:
-            self._reads.release()
-            self._pass_on()
+            self._read_lock.release()
+            self._hand_off_reading()
 
-    def _hang_up(self, why: str) -> None:
+    def _disconnect(self, reason: str) -> None:
         with self.lock:
-            self.end(why)
+            self.end(reason)
         with suppress(OSError):
             self._in.shutdown(socket.SHUT_RDWR)
 
-    def _bury(self) -> None:
+    def _close_sockets(self) -> None:
         """Closes the sockets of an ended connection, once no thread uses them."""
-        if self._reads.acquire(blocking=False):
-            if self._writes.acquire(blocking=False):
+        if self._read_lock.acquire(blocking=False):
+            if self._write_lock.acquire(blocking=False):
                 self._in.close()
                 self._out.close()
-                # Both locks stay: there is nothing to read or write any more.
+                # Both locks stay held, so that no thread uses the closed sockets.
             else:
-                self._reads.release()
+                self._read_lock.release()
 
     def close(self) -> None:
-        self._hang_up("the client was closed")
-        self._bury()
+        self._disconnect("the client was closed")
+        self._close_sockets()
 
     def abandon(self) -> None:
-        # The holder of its locks may be in the other process, too, so none is taken.
+        # Take no locks: after a fork, their holders may exist only in the parent.
         self.broken = "it belongs to another process"
         self._in.close()
         self._out.close()
@@ -324,7 +331,7 @@ class _Signal(Signal):
 
 
 class BlockingRuntime(Runtime):
-    """Threads."""
+    """A runtime backed by threads."""
 
     outlives_fork = True
 
@@ -332,17 +339,23 @@ class BlockingRuntime(Runtime):
         self._links: weakref.WeakSet[BlockingLink] = weakref.WeakSet()
 
     def abandon(self) -> None:
-        links, self._links = self._links, weakref.WeakSet()
+        links = self._links
+        self._links = weakref.WeakSet()
         for link in links:
             link.abandon()
 
-    async def _reach(self, address: Address, settings: Settings, deadline: float) -> Link:
-        shown, left = settings.shown(address), max(0.001, deadline - monotonic())
+    async def _open_link(self, address: Address, settings: Settings, deadline: float) -> Link:
+        credentials = settings.credentials(address)
+        remaining = max(0.001, deadline - monotonic())
         with ExitStack() as on_failure:
-            sock = on_failure.enter_context(addresses.connect(address.host, address.port, left))
-            link = on_failure.enter_context(closing(BlockingLink(address, settings, shown, sock)))
+            sock = on_failure.enter_context(
+                addresses.connect(address.host, address.port, remaining)
+            )
+            link = on_failure.enter_context(
+                closing(BlockingLink(address, settings, credentials, sock))
+            )
             self._links.add(link)
-            link.encrypt()
+            link.start_tls()
             on_failure.pop_all()
         return link
 
@@ -350,42 +363,42 @@ class BlockingRuntime(Runtime):
         return _Signal()
 
     def start(
-        self, work: Callable[[], Coroutine[Any, Any, None]], name: str, *, lasting: bool = False
+        self, work: Callable[[], Coroutine[Any, Any, None]], name: str, *, shielded: bool = False
     ) -> Cancel:
         thread = threading.Thread(target=lambda: run(work()), name=name, daemon=True)
         thread.start()
-        if lasting:
-            _lasting.add(thread)
-            _outlast_worker()
+        if shielded:
+            _shielded_threads.add(thread)
+            _register_worker_finalizer()
         return lambda: None
 
 
-_lasting: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
-_worker_end: Any = None
+_shielded_threads: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
+_worker_finalizer: Any = None
 
 
-def _outlast_worker() -> None:
-    """Has a forked worker of `multiprocessing` wait, too: it ends without `atexit`."""
-    global _worker_end
+def _register_worker_finalizer() -> None:
+    """Registers the shutdown wait in `multiprocessing` workers, which skip `atexit`."""
+    global _worker_finalizer
     from multiprocessing.util import Finalize
 
-    # A new worker forgets what its parent has registered.
-    if _worker_end is None or not _worker_end.still_active():
-        _worker_end = Finalize(None, _finish, exitpriority=0)
+    # A new worker does not inherit its parent's finalizers.
+    if _worker_finalizer is None or not _worker_finalizer.still_active():
+        _worker_finalizer = Finalize(None, _join_shielded_threads, exitpriority=0)
 
 
 @atexit.register
-def _finish() -> None:
-    """Lets lasting work end, as the interpreter would by itself if it had a limit."""
-    end = monotonic() + PATIENCE
-    for thread in list(_lasting):
+def _join_shielded_threads() -> None:
+    """Joins the threads of shielded work, for at most `SHUTDOWN_TIMEOUT`."""
+    end = monotonic() + SHUTDOWN_TIMEOUT
+    for thread in list(_shielded_threads):
         thread.join(max(0.0, end - monotonic()))
 
 
-def _tend(reference: weakref.ref[BlockingLink]) -> None:
+def _idle_poll_loop(reference: weakref.ref[BlockingLink]) -> None:
     while True:
-        sleep(_TEND_EVERY)
+        sleep(_IDLE_POLL_INTERVAL)
         if (link := reference()) is None or link.broken:
             return
-        link.tend()
+        link.poll_idle()
         del link

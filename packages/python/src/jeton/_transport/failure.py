@@ -1,4 +1,4 @@
-"""What comes instead of an answer."""
+"""gRPC failures, and the exceptions of a single attempt."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from jeton._wire.codec import WireError
 
 
 class Code(IntEnum):
-    """The codes of gRPC."""
+    """gRPC status codes."""
 
     OK = 0
     CANCELLED = 1
@@ -37,8 +37,8 @@ class Code(IntEnum):
     UNAUTHENTICATED = 16
 
 
-# What a proxy's answer means, by its HTTP status.
-_HTTP = {
+# Maps the HTTP status of a proxy's response to a gRPC code.
+_CODE_BY_HTTP_STATUS = {
     400: Code.INTERNAL, 401: Code.UNAUTHENTICATED, 403: Code.PERMISSION_DENIED,
     404: Code.UNIMPLEMENTED, **dict.fromkeys((429, 502, 503, 504), Code.UNAVAILABLE),
 }  # fmt: skip
@@ -46,61 +46,67 @@ _HTTP = {
 
 @dataclass(slots=True)
 class Failure:
-    """A failed call, in the server's words."""
+    """A failure as reported by the server."""
 
     code: int
     message: str
     reason: str = "TRANSPORT"
-    """For programs. TRANSPORT: the error has no details of the server, so it arose on the way."""
+    """Machine-readable cause. `TRANSPORT` means that the server sent no error details."""
     retry_after: float | None = None
     not_executed: bool = False
     violations: list[tuple[str, str]] = field(default_factory=list)
     metadata: dict[str, str] = field(default_factory=dict)
 
     @classmethod
-    def of_operation(cls, data: bytes) -> Failure:
-        """Reads a failure of the pipeline."""
-        it = m.Failure.decode(data)
-        after = it.retry_after_ms
+    def from_operation(cls, data: bytes) -> Failure:
+        """Parses the failure of a pipelined operation."""
+        message = m.Failure.decode(data)
+        after = message.retry_after_ms
         return cls(
-            code=it.code,
-            message=it.message,
-            reason=it.reason,
+            code=message.code,
+            message=message.message,
+            reason=message.reason,
             retry_after=None if after is None else after / 1000,
-            not_executed=it.not_executed,
-            violations=[(violation.field, violation.description) for violation in it.violations],
-            metadata=it.metadata,
+            not_executed=message.not_executed,
+            violations=[
+                (violation.field, violation.description) for violation in message.violations
+            ],
+            metadata=message.metadata,
         )
 
     @classmethod
-    def of_headers(cls, headers: Headers) -> Failure | None:
-        """Reads the end of a single call; `None` if it succeeded."""
+    def from_headers(cls, headers: Headers) -> Failure | None:
+        """Parses the trailers of a call. Returns None if the call succeeded."""
         found = dict(headers)
         status = found.get(b"grpc-status")
         if status is None:
             http = found.get(b":status", b"")
-            code: int = _HTTP.get(int(http) if http.isdigit() else 0, Code.UNKNOWN)
-            return cls(code, f"this is no gRPC: HTTP status {http.decode('ascii', 'replace')}")
+            code: int = _CODE_BY_HTTP_STATUS.get(int(http) if http.isdigit() else 0, Code.UNKNOWN)
+            return cls(
+                code, f"the response is not gRPC: HTTP status {http.decode('ascii', 'replace')}"
+            )
         code = int(status) if status.isdigit() else Code.UNKNOWN
         if code == Code.OK:
             return None
-        words = unquote(found.get(b"grpc-message", b"").decode("ascii", "replace"))
-        failure = cls(code, words)
-        # The code and the words are good without them.
+        message = unquote(found.get(b"grpc-message", b"").decode("ascii", "replace"))
+        failure = cls(code, message)
+        # The code and message remain usable if the details are malformed.
         with suppress(WireError, binascii.Error):
             failure._add_details(found.get(b"grpc-status-details-bin", b""))
         return failure
 
     @property
     def is_denial(self) -> bool:
-        """Whether the node doesn't let this client in."""
+        """Whether authentication or authorization failed."""
         return self.code in (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED)
 
     def error(self) -> errors.Error:
-        """As the caller gets it."""
+        """Converts the failure to a public exception."""
         error: errors.Error
         if self.violations:
-            error = errors.InvalidRequest(errors.Violation(*it) for it in self.violations)
+            error = errors.InvalidRequest(
+                errors.Violation(*violation) for violation in self.violations
+            )
         elif self.code == Code.RESOURCE_EXHAUSTED:
             error = errors.Overloaded(self.message)
             error.retry_after = self.retry_after
@@ -121,43 +127,44 @@ class Failure:
                 info = m.ErrorInfo.decode(detail.value)
                 if info.domain != "jeton":
                     continue
-                self.reason, self.metadata = info.reason, info.metadata
+                self.reason = info.reason
+                self.metadata = info.metadata
                 self.not_executed = self.metadata.pop("not_executed", "") == "true"
             elif kind == "google.rpc.RetryInfo":
                 delay = m.RetryInfo.decode(detail.value).retry_delay
                 if delay is not None:
                     self.retry_after = delay.seconds + delay.nanos / 1e9
             elif kind == "google.rpc.BadRequest":
-                for it in m.BadRequest.decode(detail.value).field_violations:
-                    self.violations.append((it.field, it.description))
+                for violation in m.BadRequest.decode(detail.value).field_violations:
+                    self.violations.append((violation.field, violation.description))
 
 
 class CallError(Exception):
-    """One attempt at an operation gave no answer."""
+    """An attempt at an operation failed."""
 
 
 class NotSent(CallError):
-    """The operation never left this client."""
+    """The request was never sent."""
 
 
-class Lost(CallError):
-    """The operation left, and its connection broke."""
+class ConnectionLost(CallError):
+    """The connection broke after the request was sent."""
 
 
 class TimedOut(CallError):
-    """The attempt's time is over."""
+    """The attempt timed out."""
 
     def __init__(self, sent: bool) -> None:
         super().__init__("no answer in time")
         self.sent = sent
 
 
-class Full(CallError):
+class PipelineFull(CallError):
     """Too many operations are outstanding to send one more."""
 
 
-class Failed(CallError):
-    """The cluster reports that it failed."""
+class CallFailed(CallError):
+    """The cluster reported a failure."""
 
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.message)

@@ -1,7 +1,7 @@
-"""The members and the leader that nodes report, and which of them a client may call.
+"""Tracks the node addresses that the client may connect to.
 
-A failure names the leader, and an attacker might forge one. So a hint alone opens no connection:
-its address must be configured, or be a member's in the status of a connected node.
+A leader hint could be forged. The client follows one only if its address is configured, or appears
+in the member list of a connected node.
 """
 
 from __future__ import annotations
@@ -10,24 +10,24 @@ from collections.abc import Iterable
 
 from jeton._transport.settings import ENDPOINTS_MAX, Address, Settings
 
-UNREACHABLE_FOR = 5.0
-"""How long an address that didn't answer is skipped."""
-_ASK_EVERY = 1.0
-"""How often a status is requested because of an unconfirmed address."""
+UNREACHABLE_BACKOFF = 5.0
+"""Seconds for which an unreachable address is skipped."""
+_STATUS_REQUEST_INTERVAL = 1.0
+"""Minimum seconds between status requests that verify an unknown address."""
 
 
 class Hints:
-    """The addresses that one client may call, and those that have just failed to answer."""
+    """The known node addresses, and their recent connection failures."""
 
     def __init__(self, settings: Settings) -> None:
         self._configured = settings.addresses
-        self._learns = settings.members
+        self._discovers_members = settings.members
         self._members: list[Address] = []
-        self._asked = float("-inf")
+        self._status_requested_at = float("-inf")
         self._unreachable: dict[Address, float] = {}
 
     def knows(self, address: Address) -> bool:
-        """Whether it was given to the client, or is a member's by the newest status."""
+        """Returns whether the address is configured, or is listed in the latest status."""
         return address in self._configured or address in self._members
 
     @property
@@ -36,21 +36,27 @@ class Hints:
         return list(dict.fromkeys([*self._configured, *self._members]))
 
     def may_call(self, address: Address, now: float) -> bool:
-        """Whether it is known, and has not just failed to answer."""
+        """Returns whether the address is known and has not failed recently."""
         return self.knows(address) and now >= self._unreachable.get(address, now)
 
     def should_confirm(self, address: Address, now: float) -> bool:
-        """Whether to look for an unknown address in a status. Only now and then: that is a call."""
-        if self.knows(address) or not self._learns or now - self._asked < _ASK_EVERY:
+        """Returns whether to verify an unknown address with a rate-limited status request."""
+        if (
+            self.knows(address)
+            or not self._discovers_members
+            or now - self._status_requested_at < _STATUS_REQUEST_INTERVAL
+        ):
             return False
-        self._asked = now
+        self._status_requested_at = now
         return True
 
-    def name_members(self, addresses: Iterable[Address]) -> None:
-        """Keeps where the members are, in place of what was known of them."""
-        self._members = list(addresses)[:ENDPOINTS_MAX] if self._learns else []
+    def set_members(self, addresses: Iterable[Address]) -> None:
+        """Replaces the list of member addresses."""
+        self._members = list(addresses)[:ENDPOINTS_MAX] if self._discovers_members else []
 
     def unreachable(self, address: Address, now: float) -> None:
-        """That address doesn't answer."""
-        self._unreachable = {it: until for it, until in self._unreachable.items() if now < until}
-        self._unreachable[address] = now + UNREACHABLE_FOR
+        """Marks an address as temporarily unreachable."""
+        self._unreachable = {
+            candidate: until for candidate, until in self._unreachable.items() if now < until
+        }
+        self._unreachable[address] = now + UNREACHABLE_BACKOFF

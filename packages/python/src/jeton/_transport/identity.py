@@ -1,6 +1,6 @@
-"""Which servers a client trusts, and how it authenticates itself.
+"""TLS settings and API keys.
 
-Files are reread for each connection: renewed ones count from the next one on.
+Files are reread for each connection, so renewed credentials need no restart.
 """
 
 from __future__ import annotations
@@ -19,26 +19,26 @@ File = str | os.PathLike[str]
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """How a connection is encrypted and authenticated.
+    """TLS settings for connections to the cluster.
 
-    For everything else give an `ssl.SSLContext` instead.
+    For other options, pass an `ssl.SSLContext` to the client instead.
     """
 
     ca: File | None = None
-    """File of the authorities that nodes' certificates are checked against. None: the system's."""
+    """The CA file that verifies node certificates. Default: the system's CAs."""
     certificate: File | None = None
-    """File of the client's own certificate, with its chain. None: it shows none."""
+    """The file with the client certificate and its chain. Default: no client certificate."""
     key: File | None = None
-    """File of that certificate's key, if it isn't in the same one."""
+    """The private key file, unless the certificate file contains the key."""
     server_name: str | None = None
-    """Name that nodes' certificates must have. None: the host of the address."""
+    """The expected name in node certificates. Default: the host being connected to."""
     or_1_2: bool = False
     """Allows TLS 1.2, for servers without a later version."""
 
     def context(self) -> ssl.SSLContext:
-        """The same for Python's `ssl`.
+        """Returns an `ssl.SSLContext` with these settings.
 
-        Raises `ValueError` that names the file that is wrong.
+        Raises `ValueError`, naming the file, if a file is unreadable or invalid.
         """
         if self.key is not None and self.certificate is None:
             raise ValueError("has a key and no certificate: name both")
@@ -47,8 +47,8 @@ class Tls:
         try:
             context = ssl.create_default_context(cafile=self.ca)
         except ssl.SSLError as error:
-            words = f"{self.ca}: contains no certificate in PEM ({error.reason})"
-            raise ValueError(words) from None
+            message = f"{self.ca}: contains no certificate in PEM ({error.reason})"
+            raise ValueError(message) from None
         context.minimum_version = ssl.TLSVersion.TLSv1_2 if self.or_1_2 else ssl.TLSVersion.TLSv1_3
         context.set_alpn_protocols(["h2"])
         if self.certificate is not None:
@@ -56,21 +56,23 @@ class Tls:
                 context.load_cert_chain(self.certificate, self.key, _no_passphrase)
             except ssl.SSLError as error:
                 files = f"{self.certificate}, {self.key or 'key in it'}"
-                words = f"{files}: are no certificate and its key in PEM ({error.reason})"
-                raise ValueError(words) from None
+                message = f"{files}: are not a certificate and its key in PEM ({error.reason})"
+                raise ValueError(message) from None
         return context
 
     def _files(self) -> list[File]:
         return [file for file in (self.ca, self.certificate, self.key) if file is not None]
 
     def _digest(self) -> bytes:
-        """Of what the files hold now."""
+        """Hashes the current contents of the files, to detect renewals."""
         return b"".join(hashlib.sha256(_read(file)).digest() for file in self._files())
 
 
 def _no_passphrase() -> NoReturn:
-    # Else OpenSSL asks for it at the terminal.
-    raise ValueError("the key is under a passphrase: give an ssl.SSLContext that has loaded it")
+    # Without this callback, OpenSSL would prompt on the terminal.
+    raise ValueError(
+        "the key is protected by a passphrase: pass an ssl.SSLContext that has loaded it"
+    )
 
 
 def _read(file: File) -> bytes:
@@ -80,47 +82,47 @@ def _read(file: File) -> bytes:
         raise ValueError(f"{os.fspath(file)}: {error.strerror}") from None
 
 
-class Shown(NamedTuple):
-    """What one connection is encrypted with, and what its calls show."""
+class Credentials(NamedTuple):
+    """The TLS context and authorization header of one connection."""
 
     context: ssl.SSLContext | None
     server_name: str
-    """What the node's certificate must have."""
+    """The expected name in the node's certificate."""
     authorization: bytes | None
 
 
 class Encryption:
-    """What the next connection is encrypted with."""
+    """Caches a TLS context, and rebuilds it when its files change."""
 
     def __init__(self, tls: Tls | ssl.SSLContext) -> None:
-        """Raises `ValueError` with what is wrong with the files."""
+        """Loads the TLS files. Raises `ValueError` if they are invalid."""
         self._tls = tls if isinstance(tls, Tls) else None
         self.server_name = self._tls.server_name if self._tls else None
         if isinstance(tls, ssl.SSLContext):
             tls.set_alpn_protocols(["h2"])
-            self._made = b"", tls
+            self._cached = b"", tls
         elif isinstance(tls, Tls):
-            self._made = tls._digest(), tls.context()
+            self._cached = tls._digest(), tls.context()
         else:
             raise ValueError("must be True, a jeton.Tls or an ssl.SSLContext")
 
     def context(self) -> ssl.SSLContext:
-        """As the files are now. Raises `ValueError`."""
+        """Returns a context for the current files. Raises `ValueError` if they are invalid."""
         if self._tls is not None:
             digest = self._tls._digest()
-            if digest != self._made[0]:
-                self._made = digest, self._tls.context()
-        return self._made[1]
+            if digest != self._cached[0]:
+                self._cached = digest, self._tls.context()
+        return self._cached[1]
 
 
 class ApiKey:
-    """The key that a client shows. It doesn't print itself."""
+    """An API key, redacted when printed."""
 
     __slots__ = ("_file", "_text")
 
     def __init__(self, text: str | None, file: File | None) -> None:
-        """Raises `ValueError` if there is none that a header can hold."""
-        self._text = _as_pasted(text) if isinstance(text, str) else None
+        """Raises `ValueError` if the key is empty or not a valid header value."""
+        self._text = _normalize_key(text) if isinstance(text, str) else None
         self._file = file
         self.header()
 
@@ -128,27 +130,27 @@ class ApiKey:
         return "ApiKey(…)"
 
     def header(self) -> bytes:
-        """What shows it. Raises `ValueError`."""
+        """Returns the authorization header's value. Raises `ValueError` for an invalid key."""
         text = self._text
         if self._file is not None:
             try:
-                text = _as_pasted(_read(self._file).decode())
+                text = _normalize_key(_read(self._file).decode())
             except UnicodeDecodeError:
                 text = ""
-        if not text or len(text) > _KEY_CHARS_MAX or not all("!" <= it <= "~" for it in text):
+        if not text or len(text) > _KEY_CHARS_MAX or not all("!" <= char <= "~" for char in text):
             where = "" if self._file is None else f"{os.fspath(self._file)}: "
-            raise ValueError(f"{where}has letters that no header can hold, or none")
+            raise ValueError(f"{where}is empty, too long or not printable ASCII")
         return b"Bearer " + text.encode()
 
 
-def _as_pasted(text: str) -> str:
-    """A key as files, variables and headers hold it."""
+def _normalize_key(text: str) -> str:
+    """Strips a byte order mark, whitespace, quotes and a `Bearer` prefix from a key."""
     text = text.removeprefix("\ufeff").strip().strip("\"'`")
     return text[7:].strip() if text[:7].lower() == "bearer " else text
 
 
-def is_near(host: str) -> bool:
-    """Whether nothing leaves this machine on the way there."""
+def is_loopback(host: str) -> bool:
+    """Returns whether the host is `localhost` or a loopback address."""
     try:
         address = ip_address(host)
     except ValueError:

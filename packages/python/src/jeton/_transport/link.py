@@ -1,7 +1,4 @@
-"""A connection to one node, for both kinds of I/O.
-
-`asynchronous` and `blocking` send, receive and wait; all else is here.
-"""
+"""Connection logic shared by the `asynchronous` and `blocking` transports."""
 
 from __future__ import annotations
 
@@ -11,72 +8,84 @@ from contextlib import AbstractContextManager
 from time import monotonic
 from typing import Protocol
 
-from jeton._transport.failure import CallError, Code, Failed, Failure, Lost, NotSent, TimedOut
+from jeton._transport.failure import (
+    CallError,
+    CallFailed,
+    Code,
+    ConnectionLost,
+    Failure,
+    NotSent,
+    TimedOut,
+)
 from jeton._transport.http2 import Connection, Sink
-from jeton._transport.identity import Shown
-from jeton._transport.pipeline import Pipeline, Request, Slot
+from jeton._transport.identity import Credentials
+from jeton._transport.pipeline import PendingOperation, Pipeline, Request
 from jeton._transport.settings import Address, Settings
 from jeton._version import __version__
 from jeton._wire import messages as m
 from jeton._wire.codec import WireError
 
-_STATUS = "/jeton.admin.v1.ClusterService/GetStatus"
-BROKEN = (Code.UNAVAILABLE, Code.CANCELLED, Code.UNKNOWN, Code.INTERNAL)
-"""Codes that were made up on the way if no reason came with them."""
+_STATUS_PATH = "/jeton.admin.v1.ClusterService/GetStatus"
+TRANSPORT_CODES = (Code.UNAVAILABLE, Code.CANCELLED, Code.UNKNOWN, Code.INTERNAL)
+"""Status codes that indicate a transport failure if the server gave no reason."""
 
 
 class Waiter(Protocol):
-    """A caller that waits, once."""
+    """A one-shot notification for a waiting caller."""
 
     def wake(self) -> None:
-        """What is waited for is there."""
+        """Wakes the caller."""
 
 
 class Link(ABC):
     """A connection to one node."""
 
-    def __init__(self, address: Address, settings: Settings, shown: Shown) -> None:
+    def __init__(self, address: Address, settings: Settings, credentials: Credentials) -> None:
         headers = [(b"user-agent", f"jeton-python/{__version__}".encode())]
-        if shown.authorization is not None:
-            headers.append((b"authorization", shown.authorization))
+        if credentials.authorization is not None:
+            headers.append((b"authorization", credentials.authorization))
         if settings.cluster and address not in settings.addresses:
             headers.append((b"jeton-cluster", settings.cluster.hex().encode()))
         self.address = address
         self.settings = settings
-        self.shown = shown
-        self.http = Connection("https" if shown.context else "http", str(address), headers)
+        self.credentials = credentials
+        self.http = Connection("https" if credentials.context else "http", str(address), headers)
         self.pipeline: Pipeline | None = None
-        self.is_met = False
-        """Whether the node was asked for its cluster and members."""
+        self.has_discovered_members = False
+        """Whether the member list has been requested on this connection."""
         self.broken = ""
-        """Why it is over, once it is."""
+        """The reason why the connection closed, or empty while it is open."""
 
     @property
     def is_open(self) -> bool:
-        """Whether operations can still be sent through it."""
+        """Whether the connection accepts new operations."""
         pipeline = self.pipeline
         return (
-            pipeline is not None and pipeline.is_open and not self.broken and not self.http.leaving
+            pipeline is not None
+            and pipeline.is_open
+            and not self.broken
+            and not self.http.goaway_reason
         )
 
     @property
-    def waits(self) -> Failure | None:
-        """The answer of a node that waits for its cluster: it still returns its status."""
+    def not_started(self) -> Failure | None:
+        """The `NOT_STARTED` failure of a node that has no cluster yet, or None."""
         refused = self.pipeline.refused if self.pipeline else None
         return refused if refused and refused.reason == "NOT_STARTED" else None
 
     @property
     def is_outdated(self) -> bool:
-        """Whether another one would show a newer key or certificate."""
+        """Whether the API key or certificate has changed since the connection was opened."""
         try:
-            return self.settings.shown(self.address) != self.shown
+            return self.settings.credentials(self.address) != self.credentials
         except NotSent:
             return False
 
     async def start(self, deadline: float) -> None:
         """Opens the pipeline, and waits until the node has accepted it.
 
-        A stopped process accepts connections, too. Raises `NotSent`.
+        A TCP connection proves nothing, because a paused process also accepts one. Raises
+        `NotSent`, or `CallFailed` if the node rejects the credentials.
         """
         waiter = self.waiter()
         with self.lock:
@@ -85,24 +94,21 @@ class Link(ABC):
         await self.wait(waiter, deadline)
         refused = self.pipeline.refused
         if refused is not None and refused.is_denial:
-            raise Failed(refused)
-        if not self.is_open and self.waits is None:
-            raise NotSent(self.broken or self.pipeline.refused_why())
-        if not self.pipeline.has_begun and self.waits is None:
+            raise CallFailed(refused)
+        if not self.is_open and self.not_started is None:
+            raise NotSent(self.broken or self.pipeline.close_reason())
+        if not self.pipeline.has_begun and self.not_started is None:
             raise NotSent("it did not answer in time")
 
     async def call(self, request: Request, deadline: float) -> bytes:
-        """One attempt at an operation.
-
-        Raises `CallError`: what came instead of an answer.
-        """
+        """Makes one attempt at a pipelined operation. Raises `CallError` on failure."""
         pipeline = self.pipeline
         if pipeline is None or self.broken:
             raise NotSent(self.broken or "the connection is not open")
-        if not pipeline.is_open and self.waits is not None:
-            raise Failed(self.waits)
+        if not pipeline.is_open and self.not_started is not None:
+            raise CallFailed(self.not_started)
         waiter = self.waiter()
-        slot = Slot(request, deadline, waiter.wake)
+        slot = PendingOperation(request, deadline, waiter.wake)
         with self.lock:
             pipeline.submit(slot)
         try:
@@ -111,74 +117,71 @@ class Link(ABC):
                 await self.wait(waiter, deadline)
         finally:
             pipeline.drop(slot)
-        answer = slot.answer
-        if answer is None:
+        response = slot.answer
+        if response is None:
             raise TimedOut(sent=slot.sent > 0)
-        if isinstance(answer, CallError):
-            raise answer
-        return answer
+        if isinstance(response, CallError):
+            raise response
+        return response
 
-    async def ask(self, path: str, message: bytes, deadline: float) -> bytes:
-        """A call of its own, with one question and one answer.
-
-        Raises `CallError`.
-        """
+    async def call_unary(self, path: str, message: bytes, deadline: float) -> bytes:
+        """Makes a unary call on its own stream. Raises `CallError` on failure."""
         call = Call(self, path, message, deadline - monotonic())
         try:
-            answer = await call.next(deadline)
-        except Failed as error:
+            response = await call.next(deadline)
+        except CallFailed as error:
             failure = error.failure
-            if failure.reason == "TRANSPORT" and failure.code in BROKEN:
-                raise Lost(failure.message) from None
+            if failure.reason == "TRANSPORT" and failure.code in TRANSPORT_CODES:
+                raise ConnectionLost(failure.message) from None
             raise
         finally:
             call.cancel()
-        if answer is None:
-            raise Lost("the call ended without an answer")
-        return answer
+        if response is None:
+            raise ConnectionLost("the call ended without an answer")
+        return response
 
     async def status(self, deadline: float) -> m.GetStatusResponse:
-        """What the node reports of itself and its cluster. Raises `CallError`."""
+        """Returns the node's cluster status. Raises `CallError` on failure."""
         try:
-            return m.GetStatusResponse.decode(await self.ask(_STATUS, b"", deadline))
+            return m.GetStatusResponse.decode(await self.call_unary(_STATUS_PATH, b"", deadline))
         except WireError as error:
-            raise Lost(str(error)) from None
+            raise ConnectionLost(str(error)) from None
 
-    def end(self, why: str) -> None:
-        """Ends all calls on the connection. With `lock` held."""
+    def end(self, reason: str) -> None:
+        """Fails all calls on the connection. The caller must hold `lock`."""
         if not self.broken:
-            self.broken = why
-            self.http.close(Failure(Code.UNAVAILABLE, why))
+            self.broken = reason
+            self.http.close(Failure(Code.UNAVAILABLE, reason))
 
     lock: AbstractContextManager[object]
-    """Held while the protocol's state is touched."""
+    """Protects the protocol state."""
 
     @abstractmethod
     def waiter(self) -> Waiter:
-        """A caller that is about to wait."""
+        """Creates a waiter for use with `wait`."""
 
     @abstractmethod
     async def wait(self, waiter: Waiter, deadline: float) -> bool:
-        """Waits until they are woken. False: the deadline came first."""
+        """Waits until `waiter` is woken. Returns False on timeout."""
 
     @abstractmethod
     def flush(self) -> None:
-        """Sends what is to be sent."""
+        """Writes queued data to the socket."""
 
     @abstractmethod
     def close(self) -> None:
-        """Ends the connection."""
+        """Closes the connection."""
 
     @abstractmethod
     def abandon(self) -> None:
-        """Drops a connection whose user is gone, or in another process. Any thread may do it."""
+        """Drops a connection after garbage collection or a fork. Safe to call from any thread."""
 
 
 class Call(Sink):
     """A call with a stream of its own."""
 
     def __init__(self, link: Link, path: str, message: bytes, timeout: float | None = None) -> None:
-        """Begins it. With a `timeout` this is the only request; without one, more may follow."""
+        """Sends the first message. With a `timeout`, also half-closes the stream."""
         self._link = link
         self._messages: deque[bytes] = deque()
         self._has_ended = False
@@ -201,16 +204,16 @@ class Call(Sink):
         self._link.flush()
 
     def cancel(self) -> None:
-        """Ends it, if it hasn't ended."""
+        """Cancels the call if it is still running."""
         with self._link.lock:
             self._link.http.cancel(self._stream)
         if not self._link.broken:
             self._link.flush()
 
     async def next(self, deadline: float) -> bytes | None:
-        """The next message; `None`: that was all.
+        """Returns the next message, or None at the end of the stream.
 
-        Raises `Failed` if the call ended with a failure, and `TimedOut`.
+        Raises `CallFailed` if the call failed, and `TimedOut` at the deadline.
         """
         while True:
             waiter = self._link.waiter()
@@ -219,23 +222,25 @@ class Call(Sink):
                     return self._messages.popleft()
                 if self._has_ended:
                     if self._failure is not None:
-                        raise Failed(self._failure)
+                        raise CallFailed(self._failure)
                     return None
                 self._waiter = waiter
             if not await self._link.wait(waiter, deadline):
                 raise TimedOut(sent=True)
 
     def _wake(self) -> None:
-        waiter, self._waiter = self._waiter, None
+        waiter = self._waiter
+        self._waiter = None
         if waiter is not None:
             waiter.wake()
 
     def received(self, message: bytes) -> None:
-        """Keeps a message until it is asked for."""
+        """Queues a message for `next`."""
         self._messages.append(message)
         self._wake()
 
     def ended(self, failure: Failure | None) -> None:
-        """Nothing more will come."""
-        self._has_ended, self._failure = True, failure
+        """Records the end of the stream, and wakes the reader."""
+        self._has_ended = True
+        self._failure = failure
         self._wake()

@@ -1,11 +1,10 @@
-"""Many operations on one stream, answered in any order.
+"""Multiplexes operations on one stream. Responses arrive in any order.
 
-No operation waits for others: the I/O calls `flush` when the stream can take something, and sends
-all that is there by then in one message. Age and time left are written into an operation when it
-leaves, so that waiting here counts.
+Batching adds no delay: `flush` sends all queued operations as soon as the stream is writable. An
+operation's age and timeout are encoded at that moment, so they include the time in the queue.
 
-A message that a node refuses ends the stream for all its operations. So one that no node accepts is
-never sent; and if the stream ends over the size of a message, only the largest operation fails: the
+An oversized message fails the whole stream. Operations that exceed `OPERATION_BYTES_MAX` are
+therefore rejected locally. If a node has a lower limit, only the largest operation fails, and the
 others are resent.
 """
 
@@ -17,23 +16,32 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from time import monotonic
 
-from jeton._transport.failure import CallError, Code, Failed, Failure, Full, Lost, NotSent
+from jeton._transport.failure import (
+    CallError,
+    CallFailed,
+    Code,
+    ConnectionLost,
+    Failure,
+    NotSent,
+    PipelineFull,
+)
 from jeton._transport.http2 import Connection, Sink
 from jeton._wire.codec import WireError, fields, varint
 
 PATH = "/jeton.v1.PipelineService/Pipeline"
 OUTSTANDING_MAX = 65_536
-"""Operations of one connection that may wait for their answers at once."""
+"""Maximum number of in-flight operations per connection."""
 OPERATIONS_MAX = 1_024
-"""Operations of one message."""
+"""Maximum number of operations per message."""
 MESSAGE_BYTES = 64 * 1024
-"""A message takes no more operations once it has so many bytes."""
+"""The size in bytes at which a batch is considered full."""
 OPERATION_BYTES_MAX = 4 * 1024 * 1024 - 1024
-"""Larger than the largest message that nodes accept by default."""
-_TAKEN_BYTES = 128 * 1024
-"""Every node takes messages of so many bytes."""
-_TAG, _FAILURE = b"\x08", b"\x12"
-"""What these fields of a result begin with."""
+"""Maximum size of an operation. It exceeds the nodes' default message limit."""
+_ALWAYS_ACCEPTED_BYTES = 128 * 1024
+"""A message size that every node accepts, whatever its configuration."""
+_TAG = b"\x08"
+_FAILURE = b"\x12"
+"""Protobuf keys of the `tag` and `failure` fields of a result."""
 
 
 def _trace_parent() -> bytes:
@@ -52,23 +60,23 @@ def _trace_parent() -> bytes:
 
 @dataclass(slots=True, eq=False, repr=False)
 class Request:
-    """What is asked, the same over all attempts."""
+    """The parts of a request that all its attempts share."""
 
     key: bytes
-    """What its field begins with in the messages of the pipeline."""
+    """The protobuf key of the operation's field in pipeline messages."""
     head: bytes
     """The message's first field: the tenant."""
     name: bytes | None
-    """The 16 bytes of its name, if it has one."""
+    """The 16-byte request ID, or None for a read."""
     rest: bytes | Callable[[], bytes]
-    """All fields behind its name; made anew for each attempt if they change with time."""
+    """The fields after the request ID, or a function that encodes them for each attempt."""
     first: float = field(default_factory=monotonic)
-    """When it was first tried: its age counts from here."""
+    """Monotonic time of the first attempt, from which the request's age is measured."""
     parent: bytes = field(default_factory=_trace_parent)
     """The caller's span, as a field of the operation."""
 
     def encode(self, now: float) -> bytes:
-        """The message, as old as it is now."""
+        """Encodes the request with its age at `now`."""
         rest = self.rest if isinstance(self.rest, bytes) else self.rest()
         if self.name is None:
             return self.head + rest
@@ -80,16 +88,16 @@ class Request:
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Slot:
-    """An operation that waits for its answer."""
+class PendingOperation:
+    """An operation that waits for its response."""
 
     request: Request
     deadline: float
     wake: Callable[[], None]
-    """Called once, when the answer is there."""
+    """Called once, when the response arrives."""
     tag: int = 0
     sent: int = 0
-    """Its bytes, once it has left."""
+    """The encoded size in bytes, or 0 until the operation is sent."""
     answer: bytes | CallError | None = None
 
 
@@ -98,55 +106,55 @@ class Pipeline(Sink):
 
     def __init__(self, http: Connection, accepted: Callable[[], None]) -> None:
         self._http = http
-        self._accepted = accepted
-        self._queue: deque[Slot] = deque()
-        self._next = 1
-        self.slots: dict[int, Slot] = {}
-        """What waits for an answer, by its tag."""
+        self._on_started = accepted
+        self._queue: deque[PendingOperation] = deque()
+        self._next_tag = 1
+        self.slots: dict[int, PendingOperation] = {}
+        """In-flight operations by tag."""
         self.refused: Failure | None = None
-        """Why the stream is over, in the node's words."""
+        """The failure that ended the stream, if any."""
         self.is_open = True
         self.has_begun = False
         self._stream = http.open(PATH, self)
 
-    def submit(self, slot: Slot) -> None:
+    def submit(self, slot: PendingOperation) -> None:
         """Queues an operation.
 
         Raises `CallError` if it can't be sent.
         """
         if not self.is_open:
-            raise NotSent(self.refused_why())
+            raise NotSent(self.close_reason())
         if len(self.slots) >= OUTSTANDING_MAX:
-            raise Full(f"{OUTSTANDING_MAX} operations are outstanding on this client")
-        slot.tag = self._next
-        self._next += 1
+            raise PipelineFull(f"{OUTSTANDING_MAX} operations are outstanding on this client")
+        slot.tag = self._next_tag
+        self._next_tag += 1
         self.slots[slot.tag] = slot
         self._queue.append(slot)
 
-    def drop(self, slot: Slot) -> None:
-        """No caller waits for this one any more."""
+    def drop(self, slot: PendingOperation) -> None:
+        """Forgets an operation whose caller has stopped waiting."""
         self.slots.pop(slot.tag, None)
 
     @property
     def has_more(self) -> bool:
-        """Whether something waits that can be sent."""
+        """Whether operations are queued and the stream is writable."""
         return bool(self._queue) and self.is_open and not self._stream.pending
 
     def flush(self) -> None:
-        """Sends what waits, unless the node has no room."""
+        """Sends queued operations until flow control blocks the stream."""
         while self.has_more:
             now = monotonic()
             operations: list[bytes] = []
             size = 0
             while self._queue and len(operations) < OPERATIONS_MAX and size < MESSAGE_BYTES:
                 slot = self._queue.popleft()
-                # Its caller has gone, or is about to find out that its time is over.
+                # Skip operations that were cancelled or have timed out.
                 if slot.tag not in self.slots or slot.deadline <= now:
                     continue
                 operation = self._encode(slot, now)
                 if len(operation) > OPERATION_BYTES_MAX:
-                    words = f"the request has {len(operation)} bytes: no node takes so many"
-                    self._settle(slot, _too_large(Code.INVALID_ARGUMENT, words))
+                    message = f"the request has {len(operation)} bytes: too large for any node"
+                    self._complete(slot, _too_large(Code.INVALID_ARGUMENT, message))
                     continue
                 slot.sent = len(operation)
                 size += slot.sent
@@ -155,74 +163,76 @@ class Pipeline(Sink):
                 self._http.send(self._stream, b"".join(operations))
 
     @staticmethod
-    def _encode(slot: Slot, now: float) -> bytes:
+    def _encode(slot: PendingOperation, now: float) -> bytes:
         request = slot.request
         body = request.encode(now)
-        left = max(1, int((slot.deadline - now) * 1000))
+        remaining = max(1, int((slot.deadline - now) * 1000))
         head = b"\x08%b\x10%b%b%b%b" % (
             varint(slot.tag),
-            varint(left),
+            varint(remaining),
             request.parent,
             request.key,
             varint(len(body)),
         )
         return b"\x0a%b%b%b" % (varint(len(head) + len(body)), head, body)
 
-    def _settle(self, slot: Slot, answer: bytes | CallError) -> None:
+    def _complete(self, slot: PendingOperation, response: bytes | CallError) -> None:
         if self.slots.pop(slot.tag, None) is not None:
-            slot.answer = answer
+            slot.answer = response
             slot.wake()
 
     def began(self) -> None:
-        """The node has accepted the stream."""
+        """Called when the node accepts the stream."""
         self.has_begun = True
-        self._accepted()
+        self._on_started()
 
     def received(self, message: bytes) -> None:
-        """Passes every answer to its caller."""
+        """Passes every response to its caller."""
         for key, result in fields(message):
             if key == 10:
-                self._answer(result)
+                self._dispatch_result(result)
 
-    def _answer(self, result: bytes) -> None:
+    def _dispatch_result(self, result: bytes) -> None:
         parts = {varint(key): value for key, value in fields(result)}
         slot = self.slots.get(parts.get(_TAG, 0))
         if slot is None:
             return
         if _FAILURE in parts:
-            self._settle(slot, Failed(Failure.of_operation(parts[_FAILURE])))
+            self._complete(slot, CallFailed(Failure.from_operation(parts[_FAILURE])))
         elif slot.request.key in parts:
-            self._settle(slot, parts[slot.request.key])
+            self._complete(slot, parts[slot.request.key])
         else:
-            raise WireError("an answer is of another kind than the question")
+            raise WireError("the response type does not match the request")
 
     def writable(self) -> None:
-        """The node has room again."""
+        """Resumes sending after a window update."""
         self.flush()
 
     def ended(self, failure: Failure | None) -> None:
-        """Answers all that is outstanding with "lost" or "not sent", and takes nothing more."""
+        """Closes the pipeline, and fails all in-flight operations."""
         self.is_open = False
         self.refused = failure
-        why = self.refused_why()
+        reason = self.close_reason()
         slots = list(self.slots.values())
         is_size = failure is not None and failure.code == Code.OUT_OF_RANGE
-        largest = max((slot.sent for slot in slots if slot.sent > _TAKEN_BYTES), default=0)
+        largest = max(
+            (slot.sent for slot in slots if slot.sent > _ALWAYS_ACCEPTED_BYTES), default=0
+        )
         for slot in slots:
             if not slot.sent:
-                self._settle(slot, NotSent(why))
+                self._complete(slot, NotSent(reason))
             elif is_size and slot.sent == largest:
-                words = f"it is larger than a node takes: {why}"
-                self._settle(slot, _too_large(Code.OUT_OF_RANGE, words))
+                message = f"the request exceeds the node's size limit: {reason}"
+                self._complete(slot, _too_large(Code.OUT_OF_RANGE, message))
             else:
-                self._settle(slot, Lost(why))
+                self._complete(slot, ConnectionLost(reason))
         self._queue.clear()
-        self._accepted()
+        self._on_started()
 
-    def refused_why(self) -> str:
-        """Why it is over, in words."""
+    def close_reason(self) -> str:
+        """Returns a description of why the stream ended."""
         return self.refused.message if self.refused else "the node ended the stream"
 
 
-def _too_large(code: Code, words: str) -> Failed:
-    return Failed(Failure(code, words, "TOO_LARGE", not_executed=True))
+def _too_large(code: Code, message: str) -> CallFailed:
+    return CallFailed(Failure(code, message, "TOO_LARGE", not_executed=True))

@@ -1,20 +1,15 @@
-"""What may be repeated, when, and which error to return in the end.
+"""The retry policy: which failures are retried, with what backoff, and the final error.
 
-| what came | again? | may it have happened? |
-|---|---|---|
-| never sent, or the cluster reports `not_executed` | yes | no |
-| connection broke, or the attempt's time is over | yes, under the same name | yes |
-| `UNAVAILABLE`, `DEADLINE_EXCEEDED`, `CANCELLED` | the same | yes |
-| the family's rotation limit | after an attempt that may have happened | – |
-| one of these, and it names a leader | at once, there | the same |
-| anything else | no | as before; yes if it is `INTERNAL` |
+* A request that was never sent, or is reported as `not_executed`, had no effect.
+* Broken connections, timeouts, overload, `UNAVAILABLE` and `CANCELLED` are retried with the same
+  request ID. Unless the first rule applies, their outcome is unknown.
+* A family's rotation limit is retried only after an attempt with an unknown outcome.
+* Other failures are final. `INTERNAL` makes the outcome unknown.
 
-Once an attempt may have happened, no later failure takes that back: only an answer settles it.
+An unknown outcome stays unknown until a response arrives.
 
-Pauses are random below a bound that doubles, so that many clients of one failed node don't return
-together. A pause that the cluster names is kept. It is meant for retries at the same node, so the
-first call to a leader that a failure names has none; before further ones there is one, since two
-nodes may name each other.
+Backoff is exponential with jitter, and respects the cluster's retry delay. The first redirect to a
+leader skips the backoff. Later redirects do not, because two nodes may point to each other.
 """
 
 from __future__ import annotations
@@ -23,140 +18,151 @@ import random
 from dataclasses import dataclass
 
 from jeton import errors
-from jeton._transport.failure import CallError, Code, Failed, Failure, Full, Lost, TimedOut
+from jeton._transport.failure import (
+    CallError,
+    CallFailed,
+    Code,
+    ConnectionLost,
+    Failure,
+    PipelineFull,
+    TimedOut,
+)
 
-HOPS_MAX = 3
-"""How often one operation goes where a failure pointed."""
-_PAUSE_FIRST = 0.01
-_PAUSE_MAX = 0.2
-_LAST_TRY = 0.05
-"""What an attempt needs at least, if the cluster has answered one before it."""
-_PASSING = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
+REDIRECTS_MAX = 3
+"""Maximum number of leader redirects per operation."""
+_BACKOFF_INITIAL = 0.01
+_BACKOFF_MAX = 0.2
+_ATTEMPT_TIME_MIN = 0.05
+"""Minimum seconds that must remain for a retry after the cluster has reported a failure."""
+_TRANSIENT_CODES = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
 
 
-def is_local(error: CallError) -> bool:
-    """Whether another node may do better."""
-    if isinstance(error, Failed):
-        return error.failure.code in _PASSING
-    return not isinstance(error, Full)
+def is_node_specific(error: CallError) -> bool:
+    """Returns whether the request might succeed on another node."""
+    if isinstance(error, CallFailed):
+        return error.failure.code in _TRANSIENT_CODES
+    return not isinstance(error, PipelineFull)
 
 
 @dataclass(slots=True)
-class Again:
-    """Try again."""
+class RetryDecision:
+    """The decision to retry."""
 
-    pause: float
-    """Seconds to wait first."""
+    backoff: float
+    """Seconds to wait before the next attempt."""
     leader: str | None = None
-    """The leader's address in the failure: call it if that is allowed."""
+    """The leader address that the failure reported. It is not verified yet."""
 
 
 class Retry:
-    """The attempts at one operation so far."""
+    """The retry state of one operation."""
 
-    def __init__(self, named: bool, deadline: float, pace: float) -> None:
-        self._named = named
+    def __init__(self, is_write: bool, deadline: float, attempt_timeout: float) -> None:
+        self._is_write = is_write
         self.deadline = deadline
-        self._pace = pace
+        self._attempt_timeout = attempt_timeout
         self._attempts = 0
         self._timeouts = 0
-        """Attempts that took all their time."""
-        self._end = deadline
-        """When the latest attempt has to end."""
-        self._hops = 0
-        self._reached = False
-        self._unknown = False
-        self._said = ""
-        """The cluster's last answer."""
-        self._before = ""
-        """What the attempt before ended with."""
+        """The number of attempts that timed out."""
+        self._attempt_deadline = deadline
+        """The deadline of the current attempt."""
+        self._redirects = 0
+        self._has_reached_node = False
+        self._is_outcome_unknown = False
+        self._cluster_message = ""
+        """The message of the cluster's latest failure."""
+        self._previous_error = ""
+        """The error message of the previous attempt."""
 
     def begin(self, now: float) -> float:
-        """Begins an attempt; returns when it ends.
+        """Starts an attempt, and returns its deadline.
 
-        Only after attempts that took all their time it gets more: after quick failures a silent
-        node must not get the time in which another one would answer.
+        The attempt timeout doubles only after timeouts. If fast failures also raised it, one
+        unresponsive node could use up the whole deadline.
         """
         self._attempts += 1
-        self._end = min(now + self._pace * (1 << min(self._timeouts, 16)), self.deadline)
-        return self._end
+        self._attempt_deadline = min(
+            now + self._attempt_timeout * (1 << min(self._timeouts, 16)), self.deadline
+        )
+        return self._attempt_deadline
 
-    def hop(self, pause: float) -> float:
-        """The next attempt goes where the failure pointed. Returns the pause before it."""
-        self._hops += 1
-        return pause if self._hops > 1 else 0.0
+    def redirect(self, backoff: float) -> float:
+        """Counts a redirect to the leader, and returns the backoff before it."""
+        self._redirects += 1
+        return backoff if self._redirects > 1 else 0.0
 
-    def judge(self, error: CallError, now: float) -> Again:
-        """What to do after an attempt that ended `now`.
-
-        Raises `errors.Error` if it is over.
-        """
-        # A node reports that the time is over a little before the attempt has to end.
-        is_late = isinstance(error, Failed) and error.failure.code == Code.DEADLINE_EXCEEDED
-        # Timers may be early, too.
-        self._timeouts += is_late or isinstance(error, TimedOut) or now >= self._end
-        if isinstance(error, Failed):
-            return self._judge_failure(error.failure, now)
-        if isinstance(error, Full) and not self._unknown:
+    def decide(self, error: CallError, now: float) -> RetryDecision:
+        """Decides how to retry a failed attempt. Raises `errors.Error` if the failure is final."""
+        # A node reports a timeout slightly before the attempt's deadline.
+        is_late = isinstance(error, CallFailed) and error.failure.code == Code.DEADLINE_EXCEEDED
+        # A timer can also fire slightly early.
+        self._timeouts += is_late or isinstance(error, TimedOut) or now >= self._attempt_deadline
+        if isinstance(error, CallFailed):
+            return self._decide_on_failure(error.failure, now)
+        if isinstance(error, PipelineFull) and not self._is_outcome_unknown:
             raise errors.Overloaded(f"{error}: wait for some, or use another client")
         if isinstance(error, TimedOut):
-            self._reached = True
-        if isinstance(error, Lost) or (isinstance(error, TimedOut) and error.sent):
-            self._may_have_happened()
-        return self._again(0.0, str(error), now)
+            self._has_reached_node = True
+        if isinstance(error, ConnectionLost) or (isinstance(error, TimedOut) and error.sent):
+            self._mark_outcome_unknown()
+        return self._back_off(0.0, str(error), now)
 
-    def _judge_failure(self, failure: Failure, now: float) -> Again:
-        self._reached = True
-        is_passing = failure.code in _PASSING
+    def _decide_on_failure(self, failure: Failure, now: float) -> RetryDecision:
+        self._has_reached_node = True
+        is_transient = failure.code in _TRANSIENT_CODES
         is_limit = failure.reason == "RATE_LIMITED"
         is_load = failure.code == Code.RESOURCE_EXHAUSTED and not is_limit
-        if not failure.not_executed and (is_passing or is_load or failure.code == Code.INTERNAL):
-            self._may_have_happened()
-        if not (is_passing or is_load or (is_limit and self._unknown)):
+        if not failure.not_executed and (is_transient or is_load or failure.code == Code.INTERNAL):
+            self._mark_outcome_unknown()
+        if not (is_transient or is_load or (is_limit and self._is_outcome_unknown)):
             error = failure.error()
-            # What an earlier attempt did is not known: a plain "nothing happened" would lie.
-            error.outcome_known = not self._unknown
+            # An earlier attempt may have taken effect, even though this one did not.
+            error.outcome_known = not self._is_outcome_unknown
             raise error
-        self._said = failure.message
-        hint = failure.metadata.get("leader") if is_passing and self._hops < HOPS_MAX else None
+        self._cluster_message = failure.message
+        hint = (
+            failure.metadata.get("leader")
+            if is_transient and self._redirects < REDIRECTS_MAX
+            else None
+        )
         try:
-            again = self._again(failure.retry_after or 0.0, failure.message, now)
+            decision = self._back_off(failure.retry_after or 0.0, failure.message, now)
         except errors.Error:
-            # There is no time for the pause, but the way to a leader has none.
-            if not hint or self._hops or now >= self.deadline:
+            # No time remains for a backoff, but the first redirect needs none.
+            if not hint or self._redirects or now >= self.deadline:
                 raise
-            again = Again(max(0.0, self.deadline - now))
-        again.leader = hint
-        return again
+            decision = RetryDecision(max(0.0, self.deadline - now))
+        decision.leader = hint
+        return decision
 
-    def _again(self, at_least: float, why: str, now: float) -> Again:
-        bound = _PAUSE_FIRST * (1 << min(max(self._attempts - 1, 0), 16))
-        pause = at_least + random.uniform(0, min(bound, _PAUSE_MAX))
-        # The cluster's answer is worth more than a last attempt without time.
-        spare = _LAST_TRY if self._said and not self._unknown else 0.0
-        if now + pause + spare < self.deadline:
-            self._before = why
-            return Again(pause)
-        # A last attempt that was too short for an answer hides none that came before.
-        before = self._said or self._before
-        if before and before != why:
-            why = f"{why}; before it: {before}"
-        raise self.over(why)
+    def _back_off(self, at_least: float, reason: str, now: float) -> RetryDecision:
+        bound = _BACKOFF_INITIAL * (1 << min(max(self._attempts - 1, 0), 16))
+        backoff = at_least + random.uniform(0, min(bound, _BACKOFF_MAX))
+        # Prefer the cluster's definite failure to a final attempt that would time out.
+        spare = _ATTEMPT_TIME_MIN if self._cluster_message and not self._is_outcome_unknown else 0.0
+        if now + backoff + spare < self.deadline:
+            self._previous_error = reason
+            return RetryDecision(backoff)
+        # Include the previous error, in case the last attempt merely ran out of time.
+        before = self._cluster_message or self._previous_error
+        if before and before != reason:
+            reason = f"{reason}; before it: {before}"
+        raise self.final_error(reason)
 
-    def over(self, why: str) -> errors.Error:
-        """The caller's error if there is no further attempt."""
-        if not self._reached:
-            return errors.Unavailable(f"no node can be reached: {why}")
+    def final_error(self, reason: str) -> errors.Error:
+        """Returns the error to raise when no further attempt is possible."""
+        if not self._has_reached_node:
+            return errors.Unavailable(f"no node can be reached: {reason}")
         tries = f"{self._attempts} attempt{'s' if self._attempts > 1 else ''}"
         outcome = (
             "whether it happened is unknown: repeat it, with the same request_id if it has one"
-            if self._unknown
+            if self._is_outcome_unknown
             else "it did not happen"
         )
-        error = errors.DeadlineExceeded(f"the deadline passed after {tries} ({why}); {outcome}")
-        error.outcome_known = not self._unknown
+        error = errors.DeadlineExceeded(f"the deadline passed after {tries} ({reason}); {outcome}")
+        error.outcome_known = not self._is_outcome_unknown
         return error
 
-    def _may_have_happened(self) -> None:
-        self._reached = True
-        self._unknown = self._unknown or self._named
+    def _mark_outcome_unknown(self) -> None:
+        self._has_reached_node = True
+        self._is_outcome_unknown = self._is_outcome_unknown or self._is_write

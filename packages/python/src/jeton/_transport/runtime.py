@@ -1,8 +1,8 @@
-"""What the client needs of the system: time, connections, and background work.
+"""An abstraction over asyncio and threads for connecting, waiting and background work.
 
-All logic is written once, as coroutines over a `Runtime`. With the one of `asynchronous` they wait
-as any coroutine of asyncio does. With that of `blocking`, each awaited call blocks until it is
-done, so they run to their end in one go, and `blocking.run` gives their result.
+All client logic is written once, as coroutines over a `Runtime`. The asyncio runtime suspends them
+as usual. The blocking runtime blocks in each awaited call, so `blocking.run` can complete a
+coroutine in one step.
 """
 
 from __future__ import annotations
@@ -18,40 +18,39 @@ from jeton._transport.failure import NotSent
 from jeton._transport.link import Link
 from jeton._transport.settings import Address, Settings
 
-PATIENCE = 60.0
-"""How long the end of an event loop, a client or a process waits for work that has to be finished.
-"""
+SHUTDOWN_TIMEOUT = 60.0
+"""Seconds for which a closing event loop, client or process waits for shielded work."""
 Cancel = Callable[[], object]
-"""Ends work where it waits. Threads can't be ended: their work looks whether it is still wanted."""
+"""Cancels a task. It has no effect on threads, which must check for shutdown themselves."""
 
 
 class Signal(ABC):
-    """A flag that some wait for."""
+    """An event flag, like `threading.Event`."""
 
     @abstractmethod
     def set(self) -> None:
-        """Raises it, and wakes all waiting callers."""
+        """Sets the flag, and wakes all waiters."""
 
     @abstractmethod
     def clear(self) -> None:
-        """Lowers it."""
+        """Clears the flag."""
 
     @abstractmethod
     async def wait(self, seconds: float) -> bool:
-        """Waits until it is raised. False: it wasn't in time."""
+        """Waits until the flag is set. Returns False on timeout."""
 
 
 class Mutex:
-    """A lock that may be held while its holder waits."""
+    """A lock that can be held across an `await`."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._lock = threading.Lock()
         self._released = runtime.signal()
 
     async def acquire(self, deadline: float) -> bool:
-        """Takes it. False: others held it until the deadline."""
+        """Acquires the lock. Returns False on timeout."""
         while True:
-            # Lowered before the attempt, so that no release after the attempt is missed.
+            # Clear the signal first, so that a release after the attempt is not missed.
             self._released.clear()
             if self._lock.acquire(blocking=False):
                 return True
@@ -59,7 +58,7 @@ class Mutex:
                 return False
 
     def release(self) -> None:
-        """Gives it back."""
+        """Releases the lock."""
         self._lock.release()
         self._released.set()
 
@@ -68,29 +67,29 @@ class Runtime(ABC):
     """Connects, waits and starts work: with asyncio, or with threads."""
 
     outlives_fork = False
-    """Whether work can be started as soon as a process was forked."""
+    """Whether background work can start immediately after a fork."""
 
     def loop(self) -> AbstractEventLoop | None:
-        """The event loop that connections belong to. None: there is none, or threads need none."""
+        """Returns the running event loop, or None outside a loop and in the blocking runtime."""
         return None
 
     def post(self, loop: AbstractEventLoop, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Starts lasting work in another event loop, if that still runs."""
+        """Starts shielded work in another event loop, unless that loop is closed."""
         raise NotImplementedError
 
     @abstractmethod
     def abandon(self) -> None:
-        """Lets go of what belongs to the process that this one was forked from."""
+        """Drops resources inherited from the parent process after a fork."""
 
     async def connect(
         self, address: Address, settings: Settings, deadline: float, *, pipeline: bool = True
     ) -> Link:
-        """A connection to a node, with its pipeline unless none is wanted.
+        """Connects to a node, and optionally opens the pipeline.
 
-        Raises `NotSent`, and `Failed` if the node doesn't let this client in.
+        Raises `NotSent` if the node is unreachable, and `CallFailed` if it rejects the credentials.
         """
         try:
-            link = await self._reach(address, settings, deadline)
+            link = await self._open_link(address, settings, deadline)
         except OSError as error:
             raise NotSent(str(error)) from None
         if pipeline:
@@ -102,23 +101,23 @@ class Runtime(ABC):
         return link
 
     @abstractmethod
-    async def _reach(self, address: Address, settings: Settings, deadline: float) -> Link:
-        """A connection, encrypted if that is wanted. Raises `OSError` or `NotSent`."""
+    async def _open_link(self, address: Address, settings: Settings, deadline: float) -> Link:
+        """Opens a TCP connection, with TLS if configured. Raises `OSError` or `NotSent`."""
 
     async def sleep(self, seconds: float) -> None:
-        """Lets time pass."""
+        """Sleeps for `seconds`."""
         await self.signal().wait(seconds)
 
     @abstractmethod
     def signal(self) -> Signal:
-        """A new flag, lowered."""
+        """Creates a signal that is not set."""
 
     @abstractmethod
     def start(
-        self, work: Callable[[], Coroutine[Any, Any, None]], name: str, *, lasting: bool = False
+        self, work: Callable[[], Coroutine[Any, Any, None]], name: str, *, shielded: bool = False
     ) -> Cancel:
-        """Starts work that runs beside its caller.
+        """Starts `work` in the background, and returns a function that cancels it.
 
-        The end of the event loop or the interpreter waits for `lasting` work, for at most
-        `PATIENCE`.
+        With `shielded`, event loop and interpreter shutdown wait up to `SHUTDOWN_TIMEOUT` for the
+        work.
         """

@@ -1,4 +1,4 @@
-"""How a client is set up: where the nodes are, how it gets there, how long it waits."""
+"""Parses and validates the client's endpoints, credentials and timeouts."""
 
 from __future__ import annotations
 
@@ -9,45 +9,43 @@ from datetime import timedelta
 from typing import Any
 
 from jeton._transport.failure import NotSent
-from jeton._transport.identity import ApiKey, Encryption, File, Shown, Tls, is_near
+from jeton._transport.identity import ApiKey, Credentials, Encryption, File, Tls, is_loopback
 from jeton.errors import InvalidRequest, Violation
 from jeton.model import Seconds, listed
 
 ENDPOINTS_MAX = 64
-"""Most endpoints that a client is given, and most members that it learns."""
+"""Maximum number of configured endpoints, and of discovered members."""
 PORT = 7401
 
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Where a node is."""
+    """The host and port of a node."""
 
     host: str
     port: int
 
     @classmethod
     def parse(cls, text: str) -> Address:
-        """`host`, `host:port`, `[v6]:port`.
-
-        Raises `ValueError` with the reason.
-        """
-        host, port = text, ""
+        """Parses `host`, `host:port` or `[v6]:port`. Raises `ValueError` if malformed."""
+        host = text
+        port = ""
         if text.startswith("["):
             host, bracket, port = text[1:].partition("]")
             if not bracket or (port and not port.startswith(":")):
-                raise ValueError("is no address: write [host]:port")
+                raise ValueError("is not an address: write [host]:port")
             port = port[1:]
         elif text.count(":") > 1:
             raise ValueError("is an IPv6 address without brackets: write [address]:port")
         elif ":" in text:
             host, _, port = text.partition(":")
             if not port:
-                raise ValueError("has no port behind its colon")
+                raise ValueError("has no port after its colon")
         number = int(port) if port.isascii() and port.isdigit() else PORT
         if port and (not port.isascii() or not port.isdigit() or not 0 < number < 65536):
-            raise ValueError("has no good port: write host:port")
+            raise ValueError("has an invalid port: write host:port")
         if not host or any(letter in host for letter in "/?#@ \t\r\n"):
-            raise ValueError("is no address: write host:port")
+            raise ValueError("is not an address: write host:port")
         return cls(host, number)
 
     def __str__(self) -> str:
@@ -56,7 +54,7 @@ class Address:
 
 @dataclass(slots=True)
 class Settings:
-    """See `jeton.Client`, which takes the same."""
+    """The validated options of `jeton.Client`."""
 
     addresses: list[Address]
     encryption: Encryption | None = field(repr=False)
@@ -68,17 +66,17 @@ class Settings:
     members: bool = True
     prefer_leader: bool | None = None
     cluster: bytes = b""
-    """The id that a configured endpoint reported last. Nodes at learned addresses must have it."""
+    """The cluster ID last reported by a configured endpoint. Discovered nodes must match it."""
 
-    def shown(self, address: Address) -> Shown:
-        """What a connection to this address is made with now.
+    def credentials(self, address: Address) -> Credentials:
+        """Returns the current credentials for a connection to `address`.
 
-        Raises `NotSent` if a file can't be read any more, or a key would travel in clear.
+        Raises `NotSent` if a file is unreadable, or the API key would be sent unencrypted.
         """
-        if self.api_key is not None and self.encryption is None and not is_near(address.host):
+        if self.api_key is not None and self.encryption is None and not is_loopback(address.host):
             raise NotSent("the API key would be sent unencrypted: set TLS, too")
         try:
-            return Shown(
+            return Credentials(
                 None if self.encryption is None else self.encryption.context(),
                 (self.encryption and self.encryption.server_name) or address.host,
                 None if self.api_key is None else self.api_key.header(),
@@ -87,7 +85,7 @@ class Settings:
             raise NotSent(str(error)) from None
 
     @classmethod
-    def of(
+    def from_options(
         cls,
         endpoints: str | Iterable[str],
         tls: bool | Tls | ssl.SSLContext | None,
@@ -95,18 +93,22 @@ class Settings:
         api_key_file: File | None,
         **durations: Seconds,
     ) -> Settings:
-        """All that is given, checked.
-
-        Raises `InvalidRequest` that names everything that is wrong.
-        """
-        wrong: list[Violation] = []
+        """Validates the options. Raises `InvalidRequest`, listing every invalid option."""
+        violations: list[Violation] = []
         named = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        texts = [it.strip() if isinstance(it, str) else "" for it in listed(named, "endpoints")]
+        texts = [
+            endpoint.strip() if isinstance(endpoint, str) else ""
+            for endpoint in listed(named, "endpoints")
+        ]
         if not 0 < len(texts) <= ENDPOINTS_MAX:
-            wrong.append(Violation("endpoints", f"has {len(texts)}: give 1 to {ENDPOINTS_MAX}"))
+            violations.append(
+                Violation("endpoints", f"has {len(texts)}: give 1 to {ENDPOINTS_MAX}")
+            )
         addresses = []
-        encrypted = tls not in (False, None) or any(it.startswith("https://") for it in texts)
-        for place, text in enumerate(texts):
+        encrypted = tls not in (False, None) or any(
+            endpoint.startswith("https://") for endpoint in texts
+        )
+        for index, text in enumerate(texts):
             scheme, separator, bare = text.partition("://")
             if not separator:
                 scheme, bare = "https" if encrypted else "http", scheme
@@ -114,32 +116,36 @@ class Settings:
                 if scheme not in ("http", "https"):
                     raise ValueError("has another scheme than http and https")
                 if scheme == "http" and encrypted:
-                    raise ValueError("says http, and the settings ask for TLS")
+                    raise ValueError("uses http, but TLS is enabled")
                 addresses.append(Address.parse(bare.removesuffix("/")))
             except ValueError as error:
-                wrong.append(Violation(f"endpoints[{place}]", str(error)))
+                violations.append(Violation(f"endpoints[{index}]", str(error)))
         key = None
         if api_key is not None and api_key_file is not None:
-            wrong.append(Violation("api_key", "is given together with api_key_file: choose one"))
+            violations.append(
+                Violation("api_key", "is given together with api_key_file: choose one")
+            )
         elif api_key is not None or api_key_file is not None:
             name = "api_key" if api_key_file is None else "api_key_file"
             try:
                 key = ApiKey(api_key, api_key_file)
             except ValueError as error:
-                wrong.append(Violation(name, str(error)))
-            if not encrypted and not all(is_near(it.host) for it in addresses):
-                wrong.append(Violation(name, "would travel in clear: it needs TLS"))
+                violations.append(Violation(name, str(error)))
+            if not encrypted and not all(is_loopback(candidate.host) for candidate in addresses):
+                violations.append(Violation(name, "would be sent unencrypted: enable TLS"))
         encryption = None
         if encrypted:
             try:
                 encryption = Encryption(Tls() if tls is None or isinstance(tls, bool) else tls)
             except ValueError as error:
-                wrong.append(Violation("tls", str(error)))
+                violations.append(Violation("tls", str(error)))
         seconds: dict[str, Any] = {}
         for name, given in durations.items():
-            seconds[name] = it = given.total_seconds() if isinstance(given, timedelta) else given
-            if not isinstance(it, int | float) or not 0.001 <= it <= 600:
-                wrong.append(Violation(name, f"is {it!r} s: give 0.001 to 600"))
-        if wrong:
-            raise InvalidRequest(wrong)
+            seconds[name] = duration = (
+                given.total_seconds() if isinstance(given, timedelta) else given
+            )
+            if not isinstance(duration, int | float) or not 0.001 <= duration <= 600:
+                violations.append(Violation(name, f"is {duration!r} s: give 0.001 to 600"))
+        if violations:
+            raise InvalidRequest(violations)
         return cls(addresses, encryption, key, **seconds)

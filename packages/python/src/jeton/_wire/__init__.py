@@ -1,1 +1,1 @@
-"""The bytes of messages: what protobuf calls the wire format, and the messages of Jeton."""
+"""The protobuf codec and the generated message classes."""

@@ -1,7 +1,6 @@
-"""The wire format of protobuf, as far as Jeton's messages use it.
+"""The subset of the protobuf wire format that the generated messages need.
 
-The messages themselves are made by `generate`; here is what they are written and read with. What a
-newer server adds is skipped. What is no message at all is a `WireError`.
+Unknown fields are skipped. Malformed input raises `WireError`.
 """
 
 from __future__ import annotations
@@ -17,11 +16,11 @@ R = TypeVar("R", bound="Message")
 
 
 class WireError(ValueError):
-    """These bytes break the protocol: they are no message, or no HTTP/2."""
+    """Received bytes are not valid protobuf or HTTP/2."""
 
 
 class WireEnum(enum.IntEnum):
-    """An enumeration; what this release doesn't know is its first value, UNSPECIFIED."""
+    """A protobuf enum. Unknown values decode as `UNSPECIFIED`."""
 
     @classmethod
     def _missing_(cls, value: object) -> WireEnum | None:
@@ -32,12 +31,12 @@ class WireEnum(enum.IntEnum):
 
 
 class Message:
-    """A message: its fields are its slots."""
+    """The base class of generated messages, with one slot per field."""
 
     __slots__: tuple[str, ...] = ()
 
     def encode(self) -> bytes:
-        """Its bytes."""
+        """Serializes the message. Only messages that the client sends implement this method."""
         raise NotImplementedError
 
 
@@ -48,19 +47,19 @@ class Operation(Generic[Q, R]):
 
     def __init__(self, name: str, number: int, decode: Callable[[bytes], R], named: bool) -> None:
         self.name = name
-        """As in the .proto file."""
+        """The operation's name in the .proto file."""
         self.key = varint(number << 3 | 2)
-        """What its field begins with in the messages of the pipeline."""
+        """The protobuf key of the operation's field in pipeline messages."""
         self.decode = decode
-        """Reads its answer."""
+        """Decodes the operation's response."""
         self.named = named
-        """Whether it has a name and an age: whether it may change anything."""
+        """Whether the operation is a write, and so carries a request ID and an age."""
 
 
 def varint(number: int) -> bytes:
-    """A number, seven bits a byte, the lowest first."""
+    """Encodes an unsigned integer as a varint."""
     if number < 128:
-        return _SMALL[number]
+        return _ONE_BYTE_VARINTS[number]
     out = bytearray()
     while number > 127:
         out.append(number & 127 | 128)
@@ -69,14 +68,14 @@ def varint(number: int) -> bytes:
     return bytes(out)
 
 
-_SMALL = [bytes([number]) for number in range(128)]
-_WORD = (1 << 64) - 1
+_ONE_BYTE_VARINTS = [bytes([number]) for number in range(128)]
+_UINT64_MAX = (1 << 64) - 1
 
 
 def put_number(out: bytearray, tag: bytes, value: int, field: str) -> None:
-    """Adds a number that has no sign."""
+    """Appends an unsigned integer field."""
     try:
-        if not 0 <= value <= _WORD:
+        if not 0 <= value <= _UINT64_MAX:
             raise invalid(field, "is negative or too large: pass a whole number from 0")
         out += tag + varint(value)
     except TypeError:
@@ -84,12 +83,12 @@ def put_number(out: bytearray, tag: bytes, value: int, field: str) -> None:
 
 
 def put_signed(out: bytearray, tag: bytes, value: int, field: str) -> None:
-    """Adds a number as two's complement."""
-    put_number(out, tag, value & _WORD, field)
+    """Appends a signed integer field in two's complement."""
+    put_number(out, tag, value & _UINT64_MAX, field)
 
 
 def put_bytes(out: bytearray, tag: bytes, value: bytes, field: str = "value") -> None:
-    """Adds bytes, or a message's."""
+    """Appends a length-delimited field."""
     try:
         out += tag + varint(len(value))
         out += value
@@ -98,12 +97,12 @@ def put_bytes(out: bytearray, tag: bytes, value: bytes, field: str = "value") ->
 
 
 def put_text(out: bytearray, tag: bytes, value: str, field: str) -> None:
-    """Adds a text."""
+    """Appends a string field."""
     put_bytes(out, tag, encoded(value, field))
 
 
 def put_entry(out: bytearray, tag: bytes, name: str, value: str, field: str) -> None:
-    """Adds an entry of a map."""
+    """Appends a map entry."""
     entry = bytearray()
     put_text(entry, b"\x0a", name, field)
     put_text(entry, b"\x12", value, field)
@@ -111,12 +110,12 @@ def put_entry(out: bytearray, tag: bytes, name: str, value: str, field: str) -> 
 
 
 def put_packed(out: bytearray, tag: bytes, values: list[int]) -> None:
-    """Adds a list of numbers."""
+    """Appends a packed repeated integer field."""
     put_bytes(out, tag, b"".join(map(varint, values)))
 
 
 def put_pair(pairs: dict[str, str], data: bytes) -> None:
-    """Reads an entry of a map into it."""
+    """Decodes a map entry into `pairs`."""
     name = value = ""
     for key, part in fields(data):
         if key == 10:
@@ -127,91 +126,94 @@ def put_pair(pairs: dict[str, str], data: bytes) -> None:
 
 
 def packed(data: bytes) -> list[int]:
-    """Reads a list of numbers."""
-    numbers, at = [], 0
-    while at < len(data):
-        number, at = read_varint(data, at)
+    """Decodes a packed repeated integer field."""
+    numbers = []
+    offset = 0
+    while offset < len(data):
+        number, offset = read_varint(data, offset)
         numbers.append(number)
     return numbers
 
 
 def text(data: bytes) -> str:
-    """Reads a text."""
+    """Decodes a UTF-8 string."""
     try:
         return data.decode()
     except UnicodeDecodeError:
-        raise WireError("a text is no UTF-8") from None
+        raise WireError("a string is not valid UTF-8") from None
 
 
-def read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """The number that begins at a place, and the place behind it."""
+def read_varint(data: bytes, offset: int) -> tuple[int, int]:
+    """Decodes a varint, and returns its value and the offset after it."""
     number = shift = 0
     while True:
-        if at >= len(data):
-            raise WireError("the message is cut off")
-        byte = data[at]
-        at += 1
+        if offset >= len(data):
+            raise WireError("the message is truncated")
+        byte = data[offset]
+        offset += 1
         number |= (byte & 127) << shift
         if byte < 128:
-            return number & _WORD, at
+            return number & _UINT64_MAX, offset
         shift += 7
         if shift > 63:
             raise WireError("a number has more than ten bytes")
 
 
 def fields(data: bytes) -> list[tuple[int, Any]]:
-    """All fields of a message in their order: number and wire type in one, and the value.
+    """Returns a message's fields as (key, value) pairs, in wire order.
 
-    The value is an `int`, or `bytes` where the field has a length.
+    The key combines the field number and wire type. Varints become `int`, and other values `bytes`.
     """
-    found: list[tuple[int, Any]] = []
-    add = found.append
-    at, end = 0, len(data)
-    # Here is where most of a call's time goes: so numbers are read in line, the first two bytes
-    # of each without a loop.
+    decoded: list[tuple[int, Any]] = []
+    add = decoded.append
+    offset = 0
+    end = len(data)
+    # This loop dominates a call's CPU time, so varint decoding is inlined, and unrolled for the
+    # first two bytes.
     try:
-        while at < end:
-            key, value = data[at], data[at + 1]
-            at += 2
+        while offset < end:
+            key = data[offset]
+            value = data[offset + 1]
+            offset += 2
             if key > 127:
-                key, at = read_varint(data, at - 2)
-                value = data[at]
-                at += 1
+                key, offset = read_varint(data, offset - 2)
+                value = data[offset]
+                offset += 1
             kind = key & 7
             if kind != 0 and kind != 2:
-                at = _fixed(key, data, at - 1, found)
+                offset = _read_fixed(key, data, offset - 1, decoded)
                 continue
             if value > 127:
-                byte = data[at]
-                at += 1
+                byte = data[offset]
+                offset += 1
                 value += (byte << 7) - 128
                 if byte > 127:
                     value -= 128 << 7
                     shift = 14
-                    while (byte := data[at]) > 127:
+                    while (byte := data[offset]) > 127:
                         value += (byte - 128) << shift
-                        at += 1
+                        offset += 1
                         shift += 7
                     value += byte << shift
-                    at += 1
+                    offset += 1
                     if shift > 63:
                         raise WireError("a number has more than ten bytes")
             if kind:
-                add((key, data[at : at + value]))
-                at += value
+                add((key, data[offset : offset + value]))
+                offset += value
             else:
                 add((key, value))
     except IndexError:
-        raise WireError("the message is cut off") from None
-    if at > end:
-        raise WireError("the message is cut off")
-    return found
+        raise WireError("the message is truncated") from None
+    if offset > end:
+        raise WireError("the message is truncated")
+    return decoded
 
 
-def _fixed(key: int, data: bytes, at: int, found: list[tuple[int, Any]]) -> int:
-    """Reads a field of eight or four bytes; gives the place behind it. Ours have none yet."""
+def _read_fixed(key: int, data: bytes, offset: int, decoded: list[tuple[int, Any]]) -> int:
+    """Reads a fixed32 or fixed64 field, and returns the offset after it."""
     size = {1: 8, 5: 4}.get(key & 7)
     if size is None:
         raise WireError(f"there is no wire type {key & 7}")
-    found.append((key, data[at : at + size]))
-    return at + size
+    decoded.append((key, data[offset : offset + size]))
+    return offset + size

@@ -1,4 +1,4 @@
-"""Everything that an Authlib server keeps, in Jeton: tokens, codes, devices.
+"""Stores an Authlib server's tokens, authorization codes and device codes in Jeton.
 
 ```python
 store = Store(client.tenant("acme").strict(), load_user=User.get)

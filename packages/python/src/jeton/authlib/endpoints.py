@@ -1,4 +1,4 @@
-"""Authlib's endpoints and its validator, with a store."""
+"""Authlib endpoints and a bearer token validator, backed by a `Store`."""
 
 from __future__ import annotations
 
@@ -10,39 +10,39 @@ from jeton.authlib.kept import Token
 from jeton.authlib.store import Store
 
 _CLUSTER_LEEWAY = 60
-"""How many seconds the cluster expects a proof's `iat` to be ahead, at most."""
+"""The maximum clock skew, in seconds, that the cluster assumes for a proof's `iat`."""
 
 
 class RevocationEndpoint(rfc7009.RevocationEndpoint):
-    """Ends tokens (RFC 7009): when it answers, no node takes them any more."""
+    """The revocation endpoint (RFC 7009). A revocation applies on all nodes once it responds."""
 
     store: Store
     CLIENT_AUTH_METHODS = ["client_secret_basic", "client_secret_post", "none"]
 
     def query_token(self, token_string: str, token_type_hint: str | None) -> Token | None:
-        """The token that is meant, old refresh tokens too."""
-        return self.store._to_revoke(token_string, token_type_hint)
+        """Returns the token to revoke, even if it is spent or suspended, or None."""
+        return self.store._find_for_revocation(token_string, token_type_hint)
 
     def revoke_token(self, token: Token, request: Any) -> None:
-        """Ends a token, and its family unless an access token alone is meant."""
+        """Revokes a token and its family. An access token with a matching hint is revoked alone."""
         self.store.revoke_token(token, request.form.get("token_type_hint"))
 
 
 class IntrospectionEndpoint(rfc7662.IntrospectionEndpoint):
-    """Returns what is known of a token (RFC 7662)."""
+    """The token introspection endpoint (RFC 7662)."""
 
     store: Store
 
     def check_permission(self, token: Token, client: Any, request: Any) -> bool:
-        """Which clients may introspect a token: its own. Override it to allow resource servers."""
+        """Returns whether the client owns the token. Override this to allow resource servers."""
         return token.check_client(client)
 
     def query_token(self, token_string: str, token_type_hint: str | None) -> Token | None:
-        """The token that is meant."""
+        """Returns an access or refresh token, or None if it is unknown or revoked."""
         return self.store.query_token(token_string, token_type_hint)
 
     def introspect_token(self, token: Token) -> dict[str, Any]:
-        """The response for this token."""
+        """Returns the introspection response for an active token."""
         response = {
             "active": True,
             "client_id": token.client_id,
@@ -55,24 +55,24 @@ class IntrospectionEndpoint(rfc7662.IntrospectionEndpoint):
 
 
 class DeviceAuthorizationEndpoint(rfc8628.DeviceAuthorizationEndpoint):
-    """Where devices ask for codes (RFC 8628). `get_verification_uri` is yours."""
+    """The device authorization endpoint (RFC 8628). Implement `get_verification_uri`."""
 
     store: Store
 
     def save_device_credential(
         self, client_id: str, scope: str | None, data: dict[str, Any]
     ) -> None:
-        """Keeps a device that waits for its user."""
+        """Stores a pending device authorization."""
         self.store.save_device(client_id, scope, data)
 
 
 class ClientAssertion(rfc7523.JWTBearerClientAssertion):
-    """Clients that authenticate with a JWT (RFC 7523). Keys and audiences are yours."""
+    """JWT client authentication (RFC 7523). Your subclass supplies the keys and audiences."""
 
     store: Store
 
     def validate_jti(self, claims: dict[str, Any], jti: Any) -> bool:
-        """Whether it is presented for the first time: `True` in one of all processes."""
+        """Records the assertion, and returns True only for its first use across all processes."""
         ends = claims["exp"] + self.leeway
         # RFC 7523 makes `iat` optional, and an unusable one counts as missing.
         iat = claims.get("iat")
@@ -83,12 +83,12 @@ class ClientAssertion(rfc7523.JWTBearerClientAssertion):
 
 
 class BearerTokenValidator(rfc6750.BearerTokenValidator):
-    """For a `ResourceProtector`."""
+    """Validates bearer tokens from a `Store` for Authlib's `ResourceProtector`."""
 
     def __init__(self, store: Store, realm: str | None = None, **attributes: Any) -> None:
         super().__init__(realm, **attributes)
         self.store = store
 
     def authenticate_token(self, token_string: str) -> Token | None:
-        """An access token that was shown."""
+        """Returns an access token, or None if it is unknown or revoked."""
         return self.store.access_token(token_string)

@@ -1,4 +1,4 @@
-"""Authlib's authorization server for FastAPI, as Authlib has it for Flask and Django.
+"""An Authlib authorization server for FastAPI, like Authlib's own for Flask and Django.
 
 ```python
 server = AuthorizationServer(
@@ -11,7 +11,7 @@ def token(request: Annotated[OAuth2Request, Depends(server.posted)]) -> Response
 ```
 """
 
-# FastAPI reads the annotations of dependencies: they are no texts here.
+# FastAPI evaluates annotations at runtime, so this module does not postpone them.
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -38,21 +38,21 @@ class _Parameters(OAuth2Payload):
 
     @property
     def data(self) -> dict[str, str]:
-        """Each parameter with one value."""
+        """The last value of each parameter."""
         return {name: values[-1] for name, values in self._all.items()}
 
     @property
     def datalist(self) -> dict[str, list[str]]:
-        """Each parameter with all values: some must not be repeated."""
+        """All values of each parameter, so that Authlib can reject duplicates."""
         return self._all
 
 
 class _Request(OAuth2Request):
     def __init__(self, request: Request, issuer: str, parameters: str) -> None:
-        # As the client has called it: TLS may end at a proxy.
+        # Use the public URL, because a proxy may terminate TLS.
         url = urljoin(issuer, request.url.path)
         super().__init__(request.method, url, headers=request.headers)
-        # What is no text is replaced, and matches nothing.
+        # Invalid UTF-8 becomes replacement characters, which match no stored value.
         self.payload = _Parameters(parse_qsl(parameters, keep_blank_values=True))
 
     @property
@@ -63,7 +63,7 @@ class _Request(OAuth2Request):
 
 
 class AuthorizationServer(_AuthorizationServer):
-    """Register grants and endpoints as with Authlib's other servers.
+    """An Authlib server for FastAPI. Register grants and endpoints as usual.
 
     Routes get their request from one of the dependencies `server.asked` and `server.posted`. Write
     them with `def`, not `async def`: the store waits for the cluster.
@@ -78,12 +78,13 @@ class AuthorizationServer(_AuthorizationServer):
         scopes_supported: list[str] | None = None,
         access_lifetime: int = 3600,
     ) -> None:
-        """Serves as `issuer`: the address that clients know, also behind a proxy.
+        """Creates a server whose public URL is `issuer`.
 
-        * `query_client`: the client of an id; None: there is none.
-        * `save_token`: a store's.
-        * `access_lifetime`: how many seconds an access token is good. `register_token_generator`
-          replaces how tokens are made.
+        * `query_client`: returns the client with an ID, or None.
+        * `save_token`: usually `Store.save_token`.
+        * `scopes_supported`: the scopes that clients may request. Default: any.
+        * `access_lifetime`: the access token lifetime in seconds. Use `register_token_generator` to
+          customize tokens further.
         """
         super().__init__(scopes_supported)
         self.issuer = issuer
@@ -93,15 +94,15 @@ class AuthorizationServer(_AuthorizationServer):
         self.register_token_generator("default", generator)
 
     async def asked(self, request: Request) -> OAuth2Request:
-        """A dependency: a request with its parameters in the address, as browsers send it."""
+        """A FastAPI dependency that builds an OAuth request from the query string."""
         return _Request(request, self.issuer, request.url.query)
 
     async def posted(self, request: Request) -> OAuth2Request:
-        """A dependency: a request with its parameters in the body, as clients send it."""
+        """A FastAPI dependency that builds an OAuth request from the form body."""
         return _Request(request, self.issuer, (await request.body()).decode("latin-1"))
 
     def query_client(self, client_id: str) -> ClientMixin | None:  # type: ignore[override]
-        """A registered client."""
+        """Returns a registered client, or None."""
         return self._query_client(client_id)
 
     def save_token(self, token: dict[str, Any], request: OAuth2Request) -> None:
@@ -109,55 +110,58 @@ class AuthorizationServer(_AuthorizationServer):
         self._save_token(token, request)
 
     def create_oauth2_request(self, request: OAuth2Request) -> OAuth2Request:
-        """The request: a dependency has made it."""
+        """Returns `request` unchanged, because the dependency has already converted it."""
         return request
 
     def get_consent_grant(self, request: OAuth2Request, end_user: object = None) -> Any:  # type: ignore[override]
-        """What the user is asked for. Raises `OAuth2Error`: give it to `handle_error_response`."""
+        """Validates an authorization request, and returns the grant for the consent page.
+
+        Raises `OAuth2Error`, which you can pass to `handle_error_response`.
+        """
         try:
             return super().get_consent_grant(request, end_user)  # type: ignore[no-untyped-call]
         except ValueError:
-            # Authlib quotes what was sent, and then refuses to quote some characters.
+            # Authlib echoes the input in its error description, which rejects some characters.
             raise InvalidRequestError("The request has characters that are not allowed.") from None
 
     def create_endpoint_response(self, name: str, request: OAuth2Request) -> Response:  # type: ignore[override]
-        """What a registered endpoint answers: `revocation` or `introspection`, for example."""
+        """Returns the response of a registered endpoint, such as `revocation`."""
         return self._answer(partial(super().create_endpoint_response, name), request)
 
     def create_token_response(self, request: OAuth2Request) -> Response:  # type: ignore[override]
-        """What the token endpoint answers."""
+        """Returns the response of the token endpoint."""
         return self._answer(super().create_token_response, request)
 
     def _answer(self, create: Callable[[OAuth2Request], Any], request: OAuth2Request) -> Response:
         try:
             response: Response = create(request)
         except UnicodeError:
-            # Authlib takes credentials for text.
+            # Authlib assumes that credentials are valid UTF-8.
             return self.handle_error_response(request, InvalidRequestError())
         return response
 
     def create_authorization_response(  # type: ignore[override]
         self, request: OAuth2Request, grant_user: object = None, grant: Any = None
     ) -> Response:
-        """Sends the browser back to the client: with a code, or without if there is no user."""
+        """Returns a redirect to the client with a code, or an error if `grant_user` is None."""
         response: Response = super().create_authorization_response(request, grant_user, grant)  # type: ignore[assignment]
         return response
 
     def handle_error_response(self, request: OAuth2Request | None, error: OAuth2Error) -> Response:
-        """The answer for this error."""
+        """Converts an OAuth error to an HTTP response."""
         return self.handle_response(*error())
 
     def handle_response(
         self, status: int, body: object, headers: Mapping[str, str] | list[tuple[str, str]]
     ) -> Response:
-        """JSON for clients; a redirect for browsers."""
+        """Builds a JSON response, an HTML page or a redirect from Authlib's result."""
         headers = dict(headers)
         if "Location" not in headers:
-            # With `response_mode=form_post`, it is a page.
+            # With `response_mode=form_post`, the body is HTML.
             kind = JSONResponse if isinstance(body, dict) else Response
             return kind(body, status, headers)
-        # `iss` keeps clients from mixing up servers (RFC 9207). With a 303 the browser repeats
-        # nothing that the user has typed here.
+        # `iss` prevents mix-up attacks (RFC 9207). Status 303 keeps the browser from posting the
+        # user's credentials to the client.
         location = add_params_to_uri(headers["Location"], [("iss", self.issuer)])
         return RedirectResponse(location, 303)
 
@@ -166,6 +170,6 @@ class AuthorizationServer(_AuthorizationServer):
 
 
 def _random(**_: object) -> str:
-    """An access token. Refresh tokens are always the cluster's."""
+    """Generates a random token. The store replaces refresh tokens with native ones."""
     text: str = generate_token(42)
     return text

@@ -1,4 +1,4 @@
-"""Authlib's grants, with a store."""
+"""Authlib grants, backed by a `Store`."""
 
 from __future__ import annotations
 
@@ -29,74 +29,74 @@ def _tenant_must_exist() -> Iterator[None]:
 
 
 class AuthorizationCodeGrant(grants.AuthorizationCodeGrant):
-    """Codes, of which each is exchanged once."""
+    """The authorization code grant. Each code can be exchanged only once."""
 
     store: Store
     TOKEN_ENDPOINT_AUTH_METHODS = ["client_secret_basic", "client_secret_post", "none"]
 
     def save_authorization_code(self, code: str, request: Any) -> None:
-        """Keeps a new code."""
+        """Stores a new authorization code."""
         self.store.save_code(code, request)
 
     @_tenant_must_exist()
     def query_authorization_code(self, code: str, client: Any) -> AuthorizationCode | None:
-        """A code of this client."""
+        """Returns a code, or None if it is unknown, expired or belongs to another client."""
         return self.store.query_code(code, client)
 
     def delete_authorization_code(self, authorization_code: AuthorizationCode) -> None:
-        """It was consumed as the token was saved: one caller in the world has got there."""
+        """Does nothing, because `Store.save_token` consumes the code atomically."""
 
     def authenticate_user(self, authorization_code: AuthorizationCode) -> Any:
-        """The user that has agreed."""
+        """Returns the user who authorized the code, or None."""
         return self.store.user(authorization_code.user_id)
 
 
 class OpenIDCode(_OpenIDCode):
-    """An extension of the grant above: ID tokens. Keys, claims and users are yours."""
+    """Adds ID tokens to the code grant. Your subclass supplies keys, claims and user info."""
 
     store: Store
 
     def exists_nonce(self, nonce: str, request: Any) -> bool:
-        """Whether this client has used a nonce before."""
+        """Returns whether this client has used the nonce within the last day."""
         return self.store.knows_nonce(request.payload.client_id, nonce)
 
 
 class RefreshTokenGrant(grants.RefreshTokenGrant):
-    """Refresh tokens that rotate, and end if an old one comes back."""
+    """The refresh token grant, with rotation and reuse detection."""
 
     store: Store
     TOKEN_ENDPOINT_AUTH_METHODS = ["client_secret_basic", "client_secret_post", "none"]
     INCLUDE_NEW_REFRESH_TOKEN = True
 
     @_tenant_must_exist()
-    def authenticate_refresh_token(  # type: ignore[override]  # Authlib looks whether there is one.
+    def authenticate_refresh_token(  # type: ignore[override]  # Authlib accepts None.
         self, refresh_token: str
     ) -> Token | None:
-        """A token that is about to be exchanged."""
+        """Returns a refresh token, even if spent, or None if its family is unknown or has ended."""
         return self.store.presented(refresh_token)
 
     def authenticate_user(self, refresh_token: Token) -> Any:
-        """Whose authorization it is."""
+        """Returns the user who owns the token, or None."""
         return refresh_token.user
 
     def revoke_old_credential(self, refresh_token: Any) -> None:
-        """It was exchanged as the new one was saved."""
+        """Does nothing, because `Store.save_token` has already rotated the token."""
 
 
 class DeviceCodeGrant(_DeviceCodeGrant):
-    """Devices whose users sign in elsewhere."""
+    """The device authorization grant (RFC 8628)."""
 
     store: Store
 
     @_tenant_must_exist()
     def query_device_credential(self, device_code: str) -> DeviceCredential | None:
-        """A device that waits."""
+        """Returns a pending device authorization, or None."""
         return self.store.query_device(device_code)
 
     def query_user_grant(self, user_code: str) -> tuple[Any, bool] | None:
-        """The user, and whether they agreed."""
+        """Returns the user and whether they approved, or None if they have not decided."""
         return self.store.device_answer(user_code)
 
     def should_slow_down(self, credential: DeviceCredential) -> bool:
-        """Whether the device polls more often than allowed."""
+        """Returns whether the device polls more often than allowed."""
         return self.store.asks_too_often(credential)

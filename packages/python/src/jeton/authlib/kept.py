@@ -1,4 +1,4 @@
-"""What is kept, as Authlib asks for it."""
+"""Token, code and device models that implement Authlib's mixins."""
 
 from __future__ import annotations
 
@@ -15,117 +15,126 @@ class Token(TokenMixin):
     """An access token, or a refresh token."""
 
     text: str = field(repr=False)
-    """The token itself, as it was shown."""
+    """The token string that the client presented."""
     is_refresh: bool
     client_id: str
+    """The OAuth client's ID."""
     user_id: str | None
-    """None: the client acts for itself."""
+    """The user's ID, or None if the client acts on its own behalf."""
     scope: str
+    """The scopes, separated by spaces."""
     issued_at: int
-    """In seconds since 1970, as `expires_at`."""
+    """The issue time in Unix seconds."""
     expires_at: int
+    """The expiry time in Unix seconds."""
     user: Any = field(default=None, repr=False)
     family: bytes = b""
-    """The family of refresh tokens that it belongs to. Empty: none."""
+    """The ID of the token's refresh token family, or empty."""
     client: Any = field(default=None, repr=False)
+    """The OAuth client's ID."""
 
     def check_client(self, client: Any) -> bool:
-        """Whether it was issued to this client."""
+        """Returns whether the token was issued to `client`."""
         return bool(self.client_id == client.get_client_id())
 
     def get_scope(self) -> str:
-        """Its scope."""
+        """Returns the granted scopes, separated by spaces."""
         return self.scope
 
     def get_expires_in(self) -> int:
-        """For how many seconds it was issued."""
+        """Returns the token's total lifetime in seconds."""
         return self.expires_at - self.issued_at
 
     def is_expired(self) -> bool:
-        """Whether it has ended by itself."""
+        """Returns whether the token has expired."""
         return self.expires_at <= time()
 
     def is_revoked(self) -> bool:
-        """One that was revoked is not found at all."""
+        """Returns False, because the store never returns revoked tokens."""
         return False
 
     def get_user(self) -> Any:
-        """The user's id."""
+        """Returns the user object from the store's `load_user`, or None."""
         return self.user
 
     def get_client(self) -> Any:
-        """The client, if the store can load clients: Authlib's UserInfo endpoint needs it."""
+        """Returns the client for Authlib's UserInfo endpoint, or None without `load_client`."""
         return self.client
 
 
 @dataclass(frozen=True)
 class AuthorizationCode(AuthorizationCodeMixin):
-    """An authorization code, and what it was asked for with."""
+    """An authorization code and the parameters of its authorization request."""
 
     text: str = field(repr=False)
     """The code itself."""
     client_id: str
+    """The OAuth client's ID."""
     user_id: str
+    """The user's ID."""
     redirect_uri: str
-    """As the client asked. Empty: it didn't."""
+    """The redirect URI of the request, or empty if it had none."""
     scope: str
+    """The scopes, separated by spaces."""
     code_challenge: str | None
     code_challenge_method: str | None
     nonce: str | None
     auth_time: int
-    """When the user agreed, in seconds since 1970."""
+    """The time of the user's consent, in Unix seconds."""
     is_replayed: bool = False
-    """It was exchanged a while ago: another exchange ends what was made from it."""
+    """Whether the replay grace has passed, so that another exchange revokes the code's tokens."""
 
     def get_redirect_uri(self) -> str:
-        """Where the answer was sent."""
+        """Returns the redirect URI of the authorization request."""
         return self.redirect_uri
 
     def get_scope(self) -> str:
-        """What the user has agreed to."""
+        """Returns the granted scopes, separated by spaces."""
         return self.scope
 
     def get_nonce(self) -> str | None:
-        """For the ID token."""
+        """Returns the ID token's `nonce`, or None."""
         return self.nonce
 
     def get_auth_time(self) -> int:
-        """For the ID token."""
+        """Returns the ID token's `auth_time`."""
         return self.auth_time
 
     def get_acr(self) -> str | None:
-        """How the user has signed in is not known here."""
+        """Returns None, because the store does not record how the user authenticated."""
         return None
 
     def get_amr(self) -> list[str] | None:
-        """How the user has signed in is not known here."""
+        """Returns None, because the store does not record how the user authenticated."""
         return None
 
 
 @dataclass(frozen=True)
 class DeviceCredential(DeviceCredentialMixin):
-    """A device that waits for its user."""
+    """A pending device authorization."""
 
     text: str = field(repr=False)
     """The device code."""
     user_code: str = field(repr=False)
     client_id: str
+    """The OAuth client's ID."""
     scope: str
+    """The scopes, separated by spaces."""
     interval: int
-    """How many seconds it has to wait between two questions."""
+    """The minimum polling interval in seconds."""
 
     def get_client_id(self) -> str:
-        """Whose device it is."""
+        """Returns the device's client ID."""
         return self.client_id
 
     def get_scope(self) -> str:
-        """What it has asked for."""
+        """Returns the requested scopes, separated by spaces."""
         return self.scope
 
     def get_user_code(self) -> str:
-        """What the user types."""
+        """Returns the code that the user enters."""
         return self.user_code
 
     def is_expired(self) -> bool:
-        """One that has ended is not found at all."""
+        """Returns False, because the store never returns expired device codes."""
         return False

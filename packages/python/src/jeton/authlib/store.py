@@ -1,11 +1,11 @@
-"""Where an Authlib server keeps its tokens.
+"""Token storage for an Authlib server.
 
-| what | is kept as |
+| item | storage |
 |---|---|
 | refresh token | a family of native tokens, whose payload has the scope |
 | access token | record `authlib/access`, which belongs to its family, user and client |
-| code | record `authlib/code`, with a grant, to which all that is made from it belongs |
-| device code | record `authlib/device`; the user's answer is record `authlib/answer` |
+| code | record `authlib/code`, with a grant that all derived tokens inherit |
+| device code | record `authlib/device`; the user's response is record `authlib/answer` |
 
 Keys are digests. Values of records are sealed under the token, code or user code.
 """
@@ -22,9 +22,9 @@ from authlib.oauth2.rfc6749 import InvalidGrantError
 
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX, accepted, family_lifetimes, is_replayed
-from jeton._operations.asker import Key
+from jeton._operations.base import Key
 from jeton._operations.families import Code
-from jeton._sealing import draw
+from jeton._sealing import random_bytes
 from jeton.authlib.kept import AuthorizationCode, DeviceCredential, Token
 from jeton.errors import invalid
 from jeton.model import Record, Refusal, Roots, Seconds, Superseded, Updated, ms, unwrap
@@ -34,21 +34,28 @@ from jeton.transactions import Step, Transacted
 
 T = TypeVar("T")
 
-_ACCESS, _CODE = "authlib/access", "authlib/code"
-_DEVICE, _ANSWER = "authlib/device", "authlib/answer"
-_POLL, _NONCE, _ASSERTION = "authlib/poll", "authlib/nonce", "authlib/assertion"
+_ACCESS_KIND = "authlib/access"
+_CODE_KIND = "authlib/code"
+_DEVICE_KIND = "authlib/device"
+_DECISION_KIND = "authlib/answer"
+_POLL_KIND = "authlib/poll"
+_NONCE_KIND = "authlib/nonce"
+_ASSERTION_KIND = "authlib/assertion"
 _DAY = 86_400
-"""How long a nonce is known, and an expired access token can still be presented to log out."""
+"""Seconds for which a nonce is remembered, and an expired access token can still log out."""
 
 
 def identify(user: Any) -> str:
-    """The `sub` of a user, as Authlib's own models have it."""
+    """Returns a user's subject: `user.get_user_id()` if it exists, and otherwise `user.id`."""
     known = user.get_user_id() if hasattr(user, "get_user_id") else user.id
     return str(known)
 
 
 class Store:
-    """Stores an Authlib server's tokens and codes. `jeton.authlib` has an example."""
+    """Stores an Authlib server's tokens and codes. `jeton.authlib` has an example.
+
+    Methods that call the cluster raise `jeton.Error` if the call fails.
+    """
 
     def __init__(
         self,
@@ -63,20 +70,19 @@ class Store:
         replay_grace: Seconds = 5.0,
         load_client: Callable[[str], Any] | None = None,
     ) -> None:
-        """Keeps an authorization server's tokens in this tenant.
+        """Creates a store in `tenant`.
 
-        * `load_user`: the user of an id; None: there is none any more.
-        * `user_id`: the id of a user. Default: `user.get_user_id()`, or `user.id`.
-        * `pepper`: at least 16 random bytes, the same in all processes: for devices, whose user
-          codes could be guessed.
-        * `code_lifetime`: how long a code is good.
-        * `refresh_lifetime`, `refresh_idle`: how long refresh tokens are, in all and without being
-          used. Default: the tenant's.
-        * `replay_grace`: a code that is presented again is refused; if that is so long after it was
-          exchanged, and client and PKCE are right, what was made from it ends, too (RFC 6749
-          section 4.1.2). Before that it may be a client that asks twice.
-        * `load_client`: the client of an id, as `query_client` of the server. Authlib's UserInfo
-          endpoint needs it.
+        * `load_user`: returns the user with an ID, or None if the user no longer exists.
+        * `user_id`: returns a user's ID. Default: `user.get_user_id()`, or `user.id`.
+        * `pepper`: at least 16 random bytes, equal in all processes. The device grant requires it,
+          because user codes are guessable.
+        * `code_lifetime`: the lifetime of authorization codes.
+        * `refresh_lifetime`, `refresh_idle`: the absolute lifetime and idle timeout of refresh
+          tokens. Default: the tenant's.
+        * `replay_grace`: a reused code is always refused. Within this period, reuse counts as a
+          retry. Later reuse with the right client and PKCE verifier also revokes the code's tokens
+          (RFC 6749 section 4.1.2).
+        * `load_client`: returns the client with an ID. Authlib's UserInfo endpoint requires it.
         """
         self._tenant = tenant.strict()
         self._load_user = load_user
@@ -88,11 +94,11 @@ class Store:
         self._replay_grace = ms(replay_grace) / 1000
 
     def bind(self, kind: type[T]) -> type[T]:
-        """A grant or an endpoint that keeps what it has to keep here."""
+        """Returns a subclass of a grant or endpoint class that uses this store."""
         return type(kind.__name__, (kind,), {"store": self, "__doc__": kind.__doc__})
 
     def user(self, user_id: str | None) -> Any:
-        """The user of an id."""
+        """Returns the user with this ID, or None."""
         return None if user_id is None else self._load_user(user_id)
 
     def _client(self, client_id: str) -> Any:
@@ -101,9 +107,9 @@ class Store:
     # Tokens.
 
     def save_token(self, token: dict[str, Any], request: Any) -> None:
-        """What Authlib's server calls with each new token. Puts the refresh token into it.
+        """Stores a new token response, and replaces its refresh token with one from the cluster.
 
-        Raises `InvalidGrantError` if what it is exchanged for was used before, or is revoked.
+        Raises `InvalidGrantError` if the presented code or refresh token was used or revoked.
         """
         client = request.client.get_client_id()
         user = None if request.user is None else self._user_id(request.user)
@@ -111,50 +117,57 @@ class Store:
         source = self._source(request)
         family = b""
         if isinstance(request.refresh_token, Token):
-            family = self._refreshed(token, request.refresh_token, client)
+            family = self._rotate(token, request.refresh_token, client)
         elif "refresh_token" in token and user is not None:
             payload = json.dumps({"scope": scope}).encode()
-            issued = _granted(
+            issued = _require_granted(
                 self._tenant.create_family(
                     user, client, payload=payload, code=source, **self._lifetimes
                 )
             )
-            family, source = issued.family, None
+            family = issued.family
+            source = None
             token["refresh_token"] = issued.token.expose()
         elif source is not None:
-            taken = self._tenant.consume(
+            consumed = self._tenant.consume(
                 source.kind,
                 source.key,
                 shown=source.shown,
                 revoke_on_replay=source.revoke_on_replay,
                 keep_value=source.keep_value,
             )
-            _granted(taken)
-        self._keep(token, scope, client, user, family, source)
+            _require_granted(consumed)
+        self._save_access_token(token, scope, client, user, family, source)
 
     def _source(self, request: Any) -> Code | None:
         """The code that a token is exchanged for."""
-        made = request.authorization_code or request.credential
-        if isinstance(made, AuthorizationCode):
-            # The value stays, so that a replay is verified like the first exchange.
-            shown = {"client": made.client_id}
-            return Code(_CODE, made.text, shown, revoke_on_replay=made.is_replayed, keep_value=True)
-        if isinstance(made, DeviceCredential):
-            return Code(_DEVICE, made.text, {"client": made.client_id})
+        source = request.authorization_code or request.credential
+        if isinstance(source, AuthorizationCode):
+            # Keep the value, so that a replay can be verified like the first exchange.
+            presented = {"client": source.client_id}
+            return Code(
+                _CODE_KIND,
+                source.text,
+                presented,
+                revoke_on_replay=source.is_replayed,
+                keep_value=True,
+            )
+        if isinstance(source, DeviceCredential):
+            return Code(_DEVICE_KIND, source.text, {"client": source.client_id})
         return None
 
-    def _refreshed(self, token: dict[str, Any], shown: Token, client: str) -> bytes:
-        """However many come with one token at once, all get the identical successor.
+    def _rotate(self, token: dict[str, Any], presented: Token, client: str) -> bytes:
+        """Rotates the refresh token, and returns its family ID.
 
-        A grant that gives no new refresh token leaves the old one as it is.
+        If the grant issues no new refresh token, the old token is only validated.
         """
         if "refresh_token" not in token:
-            return _granted(self._tenant.validate(shown.text, client)).id
-        issued = _granted(self._tenant.refresh(shown.text, client))
+            return _require_granted(self._tenant.validate(presented.text, client)).id
+        issued = _require_granted(self._tenant.refresh(presented.text, client))
         token["refresh_token"] = issued.token.expose()
         return issued.family
 
-    def _keep(
+    def _save_access_token(
         self,
         token: dict[str, Any],
         scope: str,
@@ -163,7 +176,7 @@ class Store:
         family: bytes,
         source: Code | None,
     ) -> None:
-        """Keeps an access token."""
+        """Stores an access token."""
         now = int(time())
         lifetime = min(int(token.get("expires_in") or LIFETIME_MAX), LIFETIME_MAX)
         if token.get("expires_in"):
@@ -177,7 +190,7 @@ class Store:
             "family": family.hex(),
         }
         put = self._put(
-            _ACCESS,
+            _ACCESS_KIND,
             token["access_token"],
             value,
             lifetime=min(lifetime + _DAY, LIFETIME_MAX),
@@ -185,21 +198,21 @@ class Store:
             made_from=None if source is None else (source.kind, source.key),
         )
         # The user may have logged out meanwhile.
-        _granted(put)
+        _require_granted(put)
 
     def query_token(self, text: str, hint: str | None = None) -> Token | None:
-        """An access or refresh token. None: it is revoked, or never was."""
+        """Returns an access or refresh token, or None if it is unknown or revoked."""
         if hint == "refresh_token":
             return self.refresh_token(text) or self.access_token(text)
         return self.access_token(text) or self.refresh_token(text)
 
     def access_token(self, text: str) -> Token | None:
-        """An access token. None: it is revoked, or never was."""
-        record = self._get(_ACCESS, text)
-        return None if record is None else self._of_record(text, record)
+        """Returns an access token, which may have expired, or None if it is unknown or revoked."""
+        record = self._get(_ACCESS_KIND, text)
+        return None if record is None else self._token_from_record(text, record)
 
-    def _of_record(self, text: str, record: Record) -> Token:
-        value = self._open(_ACCESS, text, record)
+    def _token_from_record(self, text: str, record: Record) -> Token:
+        value = self._open(_ACCESS_KIND, text, record)
         return Token(
             text=text,
             is_refresh=False,
@@ -214,20 +227,23 @@ class Store:
         )
 
     def refresh_token(self, text: str) -> Token | None:
-        """A refresh token that can still be exchanged. None: it can't."""
+        """Returns a refresh token if it is the newest of an active family, and otherwise None."""
         family = self._tenant.validate(text)
         if isinstance(family, Refusal):
             return None
-        return self._of_family(text, family)
+        return self._token_from_family(text, family)
 
     def presented(self, text: str) -> Token | None:
-        """A refresh token that is about to be exchanged, old ones too: that finds out reuse."""
+        """Returns a refresh token, or None if its family is unknown or has ended.
+
+        Spent tokens are returned, too, so that the exchange can detect reuse.
+        """
         family = self._tenant.get_family(text)
         if isinstance(family, Refusal) or documents.has_ended(family):
             return None
-        return self._of_family(text, family)
+        return self._token_from_family(text, family)
 
-    def _of_family(self, text: str, family: Any) -> Token:
+    def _token_from_family(self, text: str, family: Any) -> Token:
         ends: datetime = min(family.expires_at, family.idle_expires_at)
         return Token(
             text=text,
@@ -243,28 +259,31 @@ class Store:
         )
 
     def revoke_token(self, token: Token, hint: str | None = None) -> None:
-        """Revokes a token, and all that belongs to it unless an access token alone is meant."""
+        """Revokes a token and its family. An access token with a matching hint is revoked alone."""
         if token.family and (token.is_refresh or hint != "access_token"):
             unwrap(self._tenant.revoke_family(token.family))
         if not token.is_refresh:
-            unwrap(self._tenant.delete_record(_ACCESS, token.text))
+            unwrap(self._tenant.delete_record(_ACCESS_KIND, token.text))
 
-    def _to_revoke(self, text: str, hint: str | None) -> Token | None:
+    def _find_for_revocation(self, text: str, hint: str | None) -> Token | None:
         """Finds a token for the revocation endpoint, even if a suspension hides it."""
         if found := self.query_token(text, hint) or self.presented(text):
             return found
-        hidden = documents.found(self._tenant.get_record(_ACCESS, text, include_suspended=True))
+        hidden = documents.result_or_none(
+            self._tenant.get_record(_ACCESS_KIND, text, include_suspended=True)
+        )
         if hidden is not None:
-            return self._of_record(text, hidden)
+            return self._token_from_record(text, hidden)
         # Nodes of release 0.3.0 never return a hidden record, but they delete it.
-        unwrap(self._tenant.delete_record(_ACCESS, text))
+        unwrap(self._tenant.delete_record(_ACCESS_KIND, text))
         return None
 
     # Codes.
 
     def save_code(self, code: str, request: Any) -> None:
-        """Keeps a new authorization code."""
-        client, user = request.client.get_client_id(), self._user_id(request.user)
+        """Stores a new authorization code."""
+        client = request.client.get_client_id()
+        user = self._user_id(request.user)
         data = request.payload.data
         value = {
             "client": client,
@@ -277,30 +296,30 @@ class Store:
             "auth_time": int(time()),
         }
         put = self._put(
-            _CODE,
+            _CODE_KIND,
             code,
             value,
             lifetime=self._code_lifetime,
-            roots=Roots(subject=user, client=client, grant=draw(16).hex()),
+            roots=Roots(subject=user, client=client, grant=random_bytes(16).hex()),
             preconditions={"client": client},
         )
         unwrap(put)
 
         if data.get("nonce"):
             key = json.dumps([client, data["nonce"]])
-            unwrap(self._tenant.put_record(_NONCE, key, lifetime=_DAY))
+            unwrap(self._tenant.put_record(_NONCE_KIND, key, lifetime=_DAY))
 
     def knows_nonce(self, client: str, nonce: str) -> bool:
-        """Whether a client has got a code with this nonce before."""
-        return self._get(_NONCE, json.dumps([client, nonce])) is not None
+        """Returns whether the client received a code with this nonce within the last day."""
+        return self._get(_NONCE_KIND, json.dumps([client, nonce])) is not None
 
     def query_code(self, text: str, client: Any) -> AuthorizationCode | None:
-        """A code of this client. `save_token` refuses a used one, after the check of PKCE."""
-        record = self._get(_CODE, text)
+        """Returns this client's code, or None. `save_token` rejects reuse after the PKCE check."""
+        record = self._get(_CODE_KIND, text)
         # Earlier releases erased the value of a used code.
         if record is None or not record.value:
             return None
-        value = self._open(_CODE, text, record)
+        value = self._open(_CODE_KIND, text, record)
         if value["client"] != client.get_client_id():
             return None
         return AuthorizationCode(
@@ -317,14 +336,14 @@ class Store:
         )
 
     def is_first(self, client: str, jti: str, ends: float, issued_at: float | None = None) -> bool:
-        """Whether a client shows this assertion for the first time. It is known until it ends."""
-        seen = self._tenant.seen_once(_ASSERTION, client, jti, ends, issued_at=issued_at)
+        """Records a client assertion until `ends`, and returns whether this is its first use."""
+        seen = self._tenant.seen_once(_ASSERTION_KIND, client, jti, ends, issued_at=issued_at)
         return accepted(seen) is not None
 
     # Devices.
 
     def save_device(self, client: str, scope: str | None, data: dict[str, Any]) -> None:
-        """Keeps a device that waits for its user."""
+        """Stores a pending device authorization."""
         value = {
             "client": client,
             "scope": scope or "",
@@ -332,26 +351,26 @@ class Store:
             "interval": data["interval"],
         }
         put = self._put(
-            _DEVICE,
+            _DEVICE_KIND,
             data["device_code"],
             value,
             lifetime=data["expires_in"],
-            roots=Roots(client=client, grant=draw(16).hex()),
+            roots=Roots(client=client, grant=random_bytes(16).hex()),
             preconditions={"client": client},
         )
         unwrap(put)
-        # What the user types leads here, until they have answered.
+        # A second record maps the user code to the device, and later holds the user's decision.
         device = digest(data["device_code"]).hex()
-        asked = {"client": client, "scope": scope or "", "device": device}
-        key, opener = self._peppered(data["user_code"])
-        unwrap(self._put(_ANSWER, key, asked, opener, lifetime=data["expires_in"]))
+        pending = {"client": client, "scope": scope or "", "device": device}
+        key, opener = self._user_code_secrets(data["user_code"])
+        unwrap(self._put(_DECISION_KIND, key, pending, opener, lifetime=data["expires_in"]))
 
     def query_device(self, text: str) -> DeviceCredential | None:
-        """A device that waits."""
-        record = self._get(_DEVICE, text)
+        """Returns a pending device authorization, or None."""
+        record = self._get(_DEVICE_KIND, text)
         if record is None or record.consumed_at is not None:
             return None
-        value = self._open(_DEVICE, text, record)
+        value = self._open(_DEVICE_KIND, text, record)
         return DeviceCredential(
             text=text,
             user_code=value["user_code"],
@@ -361,43 +380,48 @@ class Store:
         )
 
     def asks_too_often(self, device: DeviceCredential) -> bool:
-        """Whether a device has asked again before its interval was over."""
+        """Records a poll, and returns whether it came before the polling interval had passed."""
         now = time()
         ends = now + device.interval
-        seen = self._tenant.seen_once(_POLL, device.client_id, device.text, ends, issued_at=now)
+        seen = self._tenant.seen_once(
+            _POLL_KIND, device.client_id, device.text, ends, issued_at=now
+        )
         return accepted(seen) is None
 
     def device_request(self, user_code: str) -> dict[str, Any] | None:
-        """A device's `client` and `scope`. None: no device waits with this code."""
-        value = self._answered(user_code)
+        """Returns the `client` and `scope` of the pending request with this user code, or None."""
+        value = self._read_device_decision(user_code)
         if value is None or "user" in value:
             return None
         return {name: value[name] for name in ("client", "scope")}
 
     def answer_device(self, user_code: str, user: Any, *, approved: bool) -> bool:
-        """The user's answer to a device. False: no device waits with this code."""
-        key, opener = self._peppered(user_code)
-        record = self._get(_ANSWER, key)
+        """Records the user's decision. Returns False if no request is pending for the code."""
+        key, opener = self._user_code_secrets(user_code)
+        record = self._get(_DECISION_KIND, key)
         if record is None:
             return False
-        value = self._open(_ANSWER, key, record, opener)
+        value = self._open(_DECISION_KIND, key, record, opener)
         if "user" in value:
             return False
-        answer = {**value, "user": self._user_id(user), "approved": approved}
-        sealed = documents.seal(self._tenant, _ANSWER, key, answer, opener)
+        result = {**value, "user": self._user_id(user), "approved": approved}
+        sealed = documents.seal(self._tenant, _DECISION_KIND, key, result, opener)
         step = self._tenant.step
-        steps: list[Step] = [step.update_record(_ANSWER, key, version=record.version, value=sealed)]
-        # Earlier releases didn't note the device.
+        steps: list[Step] = [
+            step.update_record(_DECISION_KIND, key, version=record.version, value=sealed)
+        ]
+        # Earlier releases did not store the device code's digest.
         if "device" in value:
             device = bytes.fromhex(value["device"])
-            waiting = self._get(_DEVICE, device)
+            waiting = self._get(_DEVICE_KIND, device)
             if waiting is None:
                 return False
-            # The login begins now: no earlier revocation holds for it, as by a password's reset.
+            # Recreate the record, so that earlier revocations, such as by a password reset, do not
+            # apply to this login.
             steps += [
-                step.delete_record(_DEVICE, device),
+                step.delete_record(_DEVICE_KIND, device),
                 step.put_record(
-                    _DEVICE,
+                    _DEVICE_KIND,
                     device,
                     waiting.value,
                     expires_at=waiting.expires_at,
@@ -408,29 +432,29 @@ class Store:
         return isinstance(self._tenant.transact(*steps), Transacted)
 
     def device_answer(self, user_code: str) -> tuple[Any, bool] | None:
-        """The user, and whether they agreed. None: they have not answered yet."""
-        value = self._answered(user_code)
+        """Returns the user and whether they approved, or None if they have not decided."""
+        value = self._read_device_decision(user_code)
         if value is None or "user" not in value:
             return None
         return self.user(value["user"]), value["approved"]
 
-    def _answered(self, user_code: str) -> dict[str, Any] | None:
-        key, opener = self._peppered(user_code)
-        record = self._get(_ANSWER, key)
-        return None if record is None else self._open(_ANSWER, key, record, opener)
+    def _read_device_decision(self, user_code: str) -> dict[str, Any] | None:
+        key, opener = self._user_code_secrets(user_code)
+        record = self._get(_DECISION_KIND, key)
+        return None if record is None else self._open(_DECISION_KIND, key, record, opener)
 
-    def _peppered(self, user_code: str) -> tuple[bytes, Secret]:
-        """What is known of a code that could be guessed, and what opens its value."""
+    def _user_code_secrets(self, user_code: str) -> tuple[bytes, Secret]:
+        """Derives a user code's record key and decryption secret from the pepper."""
         if self._pepper is None:
             raise invalid("pepper", "is needed for devices: give at least 16 random bytes")
-        # Users type it in any form.
-        code = "".join(it for it in user_code.upper() if it.isalnum())
+        # Ignore case and separators in the user's input.
+        code = "".join(char for char in user_code.upper() if char.isalnum())
         return self._pepper.digest(code), self._pepper.opener(code)
 
     # Records.
 
     def _get(self, kind: str, key: Key) -> Record | None:
-        return documents.found(self._tenant.get_record(kind, key))
+        return documents.result_or_none(self._tenant.get_record(kind, key))
 
     def _put(
         self, kind: str, key: Key, value: dict[str, Any], opener: Secret | None = None, **more: Any
@@ -441,12 +465,12 @@ class Store:
     def _open(
         self, kind: str, key: Key, record: Record, opener: Secret | None = None
     ) -> dict[str, Any]:
-        return documents.opened(self._tenant, kind, key, record, opener or Secret(key))
+        return documents.open_document(self._tenant, kind, key, record, opener or Secret(key))
 
 
-def _granted(answer: T | Refusal | Superseded) -> T:
-    """An answer that is no "no": in the words of OAuth, that is `invalid_grant`."""
-    made = accepted(answer)
-    if made is None:
+def _require_granted(result: T | Refusal | Superseded) -> T:
+    """Returns a successful result, or raises OAuth's `invalid_grant`."""
+    source = accepted(result)
+    if source is None:
         raise InvalidGrantError()
-    return made
+    return source

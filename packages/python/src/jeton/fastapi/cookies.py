@@ -1,4 +1,4 @@
-"""Sets a request's new cookies, for all answers of its route."""
+"""Adds refreshed token cookies to any response of a route."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _SCOPE = "jeton.cookies"
 
 
 def cookies_of(request: HTTPConnection) -> dict[str, str]:
-    """Where to leave cookies for the answer to a request."""
+    """Returns the dictionary of cookies to set. Raises `Error` without the middleware."""
     cookies: dict[str, str] | None = request.scope.get(_SCOPE)
     if cookies is None:
         raise Error("refreshed tokens would be lost: call guard.install(app)")
@@ -30,21 +30,21 @@ class Cookies:
         self._attributes = {"path": "/", "samesite": "lax", "httponly": True, **attributes}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Passes everything on, and cookies with the head of the answer."""
+        """Calls the application, and adds pending cookies to the response headers."""
         cookies: dict[str, str] = {}
 
-        async def sent(message: Message) -> None:
+        async def send_with_cookies(message: Message) -> None:
             if message["type"] == "http.response.start" and cookies:
                 message["headers"] = [*message.get("headers", []), *self._headers(cookies)]
             await send(message)
 
         if scope["type"] == "http":
             scope[_SCOPE] = cookies
-        await self._app(scope, receive, sent)
+        await self._app(scope, receive, send_with_cookies)
 
     def _headers(self, cookies: Mapping[str, str]) -> list[tuple[bytes, bytes]]:
-        made: SimpleCookie = SimpleCookie()
+        jar: SimpleCookie = SimpleCookie()
         for name, value in cookies.items():
-            made[name] = value
-            made[name].update(self._attributes)
-        return [(b"set-cookie", it.OutputString().encode("latin-1")) for it in made.values()]
+            jar[name] = value
+            jar[name].update(self._attributes)
+        return [(b"set-cookie", morsel.OutputString().encode("latin-1")) for morsel in jar.values()]

@@ -9,15 +9,15 @@ async def me(claims: Annotated[dict[str, Any], Depends(guard)]) -> str:
 ```
 
 ```text
- token ─▶ signature, issuer, audience, end ─▶ what is revoked, in memory ─▶ claims
-             └ ended, and in a cookie ─▶ refreshed by one caller for all, in all processes
+ token ─▶ signature, issuer, audience, exp ─▶ in-memory revocation check ─▶ claims
+             └ expired cookie ─▶ refreshed once across all processes
 ```
 
-No request asks the cluster, but for a refresh, and while the view of what is revoked is stale.
+The guard calls the cluster only to refresh, or if its revocation view cannot decide.
 Callers that can't be checked are refused.
 """
 
-# FastAPI reads the annotations of what it calls: they are no texts here.
+# FastAPI evaluates annotations at runtime, so this module does not postpone them.
 import asyncio
 import json
 import logging
@@ -46,29 +46,29 @@ from jeton.tokens import digest
 from jeton.view import RevocationView
 
 Refresh = Callable[[str], Awaitable[Any]]
-"""Exchanges a refresh token: gives the token endpoint's answer; what is false is a refusal."""
+"""Exchanges a refresh token. Returns the token response, or a falsy value if refused."""
 
 ALGORITHMS = (
     *("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
     *("ES256", "ES384", "ES512", "EdDSA"),
 )
-"""How tokens may be signed: with any usual algorithm that has a public key."""
-_TOLERANCE = 5.0
-"""How many seconds clocks may be apart when ends are compared."""
-_ASKING = 1.0
-"""How long the cluster may take where the view can't decide."""
-_REFRESHING = 15.0
-"""How long a request waits for the refresh of another one. Its own refresh has no limit."""
+"""The signature algorithms accepted by default, all of them asymmetric."""
+_CLOCK_SKEW = 5.0
+"""The allowed clock skew for time claims, in seconds."""
+_CHECK_TIMEOUT = 1.0
+"""Timeout in seconds for checking a token with the cluster when the view cannot decide."""
+_REFRESH_TIMEOUT = 15.0
+"""Timeout in seconds for awaiting another request's refresh. The refresh itself has none."""
 _SECRET_BYTES_MIN = 16
-_LOG_EVERY = 10.0
+_WARNING_INTERVAL = 10.0
 _log = logging.getLogger("jeton")
 
 
 class Guard(SecurityBase):
-    """A dependency that returns the caller's claims, or answers 401. See the module.
+    """A FastAPI dependency that returns the caller's claims, or responds with 401.
 
-    With `Security(guard, scopes=[…])` the token must have these scopes, or the answer is 403. While
-    revocations are unknown it is 503.
+    With `Security(guard, scopes=[…])`, a token without those scopes gets 403. If revocations cannot
+    be checked, the response is 503.
     """
 
     def __init__(
@@ -89,40 +89,42 @@ class Guard(SecurityBase):
         cookie_domain: str | None = None,
         cookie_max_age: Seconds | None = None,
     ) -> None:
-        """Accepts tokens of this issuer for this audience.
+        """Creates a guard that accepts tokens from `issuer` for `audience`.
 
-        * `keys`: the issuer's key set, the address where it is published, or what gets it.
-        * `algorithms`: how tokens may be signed. Default: with any usual public key.
-        * `max_staleness`: how old the view of what is revoked may be, in seconds, before the
-          cluster is asked.
-        * `family_claim`: the claim that names the family of refresh tokens, in hexadecimal digits:
-          without it, tokens outlive a family that is revoked by its region or a cap.
-        * `device_claim`: the claim that names the login's device: without it, tokens outlive a
-          revocation by device.
-        * `cookie`: the cookie with the access token of callers that send no header.
-        * `refresh_cookie`, `refresh`: the cookie that has the refresh token, and what exchanges it
-          when the access token has ended. Both new ones are set as cookies: call `install`.
+        * `keys`: the issuer's JWK set, its URL, or an async function that returns it.
+        * `algorithms`: the accepted signature algorithms. Default: the common asymmetric ones.
+        * `max_staleness`: the age of the revocation view beyond which the guard queries the
+          cluster.
+        * `family_claim`: the claim with the family ID in hexadecimal. Tokens without it stay valid
+          if their family is revoked by region or by a cap.
+        * `device_claim`: the claim with the device ID. Tokens without it survive a revocation by
+          device.
+        * `cookie`: the access token's cookie, used if there is no authorization header.
+        * `refresh_cookie`, `refresh`: the refresh token's cookie, and a function that exchanges it
+          when the access token expires. Call `install`, so that the new cookies are set.
         * `secure`: whether browsers send the cookies over TLS only.
-        * `cookie_domain`, `cookie_max_age`: `Domain` and `Max-Age` of the cookies. Both must be as
-          the login sets them: with another domain, the browser keeps the cookies of both, and a
-          logout that deletes the login's leaves the user logged in.
+        * `cookie_domain`, `cookie_max_age`: the cookies' `Domain` and `Max-Age`, which must match
+          those set at login. With another domain, the browser keeps two sets of cookies, and a
+          logout deletes only one.
+
+        Raises `InvalidRequest` if an option is invalid.
         """
         needed = {"issuer": issuer, "audience": audience}
-        wrong = [Violation(name, "is missing") for name, value in needed.items() if not value]
+        violations = [Violation(name, "is missing") for name, value in needed.items() if not value]
         # These values would silently turn a check off.
         for name, claim in {"family_claim": family_claim, "device_claim": device_claim}.items():
             if not (claim and isinstance(claim, str)):
-                wrong.append(Violation(name, f"is {claim!r}: name a claim, or leave it out"))
+                violations.append(Violation(name, f"is {claim!r}: name a claim, or leave it out"))
         if secure not in (True, False):
-            wrong.append(Violation("secure", f"is {secure!r}: give True or False"))
+            violations.append(Violation("secure", f"is {secure!r}: give True or False"))
         if (refresh is None) != (refresh_cookie is None) or (refresh and not cookie):
-            wrong.append(Violation("refresh", "needs refresh_cookie and cookie, too"))
+            violations.append(Violation("refresh", "needs refresh_cookie and cookie, too"))
         try:
             self._keys = Keys(keys)
         except ValueError as error:
-            wrong.append(Violation("keys", str(error)))
-        if wrong:
-            raise InvalidRequest(wrong)
+            violations.append(Violation("keys", str(error)))
+        if violations:
+            raise InvalidRequest(violations)
         self.model = HTTPBearer(bearerFormat="JWT")
         self.scheme_name = "Jeton"
         self._tenant = tenant.strict()
@@ -141,56 +143,61 @@ class Guard(SecurityBase):
             "max-age": "" if cookie_max_age is None else ms(cookie_max_age) // 1000,
         }
         self._views: dict[asyncio.AbstractEventLoop, RevocationView] = {}
-        self._logged = float("-inf")
+        self._last_warning_at = float("-inf")
 
     def install(self, app: FastAPI) -> None:
-        """Sets refreshed tokens as cookies, for all answers of the routes."""
+        """Adds the middleware that sets refreshed tokens as cookies on responses."""
         app.add_middleware(Cookies, attributes=self._attributes)
 
     async def __call__(self, request: HTTPConnection, wanted: SecurityScopes) -> dict[str, Any]:
-        """The caller's claims. They are in `request.state.claims`, too."""
-        token, is_cookie = self._shown(request)
-        claims = None if token is None else await self._verified(token)
+        """Returns the caller's claims, and stores them in `request.state.claims`.
+
+        Raises `HTTPException` with status 401, 403 or 503.
+        """
+        token, is_cookie = self._extract_token(request)
+        claims = None if token is None else await self._verify(token)
         if claims is None and is_cookie:
-            renewed = await self._renewed(request)
-            claims = None if renewed is None else await self._verified(renewed)
+            renewed = await self._refresh_from_cookie(request)
+            claims = None if renewed is None else await self._verify(renewed)
         if claims is None:
             if token is None:
-                raise _denied(401, None, "a token is needed")
-            raise _denied(401, "invalid_token", "the token has ended")
+                raise _auth_error(401, None, "a token is needed")
+            raise _auth_error(401, "invalid_token", "the token has ended")
         await self._refuse_revoked(claims)
         scope = claims.get("scope") or claims.get("scp")
-        has = scope.split() if isinstance(scope, str) else scope if isinstance(scope, list) else []
-        if not all(it in has for it in wanted.scopes):
-            raise _denied(403, "insufficient_scope", f"it takes the scope {wanted.scope_str}")
+        granted_scopes = (
+            scope.split() if isinstance(scope, str) else scope if isinstance(scope, list) else []
+        )
+        if not all(required in granted_scopes for required in wanted.scopes):
+            raise _auth_error(403, "insufficient_scope", f"it takes the scope {wanted.scope_str}")
         request.state.claims = claims
         return claims
 
-    def _shown(self, request: HTTPConnection) -> tuple[str | None, bool]:
-        """The access token, and whether it came in a cookie, or would."""
+    def _extract_token(self, request: HTTPConnection) -> tuple[str | None, bool]:
+        """Returns the access token, if any, and whether cookie authentication applies."""
         scheme, _, header = request.headers.get("authorization", "").partition(" ")
         header = header.strip()
         cookie = (self._cookie and request.cookies.get(self._cookie)) or None
         if scheme.lower() == "bearer" and header:
             if cookie is not None and cookie != header:
-                words = "the header and the cookie have different tokens"
-                raise _denied(401, "invalid_request", words)
+                message = "the header and the cookie have different tokens"
+                raise _auth_error(401, "invalid_request", message)
             return header, False
-        # The browser sends a cookie no matter which page made it ask. A WebSocket has no method.
+        # Prevent CSRF: browsers also send cookies cross-site. A WebSocket has no method.
         is_safe = request.scope.get("method") in ("GET", "HEAD", "OPTIONS")
         if not is_safe and request.headers.get("sec-fetch-site") == "cross-site":
-            raise _denied(403, "invalid_request", "another site has sent this")
+            raise _auth_error(403, "invalid_request", "another site has sent this")
         return cookie, True
 
-    async def _verified(self, token: str) -> dict[str, Any] | None:
-        """A token's claims, if it is genuine. None: it was, and has expired."""
+    async def _verify(self, token: str) -> dict[str, Any] | None:
+        """Verifies a token, and returns its claims, or None if it has expired."""
         try:
             return await self._keys.decode(
                 token,
                 self._algorithms,
                 issuer=self._issuer,
                 audience=self._audience,
-                leeway=_TOLERANCE,
+                leeway=_CLOCK_SKEW,
                 # PyJWT refuses a `sub` that is a number.
                 options={"require": ["exp", "iss", "aud"], "verify_sub": False},
             )
@@ -199,10 +206,10 @@ class Guard(SecurityBase):
         except jwt.ExpiredSignatureError:
             return None
         except jwt.PyJWTError as error:
-            raise _denied(401, "invalid_token", str(error)) from None
+            raise _auth_error(401, "invalid_token", str(error)) from None
 
     async def _refuse_revoked(self, claims: Mapping[str, Any]) -> None:
-        """Goes by a view that is kept from the first request on."""
+        """Raises a 401 error for a revoked token. Starts the revocation view on first use."""
         loop = asyncio.get_running_loop()
         view = self._views.get(loop)
         if view is None:
@@ -211,14 +218,14 @@ class Guard(SecurityBase):
                     self._views.pop(other, None)
             view = self._views[loop] = self._tenant.view(max_staleness=self._max_staleness)
         try:
-            access = await view.check_or_ask(self._claims(claims), timeout=_ASKING)
+            access = await view.check_or_ask(self._claims(claims), timeout=_CHECK_TIMEOUT)
         except Error as error:
             raise self._unavailable("revocations can't be checked", error) from error
         if not access:
-            raise _denied(401, "invalid_token", "the token is revoked")
+            raise _auth_error(401, "invalid_token", "the token is revoked")
 
     def _claims(self, token: Mapping[str, Any]) -> Claims:
-        """The claims that the cluster checks: `docs/reference/access.md` of the repository."""
+        """Extracts the claims for the revocation check. See `docs/reference/access.md`."""
 
         def text(name: str, form: str = "(?s).*") -> str:
             # Some issuers write ids as numbers. A claim that is null or empty counts as absent.
@@ -229,13 +236,14 @@ class Guard(SecurityBase):
             return str(value)
 
         try:
-            client, position = text("client_id") or text("azp"), text("jpos", "[0-9]{1,19}")
+            client = text("client_id") or text("azp")
+            position = text("jpos", "[0-9]{1,19}")
             if type(issued_at := token.get("iat", 0)) not in (int, float) or issued_at < 0:
-                raise ValueError("the claim iat is no time")
+                raise ValueError("the claim iat is not a timestamp")
             return Claims(
                 subject=text("sub"),
                 client=client,
-                # A `jti` is revoked together with its client. The cluster refuses one without it.
+                # A `jti` is scoped to its client, so omit it if the client is unknown.
                 jti=client and text("jti"),
                 device=text(self._device_claim),
                 session=text("sid"),
@@ -244,10 +252,10 @@ class Guard(SecurityBase):
                 issued_at=issued_at or None,
             )
         except ValueError as error:
-            raise _denied(401, "invalid_token", str(error)) from None
+            raise _auth_error(401, "invalid_token", str(error)) from None
 
-    async def _renewed(self, request: HTTPConnection) -> str | None:
-        """A new access token for a caller with a refresh token. None: it has no valid one."""
+    async def _refresh_from_cookie(self, request: HTTPConnection) -> str | None:
+        """Refreshes from the cookie, and returns the new access token, or None if refused."""
         old = request.cookies.get(self._refresh_cookie) if self._refresh_cookie else None
         if not old or self._refresh is None or not self._cookie or not self._refresh_cookie:
             return None
@@ -256,12 +264,12 @@ class Guard(SecurityBase):
             return None
         cookies = cookies_of(request)
         try:
-            # It continues if this request is cancelled: no one else may present the old token.
+            # Shield the exchange from cancellation, because the old token can be used only once.
             state = self._tenant._core.state
             tokens, _ = await state.sharing.share(
                 ("refresh", self._tenant.name, old),
                 lambda: state.shelter.run(lambda: self._exchange(old), inf),
-                _REFRESHING,
+                _REFRESH_TIMEOUT,
             )
         except Exception as error:
             raise self._unavailable("the token can't be refreshed", error) from error
@@ -274,17 +282,18 @@ class Guard(SecurityBase):
         return token
 
     async def _exchange(self, old: str) -> dict[str, Any] | None:
-        """One caller in the world exchanges a refresh token, and all get its answer.
+        """Exchanges a refresh token once across all processes, and shares the response.
 
-        Clients in other languages do the same, under the same name.
+        All client libraries use the same lock name.
         """
         assert self._refresh is not None
-        tenant, name = self._tenant, f"guard/{digest(old).hex()}"
-        # The issuer chooses the length. Whoever can guess a short token needn't open the result.
+        tenant = self._tenant
+        name = f"guard/{digest(old).hex()}"
+        # Padding a short token is safe: an attacker who guesses it could use it directly.
         secret = encoded(old.ljust(_SECRET_BYTES_MIN, "\0"))
-        found = await flight.join(tenant, name, secret, ttl=TTL, after=0, timeout=_REFRESHING)
+        found = await flight.join(tenant, name, secret, ttl=TTL, after=0, timeout=_REFRESH_TIMEOUT)
         if isinstance(found, flight.Landed):
-            # Clients in other languages may have published that there are no tokens.
+            # Other client libraries may publish null for a refused refresh.
             shared: dict[str, Any] | None = json.loads(found.result)
             return shared
         try:
@@ -293,21 +302,23 @@ class Guard(SecurityBase):
             # A refusal is not published: the next caller asks the issuer again.
             if tokens := dict(await self._refresh(old) or {}):
                 result = json.dumps(tokens, default=str).encode()
-                await flight.land(tenant, found, secret, result, GRACE, tenant._seconds(None))
+                await flight.land(
+                    tenant, found, secret, result, GRACE, tenant._timeout_seconds(None)
+                )
             return tokens or None
         finally:
             await give_back(found)
 
-    def _unavailable(self, words: str, cause: Exception) -> HTTPException:
-        """The refusal of a token that can't be checked. Only the log gets the cause."""
-        if monotonic() >= self._logged + _LOG_EVERY:
-            self._logged = monotonic()
-            _log.warning("the guard responds with 503, since %s: %r", words, cause)
-        return HTTPException(503, f"{words} at the moment", {"retry-after": "1"})
+    def _unavailable(self, message: str, cause: Exception) -> HTTPException:
+        """Returns a 503 error, and logs the cause without revealing it to the caller."""
+        if monotonic() >= self._last_warning_at + _WARNING_INTERVAL:
+            self._last_warning_at = monotonic()
+            _log.warning("the guard responds with 503, since %s: %r", message, cause)
+        return HTTPException(503, f"{message} at the moment", {"retry-after": "1"})
 
 
-def _denied(status: int, error: str | None, words: str) -> HTTPException:
-    """A refusal as RFC 6750 has it. Without an error: nothing was shown."""
-    quoted = "".join(it for it in words if " " <= it <= "~" and it not in '"\\')
+def _auth_error(status: int, error: str | None, message: str) -> HTTPException:
+    """Returns an RFC 6750 error response. `error` is None if the request had no token."""
+    quoted = "".join(char for char in message if " " <= char <= "~" and char not in '"\\')
     detail = "" if error is None else f' error="{error}", error_description="{quoted}"'
-    return HTTPException(status, words, {"www-authenticate": f"Bearer{detail}"})
+    return HTTPException(status, message, {"www-authenticate": f"Bearer{detail}"})

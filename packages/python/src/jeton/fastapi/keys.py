@@ -1,4 +1,4 @@
-"""An issuer's keys: given, or fetched for tokens that name unknown ones, and every few minutes."""
+"""Caches an issuer's signing keys, and refetches them periodically and for unknown keys."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from jeton._version import __version__
 KeySet = Mapping[str, Any]
 """A JSON Web Key Set (RFC 7517)."""
 KeySource = KeySet | str | Callable[[], Awaitable[KeySet]]
-"""A key set, the address where it is published (`jwks_uri`), or what gets it."""
+"""A key set, its URL (`jwks_uri`), or an async function that returns it."""
 
-_FETCH_EVERY = 10.0
-"""How often keys are fetched anew because of tokens that name unknown ones."""
-_FETCH_TIME = 5.0
-_KEEP = 300.0
-"""An issuer that withdraws a key is heeded after this time."""
+_FETCH_INTERVAL_MIN = 10.0
+"""Minimum seconds between fetches triggered by unknown keys."""
+_FETCH_TIMEOUT = 5.0
+_CACHE_TTL = 300.0
+"""Seconds for which keys are cached, and so for which a withdrawn key is still accepted."""
 
 
 class FetchFailed(Exception):
@@ -34,63 +34,65 @@ class Keys:
     """Verifies tokens with the keys of one issuer."""
 
     def __init__(self, source: KeySource) -> None:
-        """Raises `ValueError` if this is none."""
+        """Raises `ValueError` if `source` is not a key set, a URL or a function."""
         self._fetch: Callable[[], Awaitable[KeySet]] | None = None
-        self._known: list[Mapping[str, Any]] = []
-        self._made: dict[str, list[jwt.PyJWK]] = {}
-        """The known keys that fit an algorithm."""
-        self._fetched = float("-inf")
-        self._kept_until = float("-inf")
+        self._jwks: list[Mapping[str, Any]] = []
+        self._parsed_keys: dict[str, list[jwt.PyJWK]] = {}
+        """Parsed keys by algorithm."""
+        self._fetched_at = float("-inf")
+        self._cache_expires_at = float("-inf")
         self._fetching: dict[asyncio.AbstractEventLoop, asyncio.Task[None]] = {}
         if isinstance(source, str):
             if not source.startswith(("https://", "http://")):
-                raise ValueError("is no key set, and no address that begins with https://")
-            self._fetch = lambda: asyncio.to_thread(_published, source)
+                raise ValueError("is neither a key set nor a URL that begins with https://")
+            self._fetch = lambda: asyncio.to_thread(_download_key_set, source)
         elif callable(source):
             self._fetch = source
         else:
-            self._take(source)
+            self._set_keys(source)
 
-    async def decode(self, token: str, algorithms: list[str], **demands: Any) -> dict[str, Any]:
-        """A token's claims, if one of the keys has signed it, and it meets PyJWT's `demands`.
+    async def decode(self, token: str, algorithms: list[str], **options: Any) -> dict[str, Any]:
+        """Verifies a token, and returns its claims. Keyword arguments are passed to PyJWT.
 
         Raises `jwt.InvalidTokenError`, or `FetchFailed`.
         """
         header = jwt.get_unverified_header(token)
-        name, algorithm = header.get("kid"), header.get("alg", "")
+        name = header.get("kid")
+        algorithm = header.get("alg", "")
         if algorithm not in algorithms:
             raise jwt.InvalidAlgorithmError(f"tokens signed with {algorithm} are not accepted")
 
-        def signed() -> dict[str, Any] | None:
-            for key in self._fitting(algorithm):
+        def verify() -> dict[str, Any] | None:
+            for key in self._keys_for(algorithm):
                 if name is None or key.key_id in (name, None):
                     with suppress(jwt.InvalidSignatureError, jwt.InvalidKeyError):
-                        return dict(jwt.decode(token, key, algorithms, **demands))
+                        return dict(jwt.decode(token, key, algorithms, **options))
             return None
 
-        tried, claims = self._known, signed()
-        # Some issuers don't name their keys: then only the signature shows whether a key is known.
-        is_named = name is not None and any(it.get("kid") == name for it in tried)
+        tried = self._jwks
+        claims = verify()
+        # Without a `kid`, only a valid signature shows that the key is known.
+        is_named = name is not None and any(jwk.get("kid") == name for jwk in tried)
         await self._renew(is_named or claims is not None)
-        if self._known is not tried:
-            claims = signed()
+        if self._jwks is not tried:
+            claims = verify()
         if claims is None:
             raise jwt.InvalidSignatureError("no key of the issuer has signed the token")
         return claims
 
-    def _fitting(self, algorithm: str) -> list[jwt.PyJWK]:
-        if algorithm not in self._made:
-            made = self._made[algorithm] = []
-            for it in self._known:
-                if it.get("alg", algorithm) == algorithm:
+    def _keys_for(self, algorithm: str) -> list[jwt.PyJWK]:
+        if algorithm not in self._parsed_keys:
+            parsed = self._parsed_keys[algorithm] = []
+            for jwk in self._jwks:
+                if jwk.get("alg", algorithm) == algorithm:
                     # PyJWT refuses a key of another type than the algorithm's.
                     with suppress(jwt.PyJWTError, ValueError):
-                        made.append(jwt.PyJWK(dict(it), algorithm))
-        return self._made[algorithm]
+                        parsed.append(jwt.PyJWK(dict(jwk), algorithm))
+        return self._parsed_keys[algorithm]
 
     async def _renew(self, is_known: bool) -> None:
-        """Fetches the keys if that is due, which is sooner for a token whose key is unknown."""
-        due = self._kept_until if is_known else self._fetched + _FETCH_EVERY
+        """Refetches the keys when the cache expires, or sooner if a token's key is unknown."""
+        due = self._cache_expires_at if is_known else self._fetched_at + _FETCH_INTERVAL_MIN
         if not self._fetch or monotonic() < due:
             return
         # One task fetches for all callers in its event loop, and continues if its caller is gone.
@@ -101,27 +103,27 @@ class Keys:
         try:
             await asyncio.shield(self._fetching[loop])
         except Exception as error:
-            # While the issuer can't be reached, what it has signed stays valid.
+            # Keep using cached keys while the issuer is unreachable.
             if not is_known:
                 raise FetchFailed(error) from error
 
     async def _get(self, fetch: Callable[[], Awaitable[KeySet]]) -> None:
-        self._kept_until = monotonic() + _KEEP
-        self._take(await asyncio.wait_for(fetch(), _FETCH_TIME))
-        self._fetched = monotonic()
+        self._cache_expires_at = monotonic() + _CACHE_TTL
+        self._set_keys(await asyncio.wait_for(fetch(), _FETCH_TIMEOUT))
+        self._fetched_at = monotonic()
 
-    def _take(self, source: KeySet) -> None:
-        # An empty list is no error: no token is valid then.
+    def _set_keys(self, source: KeySet) -> None:
+        # An empty list is allowed, and makes every token invalid.
         keys = source.get("keys") if isinstance(source, Mapping) else None
         if not isinstance(keys, list | tuple):
-            raise ValueError("is no key set: it has no list `keys`")
-        self._known = [it for it in keys if isinstance(it, Mapping) and it.get("use") != "enc"]
-        self._made = {}
+            raise ValueError("is not a key set: it has no list `keys`")
+        self._jwks = [jwk for jwk in keys if isinstance(jwk, Mapping) and jwk.get("use") != "enc"]
+        self._parsed_keys = {}
 
 
-def _published(url: str) -> KeySet:
-    # Firewalls block urllib's own name.
+def _download_key_set(url: str) -> KeySet:
+    # Some firewalls block urllib's default user agent.
     request = Request(url, headers={"user-agent": f"jeton-client/{__version__}"})
-    with urlopen(request, timeout=_FETCH_TIME) as answer:
-        found: KeySet = json.load(answer)
+    with urlopen(request, timeout=_FETCH_TIMEOUT) as response:
+        found: KeySet = json.load(response)
     return found

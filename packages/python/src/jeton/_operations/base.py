@@ -1,4 +1,4 @@
-"""What all operations are made with."""
+"""The base class of all operations, argument conversion and pagination."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ F = TypeVar("F", bound=Callable[..., Any])
 _TEXT_CRITERIA = ("subject", "client", "device", "session", "grant", "region", "ip")
 _CRITERIA = {*_TEXT_CRITERIA, "family", "attributes", "created_before"}
 _warned: set[str] = set()
-"""The dangers that this process has been warned of."""
+"""Warnings that this process has already logged."""
 
 Key = str | bytes
-"""A key's text, which leaves this process as a digest only; or that digest, 16 bytes."""
+"""A record key: either a string, which is hashed before it is sent, or its 16-byte digest."""
 
 
-class Asker(ABC):
-    """Calls the cluster, for one tenant."""
+class RequestSender(ABC):
+    """Sends requests on behalf of one tenant."""
 
     name: str
-    """The tenant."""
+    """The tenant's name."""
     _is_strict = False
 
     @abstractmethod
-    async def _ask(
+    async def _request(
         self,
         operation: Operation[Q, R],
         message: Q,
@@ -44,7 +44,10 @@ class Asker(ABC):
         request_id: bytes | None = None,
         began: float | None = None,
     ) -> R:
-        """Calls an operation. `message` has no tenant or name. Time counts from `began`."""
+        """Adds the tenant and request ID to `message`, sends it, and returns the response.
+
+        The timeout counts from the monotonic time `began`, if given.
+        """
 
     def _list(
         self,
@@ -54,20 +57,24 @@ class Asker(ABC):
         field: str,
         make: Callable[[Any, ReadMark], T],
     ) -> Listing[T]:
-        """Repeats a request for each page, and lists what `make` makes of its `field`."""
+        """Returns a paginated iterator that applies `make` to each item in a page's `field`."""
 
         async def fetch(page_token: str) -> Page[T]:
             request.page_token = page_token or request.page_token
-            answer = await self._ask(operation, request, timeout)
-            if answer.refusal is not None:
-                raise Refused(Refusal.of(answer.refusal))
-            page, read = given(answer.page, "page"), ReadMark.of(answer.read)
-            return [make(it, read) for it in getattr(page, field)], page.next_page_token
+            response = await self._request(operation, request, timeout)
+            if response.refusal is not None:
+                raise Refused(Refusal.of(response.refusal))
+            page = required(response.page, "page")
+            read = ReadMark.of(response.read)
+            return [make(item, read) for item in getattr(page, field)], page.next_page_token
 
         return Listing(fetch)
 
     def _raise_if_strict(self, error: Error, otherwise: str) -> None:
-        """Other tenants keep their released result, `otherwise`, and warn of it once."""
+        """Raises `error` on a strict tenant.
+
+        Other tenants log the consequence, `otherwise`, once.
+        """
         if self._is_strict:
             raise error
         if otherwise not in _warned:
@@ -75,8 +82,8 @@ class Asker(ABC):
             advice = "To get an exception instead, call client.tenant(name).strict()"
             logging.getLogger("jeton").warning("%r: %s. %s", str(error), otherwise, advice)
 
-    def _check_named(self, values: Mapping[str, object]) -> None:
-        """Checks criteria or roots for `None`, as from a user that was never set."""
+    def _check_not_none(self, values: Mapping[str, object]) -> None:
+        """Reports criteria or roots that are None, which usually indicates an unset variable."""
         for name, value in values.items():
             if value is None:
                 error = invalid(name, "is None or empty: leave it out if you don't mean it")
@@ -91,17 +98,17 @@ def warn_once(message: str) -> None:
 
 
 def with_criteria(method: F) -> F:
-    """Checks the criteria that a caller names, even by their default: without one, more matches."""
-    # These have always counted as left out, as `None` has.
+    """Decorates a method to report empty criteria, which would silently widen the match."""
+    # For compatibility, these values count as omitted, like None.
     blanks = {**(getattr(method, "__kwdefaults__", None) or {}), "attributes": {}}
 
     @wraps(method)
-    def checked(self: Asker, /, **arguments: Any) -> Any:
+    def checked(self: RequestSender, /, **arguments: Any) -> Any:
         if arguments.get("attributes"):  # An iterator is true even if it is empty.
             arguments["attributes"] = pairs(arguments["attributes"])
         named = {name: value for name, value in arguments.items() if name in _CRITERIA}
         named |= {name: None for name in named if named[name] == blanks.get(name)}
-        self._check_named(named)
+        self._check_not_none(named)
         for name, value in named.items():
             if value is not None and not value and name != "created_before":
                 wanted = "be text, and not empty" if name in _TEXT_CRITERIA else "not be empty"
@@ -109,35 +116,37 @@ def with_criteria(method: F) -> F:
         return method(self, **arguments)
 
     @wraps(method)
-    async def awaited(self: Asker, /, **arguments: Any) -> Any:
+    async def awaited(self: RequestSender, /, **arguments: Any) -> Any:
         return await checked(self, **arguments)
 
     return cast(F, awaited if iscoroutinefunction(method) else checked)
 
 
-class _Answer(Protocol):
+class _Response(Protocol):
     refusal: m.Refusal | None
 
 
-def unless_refused(answer: _Answer, result: Callable[[], T]) -> T | Refusal:
-    """The refusal that an answer contains, or else its result."""
-    return result() if answer.refusal is None else Refusal.of(answer.refusal)
+def result_or_refusal(response: _Response, result: Callable[[], T]) -> T | Refusal:
+    """Returns the response's refusal if it has one, and otherwise `result()`."""
+    return result() if response.refusal is None else Refusal.of(response.refusal)
 
 
-def decided(answer: _Answer, outcome: W | None, result: Callable[[W], T]) -> T | Refusal:
-    """The refusal that an answer contains, or else the result of the outcome that it must have."""
-    return unless_refused(answer, lambda: result(given(outcome, "outcome")))
+def outcome_or_refusal(
+    response: _Response, outcome: W | None, result: Callable[[W], T]
+) -> T | Refusal:
+    """Returns the refusal or `result(outcome)`. Raises `ProtocolError` if both are missing."""
+    return result_or_refusal(response, lambda: result(required(outcome, "outcome")))
 
 
-def message_of(part: Any, kind: type[Any]) -> Any:
-    """An optional part of a request, such as a `Binding`, as the cluster takes it."""
+def to_message(part: Any, kind: type[Any]) -> Any:
+    """Type-checks an optional argument, such as a `Binding`, and converts it to protobuf."""
     if part is not None and not isinstance(part, kind):
         raise mistyped(kind.__name__.lower(), part, f"a jeton.{kind.__name__}")
     return None if part is None else part.message()
 
 
 def pairs(mapping: Mapping[str, T] | None, field: str = "attributes") -> dict[str, T]:
-    """A copy of an optional mapping."""
+    """Copies an optional mapping. Raises `InvalidRequest` for other types."""
     try:
         return {} if mapping is None else dict(mapping)
     except (TypeError, ValueError):
@@ -145,18 +154,18 @@ def pairs(mapping: Mapping[str, T] | None, field: str = "attributes") -> dict[st
 
 
 def key_digest(key: Key) -> bytes:
-    """What the cluster knows a key by."""
+    """Hashes a string key. Bytes are already a digest, and are returned unchanged."""
     return digest(key) if isinstance(key, str) else key
 
 
-def preconditions(shown: Mapping[str, Key] | None) -> list[m.Precondition]:
-    """What was fixed when a record was made."""
-    named = pairs(shown, "preconditions").items()
+def preconditions(presented: Mapping[str, Key] | None) -> list[m.Precondition]:
+    """Converts a record's preconditions to protobuf, hashing their values."""
+    named = pairs(presented, "preconditions").items()
     return [m.Precondition(name=name, digest=key_digest(value)) for name, value in named]
 
 
 def consistency(at_least: int | None, max_age: Seconds | None) -> m.Consistency | None:
-    """How fresh a read must be."""
+    """Returns the consistency level of a read, or None for a linearizable read."""
     if at_least is not None and max_age is not None:
         raise invalid("max_age", "is given together with at_least: choose one")
     if at_least is not None:
@@ -164,21 +173,21 @@ def consistency(at_least: int | None, max_age: Seconds | None) -> m.Consistency 
     return None if max_age is None else m.Consistency(bounded_max_age_ms=ms(max_age))
 
 
-def given(value: T | None, what: str) -> T:
-    """A part that an answer must have."""
+def required(value: T | None, what: str) -> T:
+    """Returns a required response field. Raises `ProtocolError` if it is missing."""
     if value is None:
-        raise ProtocolError(f"the answer has no {what}")
+        raise ProtocolError(f"the response has no {what}")
     return value
 
 
 Page = tuple[list[T], str]
-"""What a page lists, and the token of the next one; empty: that was all."""
+"""A page's items and the next page token, which is empty on the last page."""
 
 
 class Listing(Generic[T]):
-    """All that is listed, page by page, as it is asked for.
+    """An asynchronous iterator that fetches pages on demand.
 
-    Raises `Refused` if the cluster refuses.
+    Iteration raises `Refused` if the cluster refuses a request, and `Error` if a request fails.
     """
 
     def __init__(self, fetch: Callable[[str], Awaitable[Page[T]]]) -> None:
@@ -195,5 +204,6 @@ class Listing(Generic[T]):
             if self._token is None:
                 raise StopAsyncIteration
             items, token = await self._fetch(self._token)
-            self._items, self._token = items[::-1], token or None
+            self._items = items[::-1]
+            self._token = token or None
         return self._items.pop()

@@ -1,4 +1,4 @@
-"""Leases and views of a process that was away, or is another one now."""
+"""Leases, watches and views across system suspend, forks and disconnections."""
 
 from __future__ import annotations
 
@@ -14,57 +14,61 @@ from typing import Any
 
 import grpc
 import pytest
-from faces import Face, pause, until
 from fake_node import FakeNode, messages, v1
-from test_vault import Shelf
+from harnesses import Harness, pause, until
+from test_vault import FakeStore
 
 import jeton
 
 
 @pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="no clock here counts it")
-def test_a_suspended_machine_finds_all_ended(face: Face, monkeypatch: pytest.MonkeyPatch) -> None:
-    read_clock, slept = time.clock_gettime, 0.0
+def test_system_suspend_expires_leases_and_views(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read_clock = time.clock_gettime
+    slept = 0.0
 
     def clock(which: int) -> float:
         return read_clock(which) + (slept if which == time.CLOCK_BOOTTIME else 0.0)
 
-    async def story(endpoint: str) -> None:
+    async def scenario(endpoint: str) -> None:
         nonlocal slept
-        async with face.client(endpoint) as client:
-            acme, claims = client.tenant("acme"), jeton.Claims("alice", "web", position=1)
+        async with harness.client(endpoint) as client:
+            acme = client.tenant("acme")
+            claims = jeton.Claims("alice", "web", position=1)
             async with acme.view(max_staleness=30) as view:
                 lease = jeton.unwrap(await acme.acquire("nightly", ttl=30))
-                view._watcher.close()  # Else it catches up at once.
+                view._watcher.close()  # Keep the view from catching up.
                 assert view.check(claims) and lease.is_held
                 slept = 60.0
                 assert view.check(claims).stale and not lease.is_held
 
     monkeypatch.setattr(time, "clock_gettime", clock)
-    with FakeNode(Shelf()) as node:
-        face.run(story(node.endpoint))
+    with FakeNode(FakeStore()) as node:
+        harness.run(scenario(node.endpoint))
 
 
 def test_leases_are_renewed_in_every_event_loop() -> None:
-    async def story(is_last: bool) -> None:
+    async def scenario(is_last: bool) -> None:
         lease = jeton.unwrap(await client.tenant("acme").acquire("nightly", ttl=1.2))
         await asyncio.sleep(1.5)
         lease.check()
-        shelf.holder = 0
+        fake_store.holder = 0
         if is_last:
             await client.close()
 
-    shelf = Shelf()
-    with FakeNode(shelf) as node:
+    fake_store = FakeStore()
+    with FakeNode(fake_store) as node:
         client = jeton.Client(node.endpoint)
         for is_last in (False, True):
             with warnings.catch_warnings():
                 # A caller that ends an event loop leaves its connections open.
                 warnings.simplefilter("ignore", ResourceWarning)
-                asyncio.run(story(is_last))
+                asyncio.run(scenario(is_last))
                 gc.collect()
 
 
-def test_a_watcher_that_is_turned_away_pauses_ever_longer(face: Face) -> None:
+def test_rejected_watcher_backs_off_exponentially(harness: Harness) -> None:
     def end(context: Any) -> None:
         context.abort(grpc.StatusCode.UNAVAILABLE, "not now")
 
@@ -78,83 +82,87 @@ def test_a_watcher_that_is_turned_away_pauses_ever_longer(face: Face) -> None:
         context.set_trailing_metadata([details])
         end(context)
 
-    async def story() -> None:
-        async with face.client(node.endpoint) as client:
+    async def scenario() -> None:
+        async with harness.client(node.endpoint) as client:
             view = client.tenant("acme").view()
-            await pause(face, 1.5)
+            await pause(harness, 1.5)
             assert 3 <= node.watches <= 20
             node.ends_watches = end_for_long
-            await until(face, lambda: "not now" in view._watcher.why_left)
+            await until(harness, lambda: "not now" in view._watcher.why_left)
             seen = node.watches
-            await until(face, lambda: node.watches > seen)
-            await pause(face, 0.5)
+            await until(harness, lambda: node.watches > seen)
+            await pause(harness, 0.5)
             assert node.watches == seen + 1
             view.close()
 
     with FakeNode() as node:
         node.ends_watches = end
-        face.run(story())
+        harness.run(scenario())
 
 
-def test_a_rejected_key_is_an_error_and_a_view_keeps_trying(face: Face) -> None:
-    async def story() -> None:
-        async with face.client(node.endpoint) as client:
+def test_a_rejected_key_is_an_error_and_a_view_keeps_trying(harness: Harness) -> None:
+    async def scenario() -> None:
+        async with harness.client(node.endpoint) as client:
             acme = client.tenant("acme")
             view = acme.view()
             for waiting in (acme.watch().next, view.fresh):
                 with pytest.raises(jeton.Denied, match="who are you"):
                     await waiting()
             node.ends_watches = None
-            await until(face, lambda: bool(view.check(jeton.Claims("alice", "web"))))
+            await until(harness, lambda: bool(view.check(jeton.Claims("alice", "web"))))
 
     with FakeNode() as node:
-        node.ends_watches = lambda it: it.abort(grpc.StatusCode.UNAUTHENTICATED, "who are you?")
-        face.run(story())
+        node.ends_watches = lambda context: context.abort(
+            grpc.StatusCode.UNAUTHENTICATED, "who are you?"
+        )
+        harness.run(scenario())
 
 
 def event(until_ms: int | None = None, **change: Any) -> bytes:
-    """A message of a watch with one change."""
+    """Returns a watch message with one change."""
     at = v1("FeedPosition")(cluster_id=bytes(16), position=1, at_unix_ms=1)
-    it = v1("RevocationEvent")(at=at, until_unix_ms=until_ms, changes=[change])
-    return bytes(v1("WatchResponse")(event=it).SerializeToString())
+    message = v1("RevocationEvent")(at=at, until_unix_ms=until_ms, changes=[change])
+    return bytes(v1("WatchResponse")(event=message).SerializeToString())
 
 
 @pytest.mark.parametrize("unknown", ["message", "change", "suspended", "resumed"])
-def test_a_view_skips_nothing_unknown(face: Face, unknown: str) -> None:
-    async def story() -> None:
-        async with face.client(node.endpoint) as client:
+def test_view_never_skips_an_unknown_change(harness: Harness, unknown: str) -> None:
+    async def scenario() -> None:
+        async with harness.client(node.endpoint) as client:
             view = client.tenant("acme").view()
-            await until(face, lambda: node.watches > 2)
+            await until(harness, lambda: node.watches > 2)
             assert "upgrade it" in view._watcher.why_left
             assert view.check(jeton.Claims("alice", "web", position=1)).stale
 
     with FakeNode() as node:
         roots = {} if unknown in ("message", "change") else {unknown: {}}
         node.news = [b"\xfa\x07\x00" if unknown == "message" else event(**roots)]
-        face.run(story())
+        harness.run(scenario())
 
 
-def test_a_view_forgets_by_the_clusters_clock(face: Face, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jeton.view._FORGET_EVERY", 0.0)
+def test_view_expires_entries_by_the_cluster_clock(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("jeton.view._PRUNE_INTERVAL", 0.0)
 
-    async def story() -> None:
-        async with face.client(node.endpoint) as client, client.tenant("acme").view() as view:
+    async def scenario() -> None:
+        async with harness.client(node.endpoint) as client, client.tenant("acme").view() as view:
             assert len(view) == 1, "only by this machine's clock its time is over"
             node.now_ms = 1000
-            await until(face, lambda: len(view) == 0)
+            await until(harness, lambda: len(view) == 0)
 
     with FakeNode() as node:
         node.news = [event(1000, session_ended="s")]
-        face.run(story())
+        harness.run(scenario())
 
 
-def test_an_incomplete_echo_loads_a_view_but_does_not_make_it_fresh(face: Face) -> None:
+def test_an_incomplete_echo_loads_a_view_but_does_not_make_it_fresh(harness: Harness) -> None:
     token = jeton.Claims("alice", "web", position=1)
 
-    async def story() -> None:
-        async with face.client(node.endpoint) as client:
+    async def scenario() -> None:
+        async with harness.client(node.endpoint) as client:
             view = client.tenant("acme").view(on_stale="allow")
-            await until(face, lambda: view.check(token).active)
+            await until(harness, lambda: view.check(token).active)
             assert view.staleness is None
             with pytest.raises(jeton.DeadlineExceeded, match="still writing"):
                 await view.fresh(timeout=0.01)
@@ -163,12 +171,12 @@ def test_an_incomplete_echo_loads_a_view_but_does_not_make_it_fresh(face: Face) 
 
     with FakeNode() as node:
         node.echo = {"incomplete": True}
-        face.run(story())
+        harness.run(scenario())
 
 
-def test_a_view_admits_no_token_behind_the_horizon(face: Face) -> None:
-    async def story() -> None:
-        async with face.client(node.endpoint) as client:
+def test_a_view_admits_no_token_behind_the_horizon(harness: Harness) -> None:
+    async def scenario() -> None:
+        async with harness.client(node.endpoint) as client:
             view = client.tenant("acme").view(on_stale="allow")
             await view.fresh()
             assert view.check(jeton.Claims(issued_at=9, position=7)).stale
@@ -180,15 +188,15 @@ def test_a_view_admits_no_token_behind_the_horizon(face: Face) -> None:
     with FakeNode() as node:
         node.echo = {"horizon_unix_ms": 10_000, "horizon_position": 7}
         node.news = [event(session_ended="s")]
-        face.run(story())
+        harness.run(scenario())
 
 
 def test_a_watch_from_the_place_none_warns_once(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jeton._operations.asker._warned", set())
+    monkeypatch.setattr("jeton._operations.base._warned", set())
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with jeton.Client(node.endpoint) as client:
             acme = client.tenant("acme").strict()
             assert acme.watch().place is acme.watch(None, snapshot=True).place is None
@@ -197,12 +205,12 @@ def test_a_watch_from_the_place_none_warns_once(
             assert caplog.text.count("skips all earlier") == 1
 
     with FakeNode() as node:
-        asyncio.run(story())
+        asyncio.run(scenario())
 
 
-def test_a_snapshot_arrives_though_its_node_ends_the_watch(face: Face) -> None:
-    async def story() -> None:
-        async with face.client(node.endpoint) as client:
+def test_a_snapshot_arrives_though_its_node_ends_the_watch(harness: Harness) -> None:
+    async def scenario() -> None:
+        async with harness.client(node.endpoint) as client:
             watcher = client.tenant("acme").watch(snapshot=True)
             assert isinstance(await watcher.next(), jeton.Snapshot)
             assert isinstance(await watcher.next(), jeton.watching.Fresh)
@@ -215,7 +223,7 @@ def test_a_snapshot_arrives_though_its_node_ends_the_watch(face: Face) -> None:
             return iter(())
 
         node.watch = end  # type: ignore[method-assign]
-        face.run(story())
+        harness.run(scenario())
 
 
 def test_a_snapshot_arrives_though_a_caller_was_interrupted() -> None:
@@ -224,7 +232,7 @@ def test_a_snapshot_arrives_though_a_caller_was_interrupted() -> None:
     def wait(_: grpc.ServicerContext) -> None:
         assert answers.wait(10)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with jeton.Client(node.endpoint) as client:
             watcher = client.tenant("acme").watch(snapshot=True, silence_max=10)
             with pytest.raises(asyncio.TimeoutError):
@@ -235,21 +243,21 @@ def test_a_snapshot_arrives_though_a_caller_was_interrupted() -> None:
 
     with FakeNode() as node:
         node.ends_watches = wait
-        asyncio.run(story())
+        asyncio.run(scenario())
 
 
-def test_a_watcher_that_is_no_longer_used_leaves_no_connection(face: Face) -> None:
-    async def story() -> None:
-        async with face.client(node.endpoint) as client:
+def test_garbage_collected_watcher_closes_its_connection(harness: Harness) -> None:
+    async def scenario() -> None:
+        async with harness.client(node.endpoint) as client:
             watcher = client.tenant("acme").watch(snapshot=True)
             assert await watcher.__anext__()
             assert watcher._open is not None
             link = watcher._open.link
             del watcher
-            await until(face, lambda: bool(link.broken))
+            await until(harness, lambda: bool(link.broken))
 
     with FakeNode() as node:
-        face.run(story())
+        harness.run(scenario())
 
 
 FORKS = """

@@ -1,4 +1,4 @@
-"""A vault whose process ends while upstream answers: that answer is the user's login there."""
+"""Vault refreshes during process exit, key rotation and revocation."""
 
 from __future__ import annotations
 
@@ -28,7 +28,8 @@ class Upstream:
 
     def __init__(self) -> None:
         self.newest: str | None = "r0"
-        self.asked, self.may_answer = threading.Event(), threading.Event()
+        self.asked = threading.Event()
+        self.may_answer = threading.Event()
         self._numbers = count(1)
 
     def __call__(self, _: str, body: bytes) -> bytes:
@@ -44,8 +45,8 @@ class Upstream:
 
 @pytest.fixture
 def client(nodes: Cluster) -> Iterator[jeton.sync.Client]:
-    with jeton.sync.Client(nodes.endpoints, timeout=60) as made:
-        yield made
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as created:
+        yield created
 
 
 @pytest.mark.parametrize("way", ["asyncio", "threads"])
@@ -56,7 +57,8 @@ def test_the_user_stays_logged_in_upstream(
     endpoint = str(client._core.settings.addresses[0])
     vault = client.tenant("acme").vault(KEY)
     for turn in range(rounds(7, 1)):
-        name, upstream = f"{way}/{end}/{turn}", Upstream()
+        name = f"{way}/{end}/{turn}"
+        upstream = Upstream()
         vault.put(name, {"access_token": "a0", "refresh_token": "r0", "expires_in": 0})
         with answering(upstream) as url:
             command = [
@@ -89,7 +91,8 @@ def test_the_user_stays_logged_in_upstream(
 def test_a_key_is_replaced_while_processes_refresh(
     client: jeton.sync.Client, rounds: Callable[[int, int], int]
 ) -> None:
-    acme, fresh = client.tenant("acme"), KEY[::-1]
+    acme = client.tenant("acme")
+    fresh = KEY[::-1]
     numbers: dict[str, int] = {}
 
     def get(keys: Any, name: str) -> None:
@@ -122,10 +125,12 @@ def test_a_key_is_replaced_while_processes_refresh(
 def test_an_entry_ends_with_its_owner(
     client: jeton.sync.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # How long late callers receive the failure of a refresh.
+    # Shorten the time for which a failed refresh is cached.
     monkeypatch.setattr("jeton.vault._ERROR_TTL", 0.001)
     acme = client.tenant("acme")
-    vault, name, agent = acme.vault(KEY), jeton.OpaqueToken().expose(), jeton.OpaqueToken().expose()
+    vault = acme.vault(KEY)
+    name = jeton.OpaqueToken().expose()
+    agent = jeton.OpaqueToken().expose()
     old = {"access_token": "a0", "refresh_token": "r0", "expires_in": 0}
 
     def refresh(shown: jeton.Grant | None) -> Any:
@@ -137,13 +142,13 @@ def test_an_entry_ends_with_its_owner(
         return refresh(shown)
 
     vault.put(name, old, roots=jeton.Roots(subject="alice", grant=agent))
-    # A refresh leaves the owner as it is, and brings nothing back that has ended meanwhile.
+    # A refresh keeps the entry's roots, and does not restore a revoked entry.
     assert vault.get(name, refresh).refresh_token == "r1"
     with pytest.raises(jeton.RefreshFailed) as error:
         vault.get(name, end)
     assert error.value.unsaved is not None
-    asked: list[jeton.Grant | None] = []
-    while not asked:
+    request: list[jeton.Grant | None] = []
+    while not request:
         with pytest.raises(jeton.RefreshFailed):
-            vault.get(name, lambda shown: asked.append(shown) or {})
-    assert asked == [None]
+            vault.get(name, lambda shown: request.append(shown) or {})
+    assert request == [None]

@@ -1,7 +1,7 @@
-"""How far away the configured nodes are, and which of them a client should use.
+"""Measures the latency of the configured endpoints, and selects a nearby node.
 
-A node's distance is the least time of three status calls in a row, on a connection that serves for
-nothing else. A node that isn't ready, or doesn't answer, has none. No call waits for a measurement.
+Latency is the fastest of three status calls on a dedicated connection. It is infinite for a node
+that is unreachable or not ready. Calls never wait for a measurement.
 """
 
 from __future__ import annotations
@@ -15,30 +15,34 @@ from jeton._transport.failure import CallError
 from jeton._transport.runtime import Cancel, Runtime, Signal
 from jeton._transport.settings import Address, Settings
 
-_NEAR = 0.005
-"""How much further away than the nearest node another one may be, and still count as near."""
-_KEEP = 60.0
-"""How long a distance is used before it is measured again."""
-_AGAIN = 2.0
-"""How long a node without a distance is left alone."""
+_LATENCY_TOLERANCE = 0.005
+"""Nodes within this many seconds of the lowest latency count as near."""
+_MEASURE_INTERVAL = 60.0
+"""Seconds between measurements of a healthy node."""
+_MEASURE_RETRY_INTERVAL = 2.0
+"""Seconds before a failed node is measured again."""
 
 
-class Scout:
+class NodeSelector:
     """Measures the endpoints in the background, and chooses a near one."""
 
     def __init__(self, runtime: Runtime, settings: Settings) -> None:
         self._runtime = runtime
         self._settings = settings
-        self._distances = dict.fromkeys(settings.addresses, inf)
+        self._latencies = dict.fromkeys(settings.addresses, inf)
         self._due = dict.fromkeys(settings.addresses, 0.0)
-        """When each endpoint is measured next. Infinite: that is under way."""
+        """The time of each endpoint's next measurement, or infinity while one is running."""
         self._cancels: dict[Address, Cancel] = {}
 
     async def survey(self, current: Address, end: float) -> None:
         """Measures all endpoints that are due at once, and waits for them until `end`."""
         if list(self._due) == [current]:
             return
-        due = {it: self._runtime.signal() for it, at in self._due.items() if at <= monotonic()}
+        due = {
+            candidate: self._runtime.signal()
+            for candidate, at in self._due.items()
+            if at <= monotonic()
+        }
         for address, done in due.items():
             self._due[address] = inf
             measure = partial(self._measure, address, done)
@@ -47,19 +51,28 @@ class Scout:
             await done.wait(end - monotonic())
 
     def choose(self, current: Address, leader: Address | None) -> Address:
-        """The leader if it is near, else the current node if that is near, else the nearest one."""
-        distances = dict(self._distances)
-        nearest = min(distances, key=distances.__getitem__)
-        is_pending = distances.get(current) == inf == self._due[current]
-        if distances[nearest] == inf or is_pending:
+        """Returns the first near node among the leader, the current node and the nearest node."""
+        latencies = dict(self._latencies)
+        nearest = min(latencies, key=latencies.__getitem__)
+        is_pending = latencies.get(current) == inf == self._due[current]
+        if latencies[nearest] == inf or is_pending:
             return current
-        near = [it for it, far in distances.items() if far <= distances[nearest] + _NEAR]
-        return next(it for it in (leader, current, nearest) if it is not None and it in near)
+        near = [
+            candidate
+            for candidate, latency in latencies.items()
+            if latency <= latencies[nearest] + _LATENCY_TOLERANCE
+        ]
+        return next(
+            candidate
+            for candidate in (leader, current, nearest)
+            if candidate is not None and candidate in near
+        )
 
     def forget(self, address: Address) -> None:
-        """A node has failed: it has no distance until it is measured again."""
+        """Discards the latency of a failed node, and schedules a new measurement."""
         if address in self._due:
-            self._distances[address], self._due[address] = inf, monotonic() + _AGAIN
+            self._latencies[address] = inf
+            self._due[address] = monotonic() + _MEASURE_RETRY_INTERVAL
 
     def close(self) -> None:
         """Ends the measurements that are under way."""
@@ -67,17 +80,20 @@ class Scout:
             cancel()
 
     async def _measure(self, address: Address, done: Signal) -> None:
-        distance = inf
+        latency = inf
         with suppress(CallError):
-            distance = await self._time_calls(address)
-        # A result from before the node has failed doesn't count.
+            latency = await self._time_calls(address)
+        # Discard the measurement if the node has failed since it started.
         if self._due[address] == inf:
-            self._distances[address] = distance
-            self._due[address] = monotonic() + (_AGAIN if distance == inf else _KEEP)
+            self._latencies[address] = latency
+            self._due[address] = monotonic() + (
+                _MEASURE_RETRY_INTERVAL if latency == inf else _MEASURE_INTERVAL
+            )
         done.set()
 
     async def _time_calls(self, address: Address) -> float:
-        settings, times = self._settings, []
+        settings = self._settings
+        times = []
         end = monotonic() + settings.connect_timeout
         with closing(await self._runtime.connect(address, settings, end, pipeline=False)) as link:
             for _ in range(3):

@@ -1,4 +1,4 @@
-"""Nodes that speak TLS only, and answer only those whom they know."""
+"""Authentication against nodes that require TLS and credentials."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from faces import Face
+from harnesses import Harness
 from nodes import Cluster, pki, secured_node
 
 import jeton
@@ -24,7 +24,7 @@ def folder(nodes: Cluster) -> Path:
 
 
 async def use_all(acme: jeton.Tenant) -> None:
-    """Calls, streams and questions of their own."""
+    """Exercises pipelined, streaming and unary calls."""
     issued = jeton.unwrap(await acme.create_family("alice", "web"))
     async with acme.view() as view:
         cut = jeton.unwrap(await acme.revoke_family(issued.family))
@@ -33,39 +33,41 @@ async def use_all(acme: jeton.Tenant) -> None:
     assert not (await acme.wait_for_all(cut.position)).pending
 
 
-def test_a_certificate_says_who_calls(face: Face, guarded_nodes: Cluster) -> None:
+def test_client_certificate_authenticates_the_caller(
+    harness: Harness, guarded_nodes: Cluster
+) -> None:
     home = folder(guarded_nodes)
-    name = f"{type(face).__name__.lower()}.example.com"
+    name = f"{type(harness).__name__.lower()}.example.com"
     pki(home, "client", name, "--to", name)
     guarded_nodes.expect("access", "grant", name, "auth-server", "--certificate", name)
     tls = jeton.Tls(home / "pki/ca.pem", home / name / "cert.pem", home / name / "key.pem")
-    # What Python asks of certificates from 3.13 on.
+    # Python 3.13 and later verify certificates this strictly by default.
     strict = tls.context()
     strict.verify_flags |= ssl.VERIFY_X509_STRICT
 
-    async def story(tls: jeton.Tls | ssl.SSLContext) -> None:
-        async with face.client(guarded_nodes.endpoints, tls=tls) as client:
+    async def scenario(tls: jeton.Tls | ssl.SSLContext) -> None:
+        async with harness.client(guarded_nodes.endpoints, tls=tls) as client:
             await use_all(client.tenant("acme"))
 
-    face.run(story(tls))
-    face.run(story(strict))
+    harness.run(scenario(tls))
+    harness.run(scenario(strict))
 
 
-def test_a_key_says_who_calls_and_may_be_replaced(face: Face, guarded_nodes: Cluster) -> None:
-    home, name = folder(guarded_nodes), type(face).__name__
+def test_api_key_authenticates_and_can_be_rotated(harness: Harness, guarded_nodes: Cluster) -> None:
+    home = folder(guarded_nodes)
+    name = type(harness).__name__
     key = home / f"{name}.key"
     guarded_nodes.expect("access", "grant", name, "auth-server", "--tenant", "acme")
     guarded_nodes.expect("access", "key", "add", name, "--to", str(key))
     tls = jeton.Tls(home / "pki/ca.pem", server_name="node.example.com")
 
-    async def story() -> None:
-        async with face.client(guarded_nodes.endpoints, tls=tls, api_key_file=key) as client:
+    async def scenario() -> None:
+        async with harness.client(guarded_nodes.endpoints, tls=tls, api_key_file=key) as client:
             acme = client.tenant("acme")
             await use_all(acme)
             with pytest.raises(jeton.Denied, match="auth-server"):
                 await client.tenant("other").position()
-            # The connection stays open, and presents the newer key as soon as the old one has
-            # ended.
+            # The running client switches to the new key once the old key is rejected.
             key.unlink()
             guarded_nodes.expect("access", "key", "add", name, "--to", str(key))
             guarded_nodes.expect("access", "key", "end", name, "1")
@@ -74,20 +76,22 @@ def test_a_key_says_who_calls_and_may_be_replaced(face: Face, guarded_nodes: Clu
             with pytest.raises(jeton.Denied, match="API key"):
                 await acme.position()
 
-    face.run(story())
+    harness.run(scenario())
 
 
-def test_strangers_receive_what_is_missing(face: Face, guarded_nodes: Cluster) -> None:
+def test_authentication_errors_name_the_missing_credential(
+    harness: Harness, guarded_nodes: Cluster
+) -> None:
     async def call(**options: object) -> None:
-        async with face.client(guarded_nodes.endpoints, timeout=2, **options) as client:  # type: ignore[arg-type]
+        async with harness.client(guarded_nodes.endpoints, timeout=2, **options) as client:  # type: ignore[arg-type]
             await client.tenant("acme").position()
 
     tls = jeton.Tls(folder(guarded_nodes) / "pki/ca.pem")
     with pytest.raises(jeton.Denied, match="has access control"):
-        face.run(call(tls=tls))
+        harness.run(call(tls=tls))
     with pytest.raises(jeton.Denied, match="no identity has this API key"):
-        face.run(call(tls=tls, api_key="jkey_other"))
+        harness.run(call(tls=tls, api_key="jkey_other"))
     with pytest.raises(jeton.Unavailable, match=r"(?i)certificate"):
-        face.run(call(tls=True))
+        harness.run(call(tls=True))
     with pytest.raises(jeton.Error, match="speaks TLS only"):
-        face.run(call())
+        harness.run(call())
