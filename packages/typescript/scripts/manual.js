@@ -1,6 +1,6 @@
 /**
- * Makes a module of each `ts` example in the manual's pages about this client, so that the examples are compiled and
- * run with the tests. An example that doesn't connect by itself is given the `tenant` that its page speaks of.
+ * Extracts the manual's `ts` examples into modules, which are compiled and run with the tests. An example
+ * that doesn't connect by itself imports a shared `tenant`.
  */
 
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";

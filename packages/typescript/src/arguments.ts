@@ -1,23 +1,23 @@
 /**
- * Checks the objects that callers pass, since a program without types may pass anything.
+ * Validates argument objects at run time, because JavaScript callers can pass any value.
  *
- * A field that is present and unusable is an error. If it counted as left out, a code would never expire, a
- * revocation would hit other users, or a revoked token would be active.
+ * An invalid field is an error. If it were treated as omitted, a code could never expire, a revocation could
+ * match other users, or a revoked token could count as active.
  */
 
 import { types } from "node:util";
 
 import { invalid, type Violation } from "./error.js";
 
-/** The start of 2001. An earlier time was made from the wrong unit. */
+/** The start of 2001. An earlier timestamp indicates seconds that were passed as milliseconds. */
 export const UNIX_MS_MIN = 978_307_200_000;
 
-/** The fields of a record and of its consumption: one object may serve to put a code and to redeem it. */
-const RECORD = `kind key value when created lifetimeMs expiresAt idleMs indexKeys roots familyId preconditions
+/** The fields for storing and for consuming a record. Callers may pass one object to both calls. */
+const RECORD_FIELDS = `kind key value when created lifetimeMs expiresAt idleMs indexKeys roots familyId preconditions
   authenticatedAt madeFrom guesser revokeOnReplay keepValue`;
 
 /** The options that only some calls read, with the names of those calls. */
-const OWN_OPTIONS = Object.entries({
+const CALL_SPECIFIC_OPTIONS = Object.entries({
   "pageToken pageSize": "listFamilies listSessions listSessionClients findRecords",
   reason: "revokeFamily revokeWhere endSession suspend requireReauthentication",
   "version created": "deleteRecord",
@@ -32,11 +32,11 @@ const OWN_OPTIONS = Object.entries({
   roots: "vault.put",
 }).flatMap(([fields, calls]) => names(fields).map((name) => ({ name, calls: names(calls) })));
 
-/** The names of the fields that each sort of object may have. */
-const SHAPES = {
-  // Of all calls together: see `misplaced`.
+/** The allowed field names for each type of argument. */
+const ALLOWED_FIELDS = {
+  // The options of all calls. `findMisplacedOption` checks them against the specific call.
   options: names("timeoutMs signal requestId atLeast maxAgeMs").concat(
-    OWN_OPTIONS.map(({ name }) => name),
+    CALL_SPECIFIC_OPTIONS.map(({ name }) => name),
   ),
   family:
     names(`subject client device binding ip attributes payload lifetimeMs idleMs graceMs graceUntilUsed
@@ -51,7 +51,7 @@ const SHAPES = {
   ),
   sessionChange: names("version attributes payload client signIn"),
   signIn: names("methods context at"),
-  record: names(RECORD),
+  record: names(RECORD_FIELDS),
   recordChange: names("version created value lifetimeMs expiresAt indexKeys"),
   lookUp: names("key indexKey"),
   roots: names("subject client session device familyId grant"),
@@ -75,16 +75,20 @@ interface Rule {
   readonly holds: (value: unknown) => boolean;
 }
 
-/** What a field must be, by its name. Other fields are checked where they are converted or encoded. */
+/** Validation rules by field name. Other fields are validated during conversion or encoding. */
 const RULES = new Map([
   ...rule("a text", isText, "subject client device session grant jti familyId kind holder"),
   ...rule("a text", isText, "familyClaim deviceClaim"),
   ...rule("true or false", isBoolean, "graceUntilUsed revokeOnReplay keepValue adopt"),
   ...rule("true or false", isBoolean, "includeDead includeEnded includeSuspended secure"),
-  ...rule("a number from 0 on", isAmount, "timeoutMs maxAgeMs waitMs ttlMs marginMs failureMs"),
-  ...rule("a number from 0 on", isAmount, "maxStalenessMs probeEveryMs silenceMaxMs"),
-  ...rule("a position", (it) => /^\d+$/u.test(String(it)), "position"),
-  ...rule("a valid Date", isInstant, "expiresAt issuedAt createdBefore at"),
+  ...rule(
+    "a non-negative number",
+    isNonNegative,
+    "timeoutMs maxAgeMs waitMs ttlMs marginMs failureMs",
+  ),
+  ...rule("a non-negative number", isNonNegative, "maxStalenessMs probeEveryMs silenceMaxMs"),
+  ...rule("a position", (current) => /^\d+$/u.test(String(current)), "position"),
+  ...rule("a valid Date", isValidDate, "expiresAt issuedAt createdBefore at"),
   ...rule("a list", Array.isArray, "indexKeys exceptFamilyIds exceptSessions methods"),
   ...rule("a plain object", isPlain, "attributes preconditions roots binding cap code madeFrom"),
   ...rule("a plain object", isPlain, "change signIn"),
@@ -94,22 +98,26 @@ const RULES = new Map([
 ]);
 
 /**
- * Returns an object whose fields are all known and usable.
+ * Validates the fields of an argument object, and returns the object.
  *
- * @throws JetonError `INVALID_REQUEST`, which names each field that isn't.
+ * @throws JetonError `INVALID_REQUEST` that lists each unknown or invalid field.
  */
-export function usable<T>(given: T, shape: keyof typeof SHAPES, path = ""): T {
-  if (!isPlain(given)) {
-    throw invalid({ field: shape, problem: "is no plain object" });
+export function validated<T>(input: T, shape: keyof typeof ALLOWED_FIELDS, path = ""): T {
+  if (!isPlain(input)) {
+    throw invalid({ field: shape, problem: "is not a plain object" });
   }
-  const known = SHAPES[shape];
+  const known = ALLOWED_FIELDS[shape];
   // An unknown criterion widens a revocation, even as a getter. Other classes may have further getters.
-  const violations = Object.keys(shape === "criteria" ? fieldsOf(given) : given)
+  const violations = Object.keys(shape === "criteria" ? fieldsOf(input) : input)
     .filter((name) => !known.includes(name))
-    .map((name) => ({ field: path + name, problem: `is unknown: there are ${known.join(", ")}` }));
-  // By name, as the library reads them: a field may be inherited, or a getter of a class.
+    .map((name) => ({
+      field: path + name,
+      problem: `is unknown: the valid fields are ${known.join(", ")}`,
+    }));
+  // Read each field by name, so that inherited fields and getters are validated, too.
   for (const name of known) {
-    const [rule, value] = [RULES.get(name), Reflect.get(given, name) as unknown];
+    const rule = RULES.get(name);
+    const value = Reflect.get(input, name) as unknown;
     if (rule !== undefined && !isMissing(value) && !rule.holds(value)) {
       violations.push({ field: path + name, problem: `is not ${rule.wanted}` });
     }
@@ -117,73 +125,89 @@ export function usable<T>(given: T, shape: keyof typeof SHAPES, path = ""): T {
   if (violations.length > 0) {
     throw invalid(...violations);
   }
-  return given;
+  return input;
 }
 
-/** Returns the name of an option that has a value, and that only other calls read. */
-export function misplaced(options: object, call: string): string | undefined {
+/** Returns the name of an option that is set but doesn't apply to `call`, if there is one. */
+export function findMisplacedOption(options: object, call: string): string | undefined {
   const isGiven = (name: string): boolean => !isMissing(Reflect.get(options, name));
-  return OWN_OPTIONS.find(({ name, calls }) => isGiven(name) && !calls.includes(call))?.name;
+  return CALL_SPECIFIC_OPTIONS.find(({ name, calls }) => isGiven(name) && !calls.includes(call))
+    ?.name;
 }
 
-/** Returns the criteria, filters or roots that are named, and whose value is empty in the given sense. */
-export function blank(given: object, isBlank: (value: unknown) => boolean, path = ""): Violation[] {
+/** Returns a violation for each criterion, filter or root whose value satisfies `isBlank`. */
+export function blankFields(
+  input: object,
+  isBlank: (value: unknown) => boolean,
+  path = "",
+): Violation[] {
   const problem = "is named without a value: leave it out if you don't mean it";
-  return Object.entries(given)
+  return Object.entries(input)
     .filter(([name, value]) => name !== "includeDead" && isBlank(value))
     .map(([name]) => ({ field: path + name, problem }));
 }
 
 /** Returns the empty criteria and roots that `Object.entries` overlooks, such as getters of a class. */
-export function overlooked(given: object): Violation[] {
-  return [...SHAPES.criteria, "familyId"]
-    .filter((name) => name in given && !Object.keys(given).includes(name))
-    .filter((name) => isEmpty(Reflect.get(given, name)))
-    .map((field) => ({ field, problem: "has no usable value, and would stand for all users" }));
+export function blankInheritedFields(input: object): Violation[] {
+  return [...ALLOWED_FIELDS.criteria, "familyId"]
+    .filter((name) => name in input && !Object.keys(input).includes(name))
+    .filter((name) => isEmpty(Reflect.get(input, name)))
+    .map((field) => ({ field, problem: "has no usable value, and would match all users" }));
 }
 
 /** Returns a copy that can be spread. A spread of the original would lose the getters of a class. */
-export function fieldsOf<T extends object | undefined>(given: T): T {
-  return given && { ...given, ...Object.fromEntries(entriesOf(given)) };
+export function fieldsOf<T extends object | undefined>(input: T): T {
+  return input && { ...input, ...Object.fromEntries(entriesOf(input)) };
 }
 
 /** Like `Object.entries`, but also returns inherited fields and the getters of a class. */
-export function entriesOf<T extends object>(given: T): [string, T[keyof T]][] {
-  const found = new Set(Object.keys(given));
-  for (let it = given; Object.getPrototypeOf(it) !== null; it = Object.getPrototypeOf(it) as T) {
-    for (const [name, field] of Object.entries(Object.getOwnPropertyDescriptors<object>(it))) {
+export function entriesOf<T extends object>(input: T): [string, T[keyof T]][] {
+  const found = new Set(Object.keys(input));
+  for (
+    let current = input;
+    Object.getPrototypeOf(current) !== null;
+    current = Object.getPrototypeOf(current) as T
+  ) {
+    for (const [name, field] of Object.entries(Object.getOwnPropertyDescriptors<object>(current))) {
       if ("get" in field || (field.enumerable && typeof field.value !== "function")) {
         found.add(name);
       }
     }
   }
-  return [...found].map((name) => [name, given[name as keyof T]]);
+  return [...found].map((name) => [name, input[name as keyof T]]);
 }
 
-/** Returns a list. @throws JetonError `INVALID_REQUEST` for anything else. */
-export function listed<T>(given: readonly T[], field: string): readonly T[] {
-  if (!Array.isArray(given)) {
+/**
+ * Returns the argument if it is an array.
+ *
+ * @throws JetonError `INVALID_REQUEST` otherwise.
+ */
+export function requireArray<T>(input: readonly T[], field: string): readonly T[] {
+  if (!Array.isArray(input)) {
     throw invalid({ field, problem: "is not a list" });
   }
-  return given as readonly T[];
+  return input as readonly T[];
 }
 
-/** Whether a value is `undefined` or `null`, as a cookie or a user that isn't there. */
+/** Returns whether a value is `undefined` or `null`. */
 export function isMissing(value: unknown): value is undefined | null {
   return value === undefined || value === null;
 }
 
-/** Whether a value is missing, or is a text or plain object with nothing in it. */
+/** Returns whether a value is missing, an empty string or an empty plain object. */
 export function isEmpty(value: unknown): boolean {
   return isMissing(value) || value === "" || (isPlain(value) && entriesOf(value).length === 0);
 }
 
-/** Whether a value is a text. */
+/** Returns whether a value is a string. */
 export function isText(value: unknown): value is string {
   return typeof value === "string";
 }
 
-/** Whether the cluster takes a text as a name, such as a subject. Half a surrogate pair has no UTF-8. */
+/**
+ * Returns whether the cluster accepts a string as a name, such as a subject. UTF-8 can't encode lone
+ * surrogates.
+ */
 export function isName(text: string): boolean {
   return !/[\p{Cc}\p{Cs}]/u.test(text) && Buffer.byteLength(text) <= 256;
 }
@@ -192,15 +216,15 @@ function isBoolean(value: unknown): boolean {
   return typeof value === "boolean";
 }
 
-function isAmount(value: unknown): boolean {
+function isNonNegative(value: unknown): boolean {
   return typeof value === "number" && value >= 0;
 }
 
-function isInstant(value: unknown): boolean {
+function isValidDate(value: unknown): boolean {
   return types.isDate(value) && value.getTime() >= 0;
 }
 
-/** The entries of a `Map` or a list would be overlooked. */
+/** Returns whether a value is an ordinary object. Maps and arrays are excluded: their entries would be ignored. */
 function isPlain(value: unknown): value is object {
   return Object.prototype.toString.call(value) === "[object Object]";
 }
@@ -214,5 +238,5 @@ function rule(wanted: string, holds: Rule["holds"], fields: string): [string, Ru
 }
 
 function choice(field: string, ...choices: readonly unknown[]): [string, Rule][] {
-  return rule(`"${choices.join('" or "')}"`, (it) => choices.includes(it), field);
+  return rule(`"${choices.join('" or "')}"`, (current) => choices.includes(current), field);
 }

@@ -1,26 +1,26 @@
 /// <reference lib="esnext.disposable" preserve="true" />
-/** The client: one for a whole process. Everything that is outstanding travels on one stream. */
+/** The client. Create one for each process: it multiplexes all calls on one stream. */
 
 import { JetonError } from "./error.js";
-import { Keeper } from "./locks/keeper.js";
-import { checked, type ConnectOptions } from "./settings.js";
+import { LeaseKeeper } from "./locks/lease-keeper.js";
+import { resolveSettings, type ConnectOptions } from "./settings.js";
 import { Tenant } from "./tenant.js";
 import { Caller } from "./transport/caller.js";
 import { Router } from "./transport/router.js";
-import { saveLeftovers } from "./vault.js";
+import { flushUnsavedTokens } from "./vault.js";
 
 /** A client of one cluster. It keeps the process running only while a call is outstanding. */
 export class Client implements AsyncDisposable {
   readonly #caller: Caller;
-  readonly #keeper = new Keeper();
+  readonly #keeper = new LeaseKeeper();
 
   /**
    * Checks the options, and connects with the first call. To connect now, see {@link connect}.
    *
-   * @throws JetonError `INVALID_REQUEST`, naming all that is wrong.
+   * @throws JetonError `INVALID_REQUEST` that lists every invalid option.
    */
   constructor(options: ConnectOptions) {
-    this.#caller = new Caller(new Router(checked(options)));
+    this.#caller = new Caller(new Router(resolveSettings(options)));
   }
 
   /** Returns the operations of one tenant. Doesn't check whether the tenant exists. */
@@ -36,9 +36,9 @@ export class Client implements AsyncDisposable {
     void this[Symbol.asyncDispose]();
   }
 
-  /** The same, and waits until it is done. */
+  /** Closes the client like {@link Client.close}, and resolves when all connections are closed. */
   async [Symbol.asyncDispose](): Promise<void> {
-    saveLeftovers(this.#caller);
+    flushUnsavedTokens(this.#caller);
     while (this.#caller.unfinished.size > 0) {
       await Promise.allSettled(this.#caller.unfinished);
     }
@@ -59,10 +59,10 @@ export class Client implements AsyncDisposable {
 }
 
 /**
- * Connects to any of the endpoints.
+ * Connects to one of the endpoints, and returns the client.
  *
- * @throws JetonError `INVALID_REQUEST` if the options are wrong, `UNREACHABLE` if nobody answers,
- *   `UNAUTHENTICATED` or `PERMISSION_DENIED` if the nodes turn this client away.
+ * @throws JetonError `INVALID_REQUEST` if an option is invalid, `UNREACHABLE` if no node responds,
+ * `UNAUTHENTICATED` or `PERMISSION_DENIED` if the nodes reject the credentials.
  */
 export async function connect(options: ConnectOptions): Promise<Client> {
   return await new Client(options).connect();

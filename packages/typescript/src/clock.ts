@@ -8,13 +8,13 @@
 
 import { performance } from "node:perf_hooks";
 
-/** A wall clock that is further by this since the last look shows that the machine was suspended. */
+/** If the wall clock gains this much on the monotonic clock between two readings, the machine was suspended. */
 const SUSPENDED_MIN_MS = 1_000;
 
 let suspendedMs = 0;
 let aheadMs = Date.now() - performance.now();
 
-/** Milliseconds since this process began, those that the machine was suspended for included. */
+/** Returns the milliseconds since the process started, including time in which the machine was suspended. */
 export function now(): number {
   const at = performance.now();
   const ahead = Date.now() - at;
@@ -25,20 +25,20 @@ export function now(): number {
   return at + suspendedMs;
 }
 
-/** How a wait may end early. */
+/** Options for {@link sleep} and {@link within}. */
 export interface SleepOptions {
   /** Ends the wait. */
   readonly signal?: AbortSignal | undefined;
-  /** Lets the process end meanwhile. */
+  /** Whether the process may exit during the wait. */
   readonly background?: boolean | undefined;
 }
 
-/** A pause. Ends early, without an error, when the signal is aborted. */
+/** Waits for `ms`. Resolves early, without an error, when the signal aborts. */
 export async function sleep(ms: number, options: SleepOptions = {}): Promise<void> {
   await within(new Promise<never>(() => undefined), ms, options);
 }
 
-/** Waits for work, which goes on in any case. Returns nothing once `ms` have passed, or the signal is aborted. */
+/** Waits for a promise without cancelling it. Returns `undefined` after `ms`, or when the signal aborts. */
 export async function within<T>(
   work: Promise<T>,
   ms: number,
@@ -68,21 +68,25 @@ export async function within<T>(
   });
 }
 
-/** In how many parts {@link patiently} waits. */
-const PARTS = 10;
+/** The number of ticks into which {@link setStallTolerantTimeout} divides its timeout. */
+const TIMEOUT_TICKS = 10;
 
 /**
- * Calls back after so long, of which time that this process was busy counts for a tenth at most: what has
- * arrived meanwhile, and what has to be answered before more arrives, gets its turn. Returns what cancels it.
+ * Calls `callback` after `ms`. A stall of the event loop counts as at most a tenth of the timeout, so that a
+ * busy process can still finish a handshake. Returns a function that cancels the timer.
  */
-export function patiently(ms: number, callback: () => void, background = false): () => void {
-  let left = PARTS;
+export function setStallTolerantTimeout(
+  ms: number,
+  callback: () => void,
+  background = false,
+): () => void {
+  let ticksLeft = TIMEOUT_TICKS;
   const timer = setInterval(() => {
-    if (--left === 0) {
+    if (--ticksLeft === 0) {
       clearInterval(timer);
       callback();
     }
-  }, ms / PARTS);
+  }, ms / TIMEOUT_TICKS);
   if (background) {
     timer.unref();
   }

@@ -9,40 +9,44 @@ import { createSecureContext, type SecureContext } from "node:tls";
 
 import type { Violation } from "./error.js";
 
-/** Text, or bytes, as PEM files hold them. */
+/** PEM data, as a string or as bytes. */
 export type Pem = string | Uint8Array;
 
-/** What a connection over TLS needs to know. Of each thing give the content or a file, not both. */
+/** TLS options. Pass each certificate or key either as content or as a file path, not both. */
 export interface TlsOptions {
-  /** The authorities of the nodes' certificates (PEM). Default: those that the system trusts. */
+  /** The CA certificates that verify the nodes (PEM). Default: the CAs that Node.js trusts. */
   readonly ca?: Pem | readonly Pem[] | undefined;
-  /** The same in a file. */
+  /** The path of a PEM file with the CA certificates. */
   readonly caFile?: string | undefined;
   /** This client's certificate, with its chain (PEM). */
   readonly cert?: Pem | undefined;
-  /** The same in a file. */
+  /** The path of a PEM file with the client certificate and its chain. */
   readonly certFile?: string | undefined;
-  /** The key of the certificate (PEM). */
+  /** The private key of the client certificate (PEM). */
   readonly key?: Pem | undefined;
-  /** The same in a file. */
+  /** The path of a PEM file with the private key. */
   readonly keyFile?: string | undefined;
-  /** The name that the nodes' certificates have to be for. Default: the host of each endpoint. */
+  /** The host name that the nodes' certificates must match. Default: the host of each endpoint. */
   readonly serverName?: string | undefined;
 }
 
-/** Where an API key is. */
+/** The source of an API key: a value or a file. */
 export interface KeyOptions {
   readonly apiKey?: string | undefined;
   readonly apiKeyFile?: string | undefined;
 }
 
-/** Returns the header with the API key, or nothing without a key. @throws Error with the reason. */
+/**
+ * Returns the `Authorization` header, or `undefined` without an API key.
+ *
+ * @throws Error if the key is unreadable or invalid.
+ */
 export function authorization({ apiKey, apiKeyFile }: KeyOptions): string | undefined {
   const text = apiKeyFile === undefined ? apiKey : readFileSync(apiKeyFile, "utf8");
   if (text === undefined) {
     return undefined;
   }
-  // As it was pasted: with the end of its line, a mark of its encoding, quotes, or the word before it.
+  // Strip common copy-and-paste artefacts: a byte order mark, whitespace, quotes and a `Bearer` prefix.
   const bare = text.replace(/^\ufeff/u, "").trim();
   const key = bare.replace(/^(["'`])(.*)\1$/su, "$2").replace(/^bearer\s+/iu, "");
   if (!/^[\x21-\x7e]+$/u.test(key)) {
@@ -51,11 +55,11 @@ export function authorization({ apiKey, apiKeyFile }: KeyOptions): string | unde
   return `Bearer ${key}`;
 }
 
-/** What connections over TLS are made with. @throws Error in words. @internal */
+/** Creates the TLS context. Throws if a certificate or key is unreadable or invalid. @internal */
 export function secureContext(options: TlsOptions): SecureContext {
   const { ca, caFile, cert, certFile, key, keyFile } = options;
-  const several = Array.isArray(ca) ? (ca as readonly Pem[]) : [ca as Pem | undefined];
-  const authorities = (caFile === undefined ? several : [readFileSync(caFile)]).flatMap(
+  const caList = Array.isArray(ca) ? (ca as readonly Pem[]) : [ca as Pem | undefined];
+  const authorities = (caFile === undefined ? caList : [readFileSync(caFile)]).flatMap(
     (authority) => pem("ca", authority) ?? [],
   );
   return createSecureContext({
@@ -66,7 +70,7 @@ export function secureContext(options: TlsOptions): SecureContext {
   });
 }
 
-/** What is PEM: Node ignores authorities that are not, and has no words for the others. */
+/** Checks that content is PEM. Node.js ignores invalid CAs, and reports other invalid input obscurely. */
 function pem(name: string, content: Pem | undefined): Buffer | undefined {
   if (content === undefined) {
     return undefined;
@@ -78,7 +82,7 @@ function pem(name: string, content: Pem | undefined): Buffer | undefined {
   return bytes;
 }
 
-/** Whether an address is on this machine: there a key travels through no network. */
+/** Returns whether an origin is a loopback address, where an API key may be sent without TLS. */
 export function isLocal(origin: string): boolean {
   const host = new URL(origin).hostname.replace(/^\[|\]$/gu, "");
   if (isIP(host) === 0) {
@@ -87,8 +91,8 @@ export function isLocal(origin: string): boolean {
   return host === "::1" || /^(::ffff:)?127\./u.test(host) || host.startsWith("::ffff:7f");
 }
 
-/** Whatever is wrong with them now. */
-export function wrongCredentials(tls: TlsOptions | undefined, keys: KeyOptions): Violation[] {
+/** Validates the TLS options and the API key, and returns all violations. */
+export function validateCredentials(tls: TlsOptions | undefined, keys: KeyOptions): Violation[] {
   const violations: Violation[] = [];
   const check = (field: string, read: () => unknown): void => {
     try {
@@ -97,17 +101,23 @@ export function wrongCredentials(tls: TlsOptions | undefined, keys: KeyOptions):
       violations.push({ field, problem: error instanceof Error ? error.message : String(error) });
     }
   };
-  const twice = <T extends object>(given: T, field: keyof T, file: keyof T, under = ""): void => {
-    if (given[field] !== undefined && given[file] !== undefined) {
+  const checkExclusive = <T extends object>(
+    input: T,
+    field: keyof T,
+    file: keyof T,
+    prefix = "",
+  ): void => {
+    if (input[field] !== undefined && input[file] !== undefined) {
       const problem = `is given besides ${String(field)}: give one of them`;
-      violations.push({ field: under + String(file), problem });
+      violations.push({ field: prefix + String(file), problem });
     }
   };
   if (tls !== undefined) {
-    twice(tls, "ca", "caFile", "tls.");
-    twice(tls, "cert", "certFile", "tls.");
-    twice(tls, "key", "keyFile", "tls.");
-    const [cert, key] = [tls.cert ?? tls.certFile, tls.key ?? tls.keyFile];
+    checkExclusive(tls, "ca", "caFile", "tls.");
+    checkExclusive(tls, "cert", "certFile", "tls.");
+    checkExclusive(tls, "key", "keyFile", "tls.");
+    const cert = tls.cert ?? tls.certFile;
+    const key = tls.key ?? tls.keyFile;
     if ((cert === undefined) !== (key === undefined)) {
       const problem = "has a certificate or a key, and needs both";
       violations.push({ field: "tls", problem });
@@ -115,7 +125,7 @@ export function wrongCredentials(tls: TlsOptions | undefined, keys: KeyOptions):
       check("tls", () => secureContext(tls));
     }
   }
-  twice(keys, "apiKey", "apiKeyFile");
+  checkExclusive(keys, "apiKey", "apiKeyFile");
   check(keys.apiKeyFile === undefined ? "apiKey" : "apiKeyFile", () => authorization(keys));
   return violations;
 }

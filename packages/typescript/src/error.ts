@@ -1,48 +1,45 @@
-/**
- * What goes wrong with a call, by what a caller can do about it. A refusal is none of this: the
- * cluster has judged then, and its answer is a value (see `refusal.ts`).
- */
+/** The errors of failed calls. Refusals are returned as values instead: see `refusal.ts`. */
 
-/** A field that was wrong. */
+/** An invalid field of a request. */
 export interface Violation {
-  /** Its path, as the cluster calls it. */
+  /** The path of the field, such as `where.subject`. */
   readonly field: string;
-  /** What was wrong and what to do. */
+  /** Why the field is invalid, and how to correct it. */
   readonly problem: string;
 }
 
 /**
- * Why a call failed: the cluster's own reasons, as `docs/reference/requests.md` lists them, and
- * those that only a client can find. Newer clusters may know more.
+ * Why a call failed: a reason from the cluster (see `docs/reference/requests.md`) or from this client. Newer
+ * clusters may return further reasons.
  */
 export type Reason =
-  /** A field is wrong: see {@link JetonError.violations}. */
+  /** A field is invalid: see {@link JetonError.violations}. */
   | "INVALID_REQUEST"
-  /** The deadline passed before there was an answer. */
+  /** The deadline passed before a response arrived. */
   | "DEADLINE_EXCEEDED"
   /** No node could be reached. */
   | "UNREACHABLE"
-  /** The signal that was given was aborted: see `cause`. */
+  /** The caller's signal was aborted: see `cause`. */
   | "ABORTED"
   /** The client was closed. */
   | "CLOSED"
-  /** Faster than the tenant allows. */
+  /** The tenant's rate limit was exceeded. */
   | "RATE_LIMITED"
-  /** Too much waits already, here or there. */
+  /** Too many requests are pending in the client or on the node. */
   | "OVERLOADED"
-  /** More than a command may have. */
+  /** The request exceeds the size limit. */
   | "TOO_LARGE"
-  /** The answer breaks the protocol: a bug, or versions that don't fit. */
+  /** The response violates the protocol, because of a bug or incompatible versions. */
   | "MALFORMED_RESPONSE"
-  /** The successor that another caller left in the store can't be opened. */
+  /** A sealed value, such as a successor token, can't be decrypted. */
   | "SEAL_UNREADABLE"
-  /** A lease was lost before the work under it was done. */
+  /** A lease was lost before the protected work finished. */
   | "LEASE_LOST"
-  /** The function that refreshes an upstream token failed, here or at another caller. */
+  /** The refresh of an upstream token failed, in this process or in another. */
   | "REFRESH_FAILED"
   | (string & Record<never, never>);
 
-/** What a {@link JetonError} is made of. */
+/** The optional properties of a {@link JetonError}. */
 export interface ErrorParts {
   readonly retriable?: boolean;
   readonly outcomeKnown?: boolean;
@@ -51,21 +48,21 @@ export interface ErrorParts {
   readonly cause?: unknown;
 }
 
-/** A call that got no answer it could use. */
+/** The error of a failed call. Check `retriable` and `outcomeKnown` before you retry. */
 export class JetonError extends Error {
   override readonly name: string = "JetonError";
-  /** Why, for programs. */
+  /** The machine-readable cause. */
   readonly reason: Reason;
-  /** Whether the same call may succeed later, as it is. */
+  /** Whether the unchanged call may succeed later. */
   readonly retriable: boolean;
   /**
-   * `true`: it certainly did not happen (or was a read). `false`: it may have happened, or may still
-   * happen. Repeat it under the same `requestId` then. It may also take effect after a read.
+   * `true` if the call had no effect, or was a read. `false` if the write may have been applied, or may still
+   * be applied, even after a later read. In that case, retry with the same `requestId`.
    */
   readonly outcomeKnown: boolean;
-  /** When to retry, if the cluster named a time. */
+  /** How long to wait before a retry, if the cluster specified a delay. */
   readonly retryAfterMs: number | undefined;
-  /** Every field that was wrong, as far as they were looked at. */
+  /** The invalid fields that validation found. */
   readonly violations: readonly Violation[];
 
   constructor(reason: Reason, message: string, parts: ErrorParts = {}) {
@@ -78,14 +75,14 @@ export class JetonError extends Error {
   }
 }
 
-/** The error of fields that are wrong before anything was sent. */
+/** Creates the error for arguments that fail client-side validation. */
 export function invalid(...violations: readonly Violation[]): JetonError {
-  const words = violations.map(({ field, problem }) => `${field} ${problem}`).join("; ");
-  return new JetonError("INVALID_REQUEST", `the request is invalid: ${words}`, { violations });
+  const message = violations.map(({ field, problem }) => `${field} ${problem}`).join("; ");
+  return new JetonError("INVALID_REQUEST", `the request is invalid: ${message}`, { violations });
 }
 
-/** The error for a malformed answer. The call's outcome is unknown. */
+/** The error for a malformed response. The call's outcome is unknown. */
 export function malformed(what: string): JetonError {
-  const message = `the answer breaks the protocol: ${what}`;
+  const message = `the response violates the protocol: ${what}`;
   return new JetonError("MALFORMED_RESPONSE", message, { outcomeKnown: false });
 }

@@ -1,12 +1,9 @@
-/**
- * Random bytes, requested from the system for many calls at once, since a small request costs as much as a large
- * one.
- */
+/** A pool of random bytes. A small request to the system costs as much as a large one. */
 
 import { randomFillSync } from "node:crypto";
 
 const POOL_BYTES = 8_192;
-/** Larger requests get bytes of their own. */
+/** Requests above this size bypass the pool. */
 const SMALL_BYTES = 64;
 
 const pool = Buffer.alloc(POOL_BYTES);
@@ -29,17 +26,17 @@ export function randomBytes(count: number): Buffer {
 }
 
 /**
- * Draws values for each request. One that is repeated under the id which its caller gave it has the same values:
- * else the cluster would take it for another request.
+ * Memoizes random values for the latest request id. A repeated request needs the same values, or the cluster
+ * would treat it as a different request.
  */
-export function drawing<T>(draw: () => T): (requestId: Uint8Array | undefined) => T {
+export function memoizeByRequestId<T>(generate: () => T): (requestId: Uint8Array | undefined) => T {
   let last: { readonly id: Buffer; readonly drawn: T } | undefined;
   return (requestId) => {
     if (requestId === undefined) {
-      return draw();
+      return generate();
     }
     if (last?.id.equals(requestId) !== true) {
-      last = { id: Buffer.from(requestId), drawn: draw() };
+      last = { id: Buffer.from(requestId), drawn: generate() };
     }
     return last.drawn;
   };

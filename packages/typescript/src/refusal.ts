@@ -16,29 +16,31 @@ import { dateOf, hexOf } from "./values.js";
 /** Which root was revoked or suspended. */
 export type RevocationCause = keyof typeof Cause;
 
-/** What killed or suspended a thing. */
+/** The revocation or suspension that caused a refusal. */
 export interface RevokedBy {
+  /** The type of the revocation. */
   readonly cause: RevocationCause;
-  /** Position of the revocation; 0 if a session or family ended by the clock. */
+  /** The position of the revocation, or 0 if a session or family expired. */
   readonly position: bigint;
+  /** The time of the revocation. */
   readonly at: Date;
-  /** As given with the revocation. */
+  /** The reason that was passed to the revocation. */
   readonly reason: string | undefined;
 }
 
 /** A used token was presented again. */
 export interface Reuse {
-  /** How old the token is in its chain. */
+  /** Classifies the token by its age within the family. */
   readonly class: keyof typeof Class;
-  /** Time since it was rotated away, if still known. */
+  /** The time since the token was spent, if still known. */
   readonly ageMs: number | undefined;
-  /** Generations between it and the newest token. */
+  /** The number of generations between the presented token and the newest token. */
   readonly generationGap: bigint;
-  /** Whether it came from the family's device, if both are known. */
+  /** Whether the request came from the family's device, if both devices are known. */
   readonly sameDevice: boolean | undefined;
-  /** Whether it came from the address last seen, if both are known. */
+  /** Whether the request came from the family's last IP address, if both addresses are known. */
   readonly sameIp: boolean | undefined;
-  /** Whether the family was revoked for it. */
+  /** Whether the reuse revoked the family. */
   readonly revoked: boolean;
 }
 
@@ -57,10 +59,10 @@ export type PlainCode =
   | "REPLAY"
   | "CODE_NOT_FOUND"
   | "CODE_PRECONDITION_FAILED"
-  /** A later release refuses for a reason that this one doesn't know: see `message`. */
+  /** A code of a newer release that this client doesn't know: see `message`. */
   | "UNRECOGNIZED";
 
-/** Which rule refused, and what it knows. `message` is for people. */
+/** Why the cluster refused a request: a `code`, its details, and a human-readable `message`. */
 export type Refusal = { readonly message: string } & (
   | { readonly code: PlainCode }
   /** `by` is missing with `SESSION_DEAD` if there is no such session. */
@@ -84,22 +86,23 @@ export type Refusal = { readonly message: string } & (
   | {
       readonly code: "ALREADY" | "CODE_ALREADY";
       readonly at: Date | undefined;
-      /** What was made from it, if that is known. */
+      /** The family that was created from the record, if known. */
       readonly familyId: string | undefined;
     }
   | { readonly code: "ATTEMPTS_EXCEEDED"; readonly retryAfterMs: number }
   | { readonly code: "HELD"; readonly holder: string; readonly remainingMs: number }
 );
 
-/** What a call answers that was refused. */
+/** The result of a refused call. */
 export interface Refused {
   readonly outcome: "refused";
+  /** Why the cluster refused the request. */
   readonly refusal: Refusal;
-  /** Where that was decided, or up to where was read. */
+  /** The log position of the refused write, or the position that the read reflects. */
   readonly position: bigint;
 }
 
-/** A refusal as an answer. */
+/** Converts a protobuf refusal to the result of a call. */
 export function refused(refusal: WireRefusal, position: bigint): Refused {
   return { outcome: "refused", refusal: refusalOf(refusal), position };
 }
@@ -107,6 +110,7 @@ export function refused(refusal: WireRefusal, position: bigint): Refused {
 /** A refusal, thrown as an error. See {@link accepted}. */
 export class RefusedError extends JetonError {
   override readonly name = "RefusedError";
+  /** Why the cluster refused the request. */
   readonly refusal: Refusal;
 
   constructor(refusal: Refusal) {
@@ -116,35 +120,37 @@ export class RefusedError extends JetonError {
 }
 
 /**
- * The answer, for callers that expect no refusal.
+ * Returns a successful result, and converts a refusal to an exception.
  *
- * @throws RefusedError if it is one, or a transaction that a refusal has stopped.
+ * @throws RefusedError for a refusal, or a transaction that a refusal has stopped.
  * @throws JetonError `SUPERSEDED` for a transaction that a superseded refresh has stopped.
  */
-export function accepted<T extends { readonly outcome: string }>(answer: T): Exclude<T, Refused> {
-  if (answer.outcome === "stopped" && "answer" in answer) {
-    accepted(answer.answer as T);
+export function accepted<T extends { readonly outcome: string }>(response: T): Exclude<T, Refused> {
+  if (response.outcome === "stopped" && "answer" in response) {
+    accepted(response.answer as T);
     throw new JetonError("SUPERSEDED", "the transaction has stopped: a sibling has a newer token");
   }
-  if (isRefused(answer)) {
-    throw new RefusedError(answer.refusal);
+  if (isRefused(response)) {
+    throw new RefusedError(response.refusal);
   }
-  return answer as Exclude<T, Refused>;
+  return response as Exclude<T, Refused>;
 }
 
-/** Like {@link accepted}, but returns nothing for a refusal with one of these codes. */
+/** Like {@link accepted}, but returns `undefined` for a refusal with one of these codes. */
 export function acceptedOr<T extends { readonly outcome: string }>(
-  answer: T,
+  response: T,
   ...codes: readonly Refusal["code"][]
 ): Exclude<T, Refused> | undefined {
-  return isRefused(answer) && codes.includes(answer.refusal.code) ? undefined : accepted(answer);
+  return isRefused(response) && codes.includes(response.refusal.code)
+    ? undefined
+    : accepted(response);
 }
 
-function isRefused(answer: { readonly outcome: string }): answer is Refused {
-  return answer.outcome === "refused";
+function isRefused(response: { readonly outcome: string }): response is Refused {
+  return response.outcome === "refused";
 }
 
-/** A refusal in this client's words. */
+/** Converts a refusal from protobuf. */
 export function refusalOf(wire: WireRefusal): Refusal {
   const { message } = wire;
   const code = Code[wire.code] as keyof typeof Code | undefined;
@@ -156,7 +162,8 @@ export function refusalOf(wire: WireRefusal): Refusal {
     case "EXPIRED":
     case "CODE_EXPIRED": {
       const { absoluteUnixMs = 0n, idleUnixMs = 0n } = wire.expired ?? {};
-      const [expiresAt, idleExpiresAt] = [dateOf(absoluteUnixMs), dateOf(idleUnixMs)];
+      const expiresAt = dateOf(absoluteUnixMs);
+      const idleExpiresAt = dateOf(idleUnixMs);
       return { code, message, expiresAt, idleExpiresAt };
     }
     case "REUSED": {
@@ -193,7 +200,7 @@ export function refusalOf(wire: WireRefusal): Refusal {
   }
 }
 
-/** What killed a thing. */
+/** Converts the details of a revocation from protobuf. */
 function revokedBy({ cause, position, atUnixMs, reason }: Revoked): RevokedBy {
   return {
     cause: causeOf(cause),

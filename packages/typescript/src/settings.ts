@@ -1,13 +1,13 @@
-/** How a client is set up: where the nodes are, how it proves who it is, how long it waits. */
+/** Client configuration: endpoints, credentials and timeouts. */
 
-import { isLocal, wrongCredentials, type KeyOptions, type TlsOptions } from "./credentials.js";
+import { isLocal, validateCredentials, type KeyOptions, type TlsOptions } from "./credentials.js";
 import { invalid, type Violation } from "./error.js";
 
-/** How to reach a cluster. */
+/** Options for connecting to a cluster. */
 export interface ConnectOptions {
   /**
-   * Client addresses of any nodes, `host:port`: a list, or a text with commas. If a node fails, the client uses the
-   * next one.
+   * The client addresses (`host:port`) of one or more nodes, as an array or a comma-separated string. If a
+   * node fails, the client uses the next.
    */
   readonly endpoints: string | readonly string[];
   /**
@@ -15,24 +15,24 @@ export interface ConnectOptions {
    * `https://`.
    */
   readonly tls?: TlsOptions | undefined;
-  /** Shown with every call, as `Authorization: Bearer`: over TLS, or to nodes on this machine. */
+  /** The API key, sent as `Authorization: Bearer`. Requires TLS, except for loopback addresses. */
   readonly apiKey?: string | undefined;
-  /** The same in a file: a new key in it is shown from the next connection on. */
+  /** The path of a file with the API key. The file is read for each new connection. */
   readonly apiKeyFile?: string | undefined;
   /** The default time limit for a call, with all retries. Default 5 s, at most 10 min. */
   readonly timeoutMs?: number | undefined;
   /** How long one node may take to accept a connection before the next is tried. Default 1 s. */
   readonly connectTimeoutMs?: number | undefined;
   /**
-   * How long the first attempt at a call may take before it is repeated at another node, under the
-   * same name. After each that took all its time, the next one may take twice as long. Default 3 s.
+   * Timeout for the first attempt of a call, which is then retried on another node with the same request id.
+   * It doubles after each attempt that times out. Default 3 s.
    */
   readonly attemptTimeoutMs?: number | undefined;
-  /** How often a connection is probed, and how long the answer may take. Default 1 s. */
+  /** The interval and timeout of keep-alive pings. Default 1 s. */
   readonly keepAliveMs?: number | undefined;
   /**
-   * Which addresses the client may connect to. `"members"` (default): its endpoints, and those that
-   * the status of a connected node names as members'. `"configured"`: its endpoints alone.
+   * The addresses that the client may connect to. `"members"` (default): its endpoints, and the members that
+   * a connected node reports. `"configured"`: only its endpoints.
    */
   readonly reach?: "members" | "configured" | undefined;
   /**
@@ -41,7 +41,7 @@ export interface ConnectOptions {
    * only a status names it. `false`: the leader is an endpoint like any other.
    */
   readonly preferLeader?: boolean | undefined;
-  /** Gets each warning as one line, for example when the client leaves a node. Default: `console.warn`. */
+  /** Receives each warning as one line, for example at a failover. Default: `console.warn`. */
   readonly log?: ((line: string) => void) | undefined;
 }
 
@@ -58,29 +58,29 @@ export interface Settings extends KeyOptions {
   readonly log: ConnectOptions["log"];
 }
 
-/** Longest time that a call may take: beyond it, its name is no longer remembered. */
+/** The maximum call timeout. The cluster remembers a request id only for this long. */
 export const TIMEOUT_MS_MAX = 600_000;
 /** The longest lifetime of a record. Only records without roots may have none. */
 export const LIFETIME_MAX_MS = 400 * 86_400_000;
-/** Most endpoints that a client keeps, those that it learned about included. */
+/** The maximum number of configured endpoints, and of discovered members. */
 export const ENDPOINTS_MAX = 64;
 
-/** Checks the whole, and names all that is wrong with it. */
-export function checked(options: ConnectOptions): Settings {
+/** Validates the options and applies defaults. Throws one error that lists all violations. */
+export function resolveSettings(options: ConnectOptions): Settings {
   const violations: Violation[] = [];
   const { apiKey, apiKeyFile } = options;
-  // An environment variable is a text, or isn't set.
+  // The value may come from an environment variable, which is a string or unset.
   const { endpoints: addresses = [] } = options as Partial<ConnectOptions>;
   const list: readonly unknown[] = typeof addresses === "string" ? addresses.split(",") : addresses;
-  const given = list.map((endpoint) => String(endpoint).trim());
-  const asked = given.some((endpoint) => /^https:/iu.test(endpoint));
-  // A program without types may say `false`.
-  const wanted = options.tls as TlsOptions | false | undefined;
-  const tls = wanted === false ? undefined : (wanted ?? (asked ? {} : undefined));
-  const endpoints = given.map((endpoint, place) => {
+  const input = list.map((endpoint) => String(endpoint).trim());
+  const hasHttpsEndpoint = input.some((endpoint) => /^https:/iu.test(endpoint));
+  // JavaScript callers may pass `false`.
+  const tlsOption = options.tls as TlsOptions | false | undefined;
+  const tls = tlsOption === false ? undefined : (tlsOption ?? (hasHttpsEndpoint ? {} : undefined));
+  const endpoints = input.map((endpoint, index) => {
     const found = origin(endpoint, tls !== undefined);
     if (found.problem !== undefined) {
-      violations.push({ field: `endpoints[${String(place)}]`, problem: found.problem });
+      violations.push({ field: `endpoints[${String(index)}]`, problem: found.problem });
     }
     return found.origin;
   });
@@ -88,17 +88,17 @@ export function checked(options: ConnectOptions): Settings {
     const problem = `has ${String(endpoints.length)} addresses: give 1 to ${String(ENDPOINTS_MAX)}, host:port`;
     violations.push({ field: "endpoints", problem });
   }
-  const far = endpoints.find((endpoint) => endpoint !== "" && !isLocal(endpoint));
+  const remoteEndpoint = endpoints.find((endpoint) => endpoint !== "" && !isLocal(endpoint));
   const keyField = apiKey === undefined ? "apiKeyFile" : "apiKey";
-  if (options[keyField] !== undefined && tls === undefined && far !== undefined) {
+  if (options[keyField] !== undefined && tls === undefined && remoteEndpoint !== undefined) {
     violations.push({ field: keyField, problem: "would travel unencrypted: set tls, too" });
   }
-  violations.push(...wrongCredentials(tls, { apiKey, apiKeyFile }));
+  violations.push(...validateCredentials(tls, { apiKey, apiKeyFile }));
   const duration = (field: keyof ConnectOptions & `${string}Ms`, otherwise: number): number => {
-    const given: unknown = options[field] ?? otherwise;
-    const ms = Number(given);
+    const input: unknown = options[field] ?? otherwise;
+    const ms = Number(input);
     if (!(ms >= 1 && ms <= TIMEOUT_MS_MAX)) {
-      const problem = `is ${String(given)}: give 1 to ${String(TIMEOUT_MS_MAX)} milliseconds`;
+      const problem = `is ${String(input)}: give 1 to ${String(TIMEOUT_MS_MAX)} milliseconds`;
       violations.push({ field, problem });
     }
     return ms;
@@ -128,24 +128,31 @@ export function checked(options: ConnectOptions): Settings {
   return settings;
 }
 
-/** `host:port`, or the same as a URL, in the one form that addresses are compared in. */
+/** Normalizes `host:port` or a URL to an origin, or returns why the address is invalid. */
 export function origin(
   address: string,
   encrypted: boolean,
 ): { origin: string; problem: string | undefined } {
   const scheme = encrypted ? "https:" : "http:";
-  const wrong = (problem: string): { origin: string; problem: string } => ({ origin: "", problem });
-  const [, given, rest = ""] = /^(?:([a-z]+:)\/\/)?(.*)$/isu.exec(address) ?? [];
-  if (given !== undefined && given.toLowerCase() !== scheme) {
-    return wrong(`has the scheme ${given}: with${encrypted ? "" : "out"} tls it is ${scheme}`);
+  const invalidAddress = (problem: string): { origin: string; problem: string } => ({
+    origin: "",
+    problem,
+  });
+  const [, input, rest = ""] = /^(?:([a-z]+:)\/\/)?(.*)$/isu.exec(address) ?? [];
+  if (input !== undefined && input.toLowerCase() !== scheme) {
+    return invalidAddress(
+      `has the scheme ${input}: with${encrypted ? "" : "out"} tls it is ${scheme}`,
+    );
   }
   const [, host, port] = /^(\[[0-9a-f:.%]+\]|[^\s:/?#@[\]]+):([0-9]{1,5})\/?$/iu.exec(rest) ?? [];
   if (host === undefined || !(Number(port) >= 1 && Number(port) <= 65_535)) {
     const bare = /^[0-9a-f:]*:[0-9a-f:]*:([0-9]+)$/iu.test(rest);
-    return wrong(bare ? "is an IPv6 address without brackets" : "is no address: write host:port");
+    return invalidAddress(
+      bare ? "is an IPv6 address without brackets" : "is not an address: write host:port",
+    );
   }
   if (!URL.canParse(`${scheme}//${host}`)) {
-    return wrong(`has the host ${host}, which is neither a name nor an IP address`);
+    return invalidAddress(`has the host ${host}, which is neither a name nor an IP address`);
   }
   return { origin: `${scheme}//${host.toLowerCase()}:${String(Number(port))}`, problem: undefined };
 }

@@ -1,6 +1,6 @@
-/** Everything that is one tenant's. */
+/** The entry point to a tenant's operations. */
 
-import type { Keeper } from "./locks/keeper.js";
+import type { LeaseKeeper } from "./locks/lease-keeper.js";
 import { Locks } from "./locks/locks.js";
 import { AccessTokens } from "./operations/access.js";
 import { Families } from "./operations/families.js";
@@ -26,30 +26,30 @@ import { Vault, type VaultOptions } from "./vault.js";
 import { notices, type RevocationNotice, type WatchOptions } from "./watching/notices.js";
 import { RevocationView, type ViewOptions } from "./watching/view.js";
 
-/** Operations of one tenant. Every call has a deadline, and may be made any number of times at once. */
+/** The operations of one tenant. Every call has a deadline, and calls may run concurrently. */
 export class Tenant {
-  /** Its name. */
+  /** The tenant's name. */
   readonly name: string;
   /** Refresh tokens: issuing, exchanging, checking and revoking them. */
   readonly tokens: Tokens;
-  /** Families of refresh tokens: looking at them, changing them, ending them. */
+  /** Reads, updates and revokes refresh token families. */
   readonly families: Families;
   /** Single sign-on sessions. */
   readonly sessions: Sessions;
   /** One-time and keyed records. */
   readonly records: Records;
-  /** Revocation by criteria, suspension, authentication anew. */
+  /** Revokes by criteria, suspends, and requires reauthentication. */
   readonly revocations: Revocations;
-  /** May an access token still be used? */
+  /** Checks and revokes access tokens. */
   readonly access: AccessTokens;
-  /** Locks, and work that one does for all. */
+  /** Distributed locks and single flights. */
   readonly locks: Locks;
   readonly #scope: Scope;
-  readonly #keeper: Keeper;
+  readonly #keeper: LeaseKeeper;
   #strict: Tenant | undefined;
 
   /** @internal */
-  constructor(caller: Caller, keeper: Keeper, name: string, isStrict = false) {
+  constructor(caller: Caller, keeper: LeaseKeeper, name: string, isStrict = false) {
     const scope = new Scope(caller, name, isStrict);
     this.name = name;
     this.#scope = scope;
@@ -93,12 +93,20 @@ export class Tenant {
     return accepted(await this.strict().revocations.revokeAllUsers(options));
   }
 
-  /** Where the cluster is: read it before you check a password, and pass it as `authenticatedAt`. */
+  /**
+   * Returns the current log position. Read it before you check a password, and pass it as `authenticatedAt`.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async position(options?: ReadOptions): Promise<bigint> {
     return accepted(await this.access.check([{}], options)).position;
   }
 
-  /** Performs several operations in one step: all of them take effect, or none. */
+  /**
+   * Runs several operations atomically. Returns their results, or the refusal that stopped the transaction.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async transact<const S extends Steps, const O extends Steps = []>(
     transaction: Transaction<S, O>,
     options?: ChangeOptions,
@@ -106,17 +114,30 @@ export class Tenant {
     return await transact(this.#scope, transaction, options);
   }
 
-  /** Revocations as they happen: every one once, in order, over failures of nodes. */
+  /**
+   * Streams revocations in order, each exactly once, and resumes after node failures.
+   *
+   * @throws JetonError during iteration, if the tenant doesn't exist, or the options or credentials are
+   * rejected.
+   */
   watch(options: WatchOptions = {}): AsyncGenerator<RevocationNotice, void, undefined> {
     return notices(this.#scope.caller.router, this.name, options);
   }
 
-  /** A local view of what is revoked, for resource servers. Stale until it is `fresh()`. */
+  /**
+   * Creates a local revocation view for a resource server. Await `fresh()` to let it load.
+   *
+   * @throws JetonError `INVALID_REQUEST` if an option is invalid.
+   */
   view(options: ViewOptions = {}): RevocationView {
     return new RevocationView(this.#scope.caller.router, this.name, this.strict().access, options);
   }
 
-  /** Upstream tokens that many processes share. Keep one for each secret. */
+  /**
+   * Creates a vault for upstream tokens that several processes share. Reuse one vault for each secret.
+   *
+   * @throws JetonError `INVALID_REQUEST` if an option is invalid.
+   */
   vault(options: VaultOptions): Vault {
     const strict = this.strict();
     return new Vault(this.#scope, strict.records, strict.locks, options);

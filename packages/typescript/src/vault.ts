@@ -1,6 +1,6 @@
 /**
- * Upstream tokens that many processes share: of a Git host, a model provider. Such a server rotates its
- * refresh token too, and kills it when two processes use it at once. So one caller in the world
+ * Shares the tokens of an upstream server, such as a Git host, between processes. Such a server rotates its
+ * refresh token too, and revokes it when two processes use it at once. So only one caller
  * refreshes, and the others get its result.
  *
  * ```text
@@ -8,20 +8,20 @@
  * ```
  *
  * The record is durable and sealed: the cluster can't read it. It is put at the version that was read,
- * so a caller that was paused for too long overwrites nothing newer. Clients in other languages keep the
- * same: `conformance/vectors/vault.json`.
+ * so a caller that was paused for too long overwrites nothing newer. Clients in other languages use the same
+ * format: `conformance/vectors/vault.json`.
  */
 
 import { createHmac } from "node:crypto";
 
-import { entriesOf, fieldsOf, isMissing, isText, usable } from "./arguments.js";
+import { entriesOf, fieldsOf, isMissing, isText, validated } from "./arguments.js";
 import { now, within } from "./clock.js";
-import { finishFirst } from "./exit-guard.js";
+import { delayExitUntil } from "./exit-guard.js";
 import { invalid, JetonError, malformed } from "./error.js";
 import type { Lease } from "./locks/lease.js";
 import type { AcquireOptions, Locks } from "./locks/locks.js";
 import type { NewRecord, Records, Roots } from "./operations/records.js";
-import { Sharing } from "./operations/sharing.js";
+import { RequestCoalescer } from "./operations/request-coalescer.js";
 import { Scope, type ChangeOptions } from "./operations/step.js";
 import { step, transact } from "./operations/transactions.js";
 import { accepted, acceptedOr, type Refused } from "./refusal.js";
@@ -32,20 +32,22 @@ import type { CallOptions } from "./transport/call-options.js";
 import type { Caller } from "./transport/caller.js";
 import { bytesOf, hex, NO_BYTES } from "./values.js";
 
-/** What an upstream server has issued. */
+/** The tokens that an upstream server has issued. */
 export interface UpstreamTokens {
+  /** The access token, which must not be empty. */
   readonly accessToken: string;
-  /** When the access token ends. Missing: it doesn't, as far as is known. */
+  /** The access token's expiry. If omitted, the token is assumed not to expire. */
   readonly expiresAt?: Date | undefined;
+  /** The refresh token. */
   readonly refreshToken?: string | undefined;
-  /** What else the token endpoint has answered, as JSON has it. */
+  /** The other fields of the token response. They must be serializable as JSON. */
   readonly rest?: Readonly<Record<string, unknown>> | undefined;
 }
 
-/** An access token that can be used now. It doesn't print itself. */
+/** An upstream access token. It is redacted when printed. */
 export class VaultToken extends Hidden {
   readonly #text: string;
-  /** When it ends, if that is known. */
+  /** The token's expiry, if known. */
   readonly expiresAt: Date | undefined;
 
   /** @internal */
@@ -55,13 +57,13 @@ export class VaultToken extends Hidden {
     this.expiresAt = expiresAt;
   }
 
-  /** Its text. */
+  /** Returns the access token's string. */
   expose(): string {
     return this.#text;
   }
 }
 
-/** What an upstream server has issued, and the store doesn't have yet. It doesn't print itself. */
+/** Upstream tokens that are not stored in the cluster yet. They are redacted when printed. */
 export class UnsavedTokens extends Hidden {
   readonly #tokens: UpstreamTokens;
 
@@ -71,16 +73,19 @@ export class UnsavedTokens extends Hidden {
     this.#tokens = tokens;
   }
 
-  /** The tokens. Nobody else has this refresh token, and the one before it may be spent. */
+  /** Returns the tokens. No other process has this refresh token, and its predecessor may be spent. */
   expose(): UpstreamTokens {
     return this.#tokens;
   }
 }
 
-/** A failure after the upstream server has answered: what it has issued would be lost with the vault. */
+/**
+ * Thrown if the upstream refresh succeeded, but the new tokens are not stored yet, and exist only in this
+ * process.
+ */
 export class UnsavedError extends JetonError {
   override readonly name = "UnsavedError";
-  /** The tokens that are not stored yet. The vault stores them before the next refresh; so can `put`. */
+  /** The unsaved tokens. The vault saves them before the next refresh, or you can pass them to `put`. */
   readonly unsaved: UnsavedTokens;
 
   /** @internal */
@@ -93,7 +98,7 @@ export class UnsavedError extends JetonError {
 }
 
 /**
- * Requests new tokens from the upstream server. `current` has the stored tokens, if any. If the answer's refresh
+ * Requests new tokens from the upstream server. `current` has the stored tokens, if any. If the response's refresh
  * token is missing or empty, the old one is kept. The signal aborts after `refreshTimeoutMs`.
  */
 export type Refresh = (
@@ -101,104 +106,103 @@ export type Refresh = (
   signal: AbortSignal,
 ) => Promise<UpstreamTokens>;
 
-/** How a vault is kept. */
+/** Options for creating a {@link Vault}. */
 export interface VaultOptions {
   /**
-   * At least 16 random bytes, the same in all processes that share the vault. They seal its tokens. To replace them,
-   * give a list: the first secret stores, all read.
+   * The encryption secret: at least 16 random bytes, identical in all processes that share the vault. To
+   * rotate it, pass a list: the first secret is used for writes, and all are used for reads.
    */
   readonly secret: Uint8Array | readonly Uint8Array[];
-  /** The kind of the records that it is kept in. Default `vault`. */
+  /** The record kind that holds the tokens. Default `vault`. */
   readonly kind?: string | undefined;
-  /** A token is refreshed so long before it ends. Default 30 s. */
+  /** How long before its expiry a token is refreshed. Default 30 s. */
   readonly marginMs?: number | undefined;
   /** How long callers get the error of a failed refresh before one of them tries again. Default 2 s. */
   readonly failureMs?: number | undefined;
   /**
    * How long a refresh may take before it counts as failed, and another caller may try. It continues even if its
-   * callers give up, and a late answer is stored, too. Default 60 s, at most 10 min.
+   * callers give up, and a late response is stored, too. Default 60 s, at most 10 min.
    */
   readonly refreshTimeoutMs?: number | undefined;
 }
 
 /** Options for getting a token. */
 export interface GetOptions extends CallOptions {
-  /** A token that the upstream server has refused although it has not ended: get a newer one. */
+  /** An unexpired token that the upstream server has rejected. The vault replaces it with a newer token. */
   readonly not?: VaultToken | undefined;
 }
 
-/** How tokens are put. */
+/** Options for {@link Vault.put}. */
 export interface PutOptions extends CallOptions {
-  /** Whose they are: they end with their subject's logins, or with their grant, as records do. */
+  /** The owners of the tokens. Revoking an owner, such as the subject or the grant, ends the entry. */
   readonly roots?: Roots | undefined;
 }
 
-/** What is kept, and sealed. */
+/** The decrypted content of a vault record. */
 interface Entry extends UpstreamTokens {
-  /** Which grant of the lock it was made under: results of earlier ones are no news. */
+  /** The fence of the lease that wrote the entry. Flight results up to this fence are outdated. */
   readonly fence: bigint;
   /** The roots of its record. */
   readonly roots?: Roots | undefined;
 }
 
-/** An entry as JSON has it, or the kind of error of a refresh that has failed. */
-type Kept = Omit<UpstreamTokens, "expiresAt"> & {
+/** The JSON form of an entry, or of a failed refresh. */
+type EntryJson = Omit<UpstreamTokens, "expiresAt"> & {
   expiresAt: number;
   fence: string;
   failed: string;
 };
 
-/** An entry as it was read. */
-interface Read {
+/** An entry with its record's version and creation position. */
+interface VersionedEntry {
   readonly entry?: Entry;
   readonly version?: bigint;
   readonly created?: bigint;
 }
 
-/** What the upstream server has issued, and the call that stores it in place of the entry that was refreshed. */
-interface Unsaved {
-  readonly made: Entry;
+/** New upstream tokens, and the conditional write that stores them. */
+interface PendingSave {
+  readonly newEntry: Entry;
   readonly put: (options?: CallOptions) => ReturnType<Records["put"]>;
 }
 
-/** What all vaults of one client share, since a program may make a vault for each request. */
-interface Shared {
-  /** What could not be saved yet, by its tenant and lock. */
-  readonly unsaved: Map<string, Unsaved>;
-  /** The refreshes that are under way, likewise. */
+/** The state that all vaults of one client share, because a program may create a vault for each request. */
+interface ClientState {
+  /** The entries that are not saved yet, by tenant and lock. */
+  readonly unsaved: Map<string, PendingSave>;
+  /** The refreshes in flight, by tenant and lock. */
   readonly running: Map<string, Promise<unknown>>;
-  /** The markers that were put, and those that were looked for. */
-  readonly marked: Set<string>;
-  readonly sought: Set<string>;
+  /** The secret markers that this client has written. */
+  readonly writtenMarkers: Set<string>;
+  readonly checkedMarkers: Set<string>;
 }
 
-const SHARED = new WeakMap<Caller, Shared>();
+const CLIENT_STATES = new WeakMap<Caller, ClientState>();
 
-/** The name of the record which shows that a secret is in use, and the index key of all such records. */
-const [MARKER, MARKERS] = ["\0marker", "jeton/vault/1/marker"];
+/** The name of the marker record, which shows that a secret is in use. */
+const MARKER = "\0marker";
+const MARKER_INDEX_KEY = "jeton/vault/1/marker";
 /** A change that is always refused. Unlike a read, it shows whether an entry is missing or suspended. */
 const PROBE = { version: 1n << 62n, lifetimeMs: 1 };
-/** The end of an access token that is only stored for the sake of a new refresh token. */
+/** The expiry of a placeholder access token, which is stored only to preserve a new refresh token. */
 const LONG_AGO = new Date(1);
-/** How long a new refresh token is tried to be saved: longer than any failover. */
-const SAVE_MS = 60_000;
-/**
- * A caller that puts tokens waits for a refresh for this part of the time. The rest is for the put.
- */
-const WAIT_PART = 0.75;
-/** How long a process remembers a token: another process may have put one of another account. */
-const MEMORY_MS = 60_000;
-/** How long it then waits for the store. Without an answer, it goes on with what it remembers. */
-const REREAD_MS = 1_000;
-/** A greater number is an instant in milliseconds. */
+/** Timeout for saving a new refresh token, including retries. It exceeds a failover. */
+const SAVE_TIMEOUT_MS = 60_000;
+/** The fraction of its timeout that `put` may spend waiting for a running refresh. */
+const LOCK_WAIT_FRACTION = 0.75;
+/** The TTL of the in-memory cache. Another process may replace an entry with the tokens of another account. */
+const CACHE_TTL_MS = 60_000;
+/** Timeout for revalidating a cached token. After a timeout, the cached token is used. */
+const REVALIDATE_TIMEOUT_MS = 1_000;
+/** Timestamps below this value are Unix seconds. Larger timestamps are milliseconds. */
 const SECONDS_MAX = 1e11;
-/** Tokens that a process remembers. */
-const KNOWN_MAX = 10_000;
+/** The maximum number of cached tokens. */
+const CACHE_ENTRIES_MAX = 10_000;
 
 /** Keeps the tokens that other servers have issued, and lets one process at a time refresh them. */
 export class Vault {
   readonly #scope: Scope;
-  /** Checks the options of calls: it is only strict if the tenant is. */
+  /** Validates call options. Unlike `#scope`, it is strict only if the tenant is. */
   readonly #tenantScope: Scope;
   readonly #records: Records;
   readonly #locks: Locks;
@@ -209,21 +213,21 @@ export class Vault {
   readonly #pepper: Pepper;
   readonly #opener: Opener;
   readonly #flightSecret: Uint8Array;
-  /** Of the secrets that the first one replaces. */
+  /** One vault for each older secret. */
   readonly #older: readonly Vault[];
-  readonly #sharing = new Sharing<Entry>();
-  readonly #known = new Map<string, { readonly entry: Entry; readonly until: number }>();
-  readonly #shared: Shared;
-  /** Counts puts and deletions. What was read before one of them may be outdated. */
+  readonly #coalescer = new RequestCoalescer<Entry>();
+  readonly #cache = new Map<string, { readonly entry: Entry; readonly until: number }>();
+  readonly #shared: ClientState;
+  /** Counts puts and deletions, to detect reads that a write has outdated. */
   #writes = 0;
 
   /** @internal */
   constructor(scope: Scope, records: Records, locks: Locks, options: VaultOptions) {
-    const { kind = "vault", marginMs = 30_000, failureMs = 2_000 } = usable(options, "vault");
+    const { kind = "vault", marginMs = 30_000, failureMs = 2_000 } = validated(options, "vault");
     const { refreshTimeoutMs = 60_000 } = options;
     const [secret = NO_BYTES, ...older] = [options.secret]
       .flat()
-      .map((it) => bytesOf(it, "secret"));
+      .map((value) => bytesOf(value, "secret"));
     if (secret.length < 16) {
       const problem = `has ${String(secret.length)} bytes: give at least 16 random ones`;
       throw invalid({ field: "secret", problem });
@@ -234,99 +238,115 @@ export class Vault {
     }
     this.#scope = new Scope(scope.caller, scope.tenant, true);
     this.#tenantScope = scope;
-    this.#shared = SHARED.get(scope.caller) ?? {
+    this.#shared = CLIENT_STATES.get(scope.caller) ?? {
       unsaved: new Map(),
       running: new Map(),
-      marked: new Set(),
-      sought: new Set(),
+      writtenMarkers: new Set(),
+      checkedMarkers: new Set(),
     };
-    SHARED.set(scope.caller, this.#shared);
+    CLIENT_STATES.set(scope.caller, this.#shared);
     this.#records = records;
     this.#locks = locks;
     this.#kind = kind;
     this.#marginMs = marginMs;
     this.#failureMs = failureMs;
     this.#refreshTimeoutMs = refreshTimeoutMs;
-    this.#pepper = new Pepper(purposed(secret, "names"));
-    this.#opener = new Opener(purposed(secret, "records"));
-    this.#flightSecret = purposed(secret, "flights");
+    this.#pepper = new Pepper(deriveSecret(secret, "names"));
+    this.#opener = new Opener(deriveSecret(secret, "records"));
+    this.#flightSecret = deriveSecret(secret, "flights");
     this.#older = older.map(
       (secret) => new Vault(scope, records, locks, { ...fieldsOf(options), secret }),
     );
   }
 
   /**
-   * A valid access token. If it has to be refreshed, one caller in the world does it, and all get its
-   * result.
+   * Returns a valid access token. If it needs a refresh, one caller across all processes runs `refresh`, and
+   * all callers get the result.
    *
-   * @throws JetonError `REFRESH_FAILED` if that one failed, with the kind of its error; where it was this
-   * process, `cause` is what `refresh` threw. {@link UnsavedError} if the upstream server has answered.
+   * @throws JetonError `REFRESH_FAILED` if the refresh failed. In the process that ran it, `cause` is the
+   * original error.
+   * @throws UnsavedError if the refresh succeeded, but its tokens are not stored yet.
    */
   async get(name: string, refresh: Refresh, options: GetOptions = {}): Promise<VaultToken> {
     const until = this.#tenantScope.deadlineOf(options, "vault.get");
-    const not = options.not?.expose();
-    const known = this.#known.get(name);
-    if (known !== undefined && now() < known.until && this.#isGood(known.entry, not)) {
-      return tokenOf(known.entry);
+    const rejectedToken = options.not?.expose();
+    const cached = this.#cache.get(name);
+    if (
+      cached !== undefined &&
+      now() < cached.until &&
+      this.#isUsable(cached.entry, rejectedToken)
+    ) {
+      return tokenOf(cached.entry);
     }
     const { signal } = options;
     const current = (deadline: () => number): Promise<Entry> =>
-      this.#current(name, refresh, not, () => ({ timeoutMs: Math.max(1, deadline() - now()) }));
+      this.#current(name, refresh, rejectedToken, () => ({
+        timeoutMs: Math.max(1, deadline() - now()),
+      }));
     try {
       for (;;) {
-        const key = JSON.stringify([name, not, this.#writes]);
-        const { answer, first } = await this.#sharing.ask(key, until, signal, current);
+        const key = JSON.stringify([name, rejectedToken, this.#writes]);
+        const { answer, first } = await this.#coalescer.request(key, until, signal, current);
         if (first || answer.roots === undefined) {
           return tokenOf(answer);
         }
         // The shared read may be older than a revocation that came before this call.
-        const left = { signal, timeoutMs: Math.max(1, until - now()) };
-        if ((await this.#read(this.#key(name), left)).entry?.fence === answer.fence) {
+        const remaining = { signal, timeoutMs: Math.max(1, until - now()) };
+        if ((await this.#read(this.#key(name), remaining)).entry?.fence === answer.fence) {
           return tokenOf(answer);
         }
       }
     } catch (error) {
-      const unsaved = this.#shared.unsaved.get(this.#place(this.#key(name)));
+      const unsaved = this.#shared.unsaved.get(this.#entryId(this.#key(name)));
       throw unsaved !== undefined && error instanceof JetonError
-        ? new UnsavedError(error, issuedOf(unsaved.made))
+        ? new UnsavedError(error, issuedOf(unsaved.newEntry))
         : error;
     }
   }
 
   /**
-   * Keeps what the upstream server has issued: after a user has connected an account, for example. Waits
-   * for a refresh that is under way, and replaces its result.
+   * Stores upstream tokens, for example after a user has connected an account. Waits for a running refresh,
+   * and replaces its result.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
    */
   async put(name: string, tokens: UpstreamTokens, options: PutOptions = {}): Promise<void> {
     const key = this.#key(name);
     const { signal } = options;
     const until = this.#tenantScope.deadlineOf(options, "vault.put");
-    this.#tenantScope.narrowing(usable(options.roots ?? {}, "roots"));
+    this.#tenantScope.checkCriteria(validated(options.roots ?? {}, "roots"));
     const named = entriesOf(options.roots ?? {}).filter(([, root]) => !isMissing(root));
     const roots = options.roots && Object.fromEntries(named);
     const leftMs = until - now();
-    const waitMs = leftMs * WAIT_PART;
+    const waitMs = leftMs * LOCK_WAIT_FRACTION;
     const timeoutMs = Math.max(1, leftMs - waitMs);
     const lease = await this.#acquire(key, { signal, waitMs, timeoutMs });
     try {
-      const entry = { ...complete(tokens), fence: lease.fence, roots };
-      const left = { signal, timeoutMs: Math.max(1, until - now()) };
-      await this.#replace(name, this.#record(key, entry, undefined), left);
+      const entry = { ...normalizeTokens(tokens), fence: lease.fence, roots };
+      const remaining = { signal, timeoutMs: Math.max(1, until - now()) };
+      await this.#replace(name, this.#record(key, entry, undefined), remaining);
       this.#remember(name, entry);
     } finally {
       void lease.release().catch(() => false);
     }
-    await this.#mark();
+    await this.#markSecretInUse();
   }
 
-  /** Forgets what is kept under a name. Other processes use what they remember for up to a minute. */
+  /**
+   * Deletes an entry. Other processes may use their cached token for up to a minute.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async delete(name: string, options?: CallOptions): Promise<void> {
-    const given = this.#tenantScope.checked<ChangeOptions>(options ?? {}, "vault.delete");
-    const own = { timeoutMs: given.timeoutMs, signal: given.signal, requestId: given.requestId };
+    const input = this.#tenantScope.checked<ChangeOptions>(options ?? {}, "vault.delete");
+    const own = { timeoutMs: input.timeoutMs, signal: input.signal, requestId: input.requestId };
     await this.#replace(name, undefined, own);
   }
 
-  /** Deletes the records of all secrets, and creates this one. A replaced record would keep its origin. */
+  /**
+   * Deletes the entry under all secrets, and then creates `record`. Overwriting would keep the old origin
+   * position.
+   */
   async #replace(name: string, record?: NewRecord, options?: CallOptions): Promise<void> {
     try {
       const removals = this.#keys(name).map((key) => step.deleteRecord(this.#kind, key));
@@ -334,37 +354,37 @@ export class Vault {
       const steps = [...removals.slice(0, 1), ...put, ...removals.slice(1)];
       const done = await transact(this.#scope, { steps }, options);
       accepted(done.outcome === "stopped" ? (done.answer as Refused) : done);
-      this.#shared.unsaved.delete(this.#place(this.#key(name)));
+      this.#shared.unsaved.delete(this.#entryId(this.#key(name)));
     } finally {
-      // A change that has failed may have happened, too.
+      // Invalidate the cache even after an error, because the write may have been applied.
       this.#writes++;
-      this.#known.delete(name);
+      this.#cache.delete(name);
     }
   }
 
-  /** What is kept, if it is good; else what a refresh gives. */
+  /** Returns the stored entry if it is usable, and refreshes it otherwise. */
   async #current(
     name: string,
     refresh: Refresh,
-    not: string | undefined,
-    left: () => CallOptions,
+    rejectedToken: string | undefined,
+    remaining: () => CallOptions,
   ): Promise<Entry> {
-    const known = this.#known.get(name)?.entry;
+    const cached = this.#cache.get(name)?.entry;
     const writes = this.#writes;
-    const isUsable = known !== undefined && this.#isGood(known, not);
+    const isUsable = cached !== undefined && this.#isUsable(cached, rejectedToken);
     let entry: Entry | undefined;
     try {
-      const options = isUsable ? { timeoutMs: REREAD_MS } : left();
+      const options = isUsable ? { timeoutMs: REVALIDATE_TIMEOUT_MS } : remaining();
       ({ entry } = await this.#read(this.#key(name), options));
     } catch (error) {
       if (isUsable && error instanceof JetonError && error.retriable) {
-        return known;
+        return cached;
       }
       throw error;
     }
-    this.#known.delete(name);
-    if (entry === undefined || !this.#isGood(entry, not)) {
-      entry = await this.#renewed(name, entry, refresh, not, left);
+    this.#cache.delete(name);
+    if (entry === undefined || !this.#isUsable(entry, rejectedToken)) {
+      entry = await this.#refreshShared(name, entry, refresh, rejectedToken, remaining);
     }
     if (writes === this.#writes) {
       this.#remember(name, entry);
@@ -372,51 +392,59 @@ export class Vault {
     return entry;
   }
 
-  /** What the one caller that refreshes gets in place of `entry`. */
-  async #renewed(
+  /** Runs or joins the single flight that refreshes `entry`, and returns the new entry. */
+  async #refreshShared(
     name: string,
     entry: Entry | undefined,
     refresh: Refresh,
-    not: string | undefined,
-    left: () => CallOptions,
+    rejectedToken: string | undefined,
+    remaining: () => CallOptions,
   ): Promise<Entry> {
     const key = this.#key(name);
     let after = entry?.fence ?? 0n;
     for (;;) {
       let cause: unknown;
-      const flight = { ...left(), secret: this.#flightSecret, resultTtlMs: this.#failureMs, after };
+      const flight = {
+        ...remaining(),
+        secret: this.#flightSecret,
+        resultTtlMs: this.#failureMs,
+        after,
+      };
       const { result, fence } = await this.#locks.singleFlight(
         this.#lock(key),
         flight,
         async (lease) => {
           // A refresh that has lost its lease has presented the stored refresh token already.
-          await this.#shared.running.get(this.#place(key))?.catch(() => undefined);
-          let kept = await this.#read(key, left());
-          if (kept.entry === undefined && (await this.#move(name, lease))) {
-            kept = await this.#read(key, left());
+          await this.#shared.running.get(this.#entryId(key))?.catch(() => undefined);
+          let stored = await this.#read(key, remaining());
+          if (stored.entry === undefined && (await this.#move(name, lease))) {
+            stored = await this.#read(key, remaining());
           }
-          if (kept.entry === undefined) {
-            await this.#doubtSecret(left).catch(() => undefined);
+          if (stored.entry === undefined) {
+            await this.#warnIfSecretUnknown(remaining).catch(() => undefined);
           }
-          if (kept.entry !== undefined && this.#isGood(kept.entry, not)) {
-            return textOf(kept.entry);
+          if (stored.entry !== undefined && this.#isUsable(stored.entry, rejectedToken)) {
+            return textOf(stored.entry);
           }
           try {
-            const unsaved = this.#shared.unsaved.get(this.#place(key));
+            const unsaved = this.#shared.unsaved.get(this.#entryId(key));
             if (unsaved !== undefined) {
-              // What is kept has a refresh token that is spent.
-              const saved = await this.#finishing(key, this.#save(key, unsaved));
-              if (this.#isGood(saved, not)) {
+              // The stored refresh token is spent, so save its successor first.
+              const saved = await this.#trackRefresh(key, this.#save(key, unsaved));
+              if (this.#isUsable(saved, rejectedToken)) {
                 return textOf(saved);
               }
-              kept = await this.#read(key);
+              stored = await this.#read(key);
             }
-            for (const place of kept.entry === undefined ? this.#keys(name) : []) {
-              acceptedOr(await this.#records.update(this.#kind, place, PROBE, left()), "NOT_FOUND");
+            for (const id of stored.entry === undefined ? this.#keys(name) : []) {
+              acceptedOr(
+                await this.#records.update(this.#kind, id, PROBE, remaining()),
+                "NOT_FOUND",
+              );
             }
             // The reads may have outlasted the lease. Then another caller presents this refresh token.
             const begin = (): Promise<Entry> =>
-              this.#finishing(key, this.#refresh(key, kept, refresh, lease));
+              this.#trackRefresh(key, this.#refresh(key, stored, refresh, lease));
             return textOf(await lease.whileHeld(begin));
           } catch (error) {
             // The refresh may still be running, and a published failure would free its lock.
@@ -426,15 +454,19 @@ export class Vault {
           }
         },
       );
-      const landed = entryOf(result);
-      if (typeof landed === "string") {
-        const message = `the upstream token was not refreshed: ${landed}`;
+      const flightResult = entryOf(result);
+      if (typeof flightResult === "string") {
+        const message = `the upstream token was not refreshed: ${flightResult}`;
         throw new JetonError("REFRESH_FAILED", message, { retriable: true, cause });
       }
-      // A result names no roots, and may have ended since: only the stored entry counts.
-      const newest = (await this.#read(key, left())).entry;
-      // What was refreshed just now is as good as it gets.
-      if (newest !== undefined && (newest.fence === fence || this.#isGood(newest, not))) {
+      // A flight's result has no roots, and may have been revoked since. Only the stored entry is
+      // authoritative.
+      const newest = (await this.#read(key, remaining())).entry;
+      // Accept the token that this flight produced, even if it expires within the margin.
+      if (
+        newest !== undefined &&
+        (newest.fence === fence || this.#isUsable(newest, rejectedToken))
+      ) {
         return newest;
       }
       after = fence;
@@ -442,27 +474,28 @@ export class Vault {
   }
 
   /**
-   * Stores with the first secret what was stored with an older one, and returns whether there was something. A process
-   * whose first secret is the older one may be refreshing it: so its lock is needed, too.
+   * Moves an entry from an older secret to the first secret, and returns whether one existed. It takes the
+   * older secret's lock, too, because a process that still writes with that secret may be refreshing the
+   * entry.
    */
   async #move(name: string, { fence }: Lease): Promise<boolean> {
     for (const older of this.#older) {
-      const place = older.#key(name);
-      if ((await older.#read(place)).entry === undefined) {
+      const id = older.#key(name);
+      if ((await older.#read(id)).entry === undefined) {
         continue;
       }
-      const lease = await this.#acquire(place, { waitMs: this.#refreshTimeoutMs });
+      const lease = await this.#acquire(id, { waitMs: this.#refreshTimeoutMs });
       try {
-        const unsaved = this.#shared.unsaved.get(this.#place(place));
+        const unsaved = this.#shared.unsaved.get(this.#entryId(id));
         if (unsaved !== undefined) {
-          await older.#save(place, unsaved);
+          await older.#save(id, unsaved);
         }
-        const { entry } = await older.#read(place);
+        const { entry } = await older.#read(id);
         if (entry !== undefined) {
           const put = this.#record(this.#key(name), { ...entry, fence }, undefined);
-          const madeFrom = { kind: this.#kind, key: place };
+          const madeFrom = { kind: this.#kind, key: id };
           await this.#replace(name, { ...put, madeFrom });
-          await this.#mark();
+          await this.#markSecretInUse();
           return true;
         }
       } finally {
@@ -472,57 +505,57 @@ export class Vault {
     return false;
   }
 
-  /** Refreshes, and keeps what came of it. */
+  /** Calls the upstream server, and saves the new tokens. */
   async #refresh(
     key: Digest,
-    { entry, version, created }: Read,
+    { entry, version, created }: VersionedEntry,
     refresh: Refresh,
     lease: Lease,
   ): Promise<Entry> {
     const when = version ?? "absent";
     const stop = new AbortController();
-    const answer = (async () => await refresh(entry && issuedOf(entry), stop.signal))();
-    // However late it is, and even if the lease was lost: no other process has this refresh token.
-    const kept = answer.then(async (issued) => {
+    const response = (async () => await refresh(entry && issuedOf(entry), stop.signal))();
+    // Save even a late response, and even without the lease: no other process has this refresh token.
+    const stored = response.then(async (issued) => {
       const isNew = Boolean(issued.refreshToken);
       const refreshToken = isNew ? issued.refreshToken : entry?.refreshToken;
       const save = async (tokens: UpstreamTokens): Promise<Entry> => {
-        const made = { ...tokens, refreshToken, fence: lease.fence, roots: entry?.roots };
-        // An entry that was created since, for another account perhaps, has the same versions.
-        const put: Unsaved["put"] = async (call) =>
-          await this.#records.put({ ...this.#record(key, made, when), created }, call);
-        return await this.#save(key, { made, put });
+        const newEntry = { ...tokens, refreshToken, fence: lease.fence, roots: entry?.roots };
+        // Compare the creation position, too, because versions restart when an entry is recreated.
+        const put: PendingSave["put"] = async (call) =>
+          await this.#records.put({ ...this.#record(key, newEntry, when), created }, call);
+        return await this.#save(key, { newEntry, put });
       };
       if (isNew && !hasAccessToken(issued)) {
         // The refresh fails below, but its refresh token is the only one left.
         await save({ accessToken: "", ...entry, expiresAt: LONG_AGO });
       }
-      return await save(complete(issued));
+      return await save(normalizeTokens(issued));
     });
-    kept.catch(() => undefined);
+    stored.catch(() => undefined);
     const ms = this.#refreshTimeoutMs;
-    if ((await within(answer, ms, { background: true })) === undefined) {
+    if ((await within(response, ms, { background: true })) === undefined) {
       const late = new DOMException(`no answer within ${String(ms)} ms`, "TimeoutError");
       stop.abort(late);
       throw late;
     }
-    return await kept;
+    return await stored;
   }
 
-  /** Keeps what the upstream server has issued, unless there is something newer: that counts then. */
-  async #save(key: Digest, unsaved: Unsaved): Promise<Entry> {
-    const place = this.#place(key);
-    this.#shared.unsaved.set(place, unsaved);
-    const put = await unsaved.put({ timeoutMs: SAVE_MS });
+  /** Saves new tokens and returns them. If the entry was replaced in the meantime, returns the replacement. */
+  async #save(key: Digest, unsaved: PendingSave): Promise<Entry> {
+    const id = this.#entryId(key);
+    this.#shared.unsaved.set(id, unsaved);
+    const put = await unsaved.put({ timeoutMs: SAVE_TIMEOUT_MS });
     const stored = acceptedOr(put, "VERSION_MISMATCH", "ALREADY_EXISTS", "NOT_FOUND");
-    if (this.#shared.unsaved.get(place) === unsaved) {
-      this.#shared.unsaved.delete(place);
+    if (this.#shared.unsaved.get(id) === unsaved) {
+      this.#shared.unsaved.delete(id);
     }
     if (stored !== undefined) {
-      await this.#mark();
-      return unsaved.made;
+      await this.#markSecretInUse();
+      return unsaved.newEntry;
     }
-    // Another caller has put another one meanwhile, or has deleted it: that counts.
+    // Another caller has replaced or deleted the entry, and that write wins.
     const { entry } = await this.#read(key);
     if (entry === undefined) {
       throw new JetonError("REFRESH_FAILED", "the entry was deleted during its refresh");
@@ -531,39 +564,39 @@ export class Vault {
   }
 
   /** Makes the next refresh, closing the client, and ending the process wait for this work. */
-  async #finishing(key: Digest, work: Promise<Entry>): Promise<Entry> {
-    finishFirst(work, this.#scope.caller.unfinished);
-    this.#shared.running.set(this.#place(key), work);
-    return await work.finally(() => this.#shared.running.delete(this.#place(key)));
+  async #trackRefresh(key: Digest, work: Promise<Entry>): Promise<Entry> {
+    delayExitUntil(work, this.#scope.caller.unfinished);
+    this.#shared.running.set(this.#entryId(key), work);
+    return await work.finally(() => this.#shared.running.delete(this.#entryId(key)));
   }
 
   /** Records once that this secret is in use. */
-  async #mark(): Promise<void> {
+  async #markSecretInUse(): Promise<void> {
     const key = this.#key(MARKER);
-    if (isFirst(this.#shared.marked, this.#place(key))) {
-      const marker = { kind: this.#kind, key, indexKeys: [MARKERS] };
-      await this.#records.put(marker, { timeoutMs: REREAD_MS }).catch(() => undefined);
+    if (isFirst(this.#shared.writtenMarkers, this.#entryId(key))) {
+      const marker = { kind: this.#kind, key, indexKeys: [MARKER_INDEX_KEY] };
+      await this.#records.put(marker, { timeoutMs: REVALIDATE_TIMEOUT_MS }).catch(() => undefined);
     }
   }
 
   /** Warns once if other secrets have stored entries, and none of this vault's secrets has. */
-  async #doubtSecret(left: () => CallOptions): Promise<void> {
+  async #warnIfSecretUnknown(remaining: () => CallOptions): Promise<void> {
     if (
-      !isFirst(this.#shared.sought, this.#place(this.#key(MARKER))) ||
-      (await this.#records.newest(this.#kind, MARKERS, left())).outcome !== "found"
+      !isFirst(this.#shared.checkedMarkers, this.#entryId(this.#key(MARKER))) ||
+      (await this.#records.newest(this.#kind, MARKER_INDEX_KEY, remaining())).outcome !== "found"
     ) {
       return;
     }
     for (const key of this.#keys(MARKER)) {
-      if ((await this.#records.get(this.#kind, key, left())).outcome === "found") {
+      if ((await this.#records.get(this.#kind, key, remaining())).outcome === "found") {
         return;
       }
     }
-    const words = `only other secrets have stored entries of the kind ${this.#kind}`;
-    this.#scope.caller.router.log(`the vault's secret may be wrong: ${words}`);
+    const message = `only other secrets have stored entries of the kind ${this.#kind}`;
+    this.#scope.caller.router.log(`the vault's secret may be wrong: ${message}`);
   }
 
-  async #read(key: Digest, options?: CallOptions): Promise<Read> {
+  async #read(key: Digest, options?: CallOptions): Promise<VersionedEntry> {
     const found = acceptedOr(await this.#records.get(this.#kind, key, options), "NOT_FOUND");
     if (found === undefined) {
       return {};
@@ -572,7 +605,7 @@ export class Vault {
     const opened = this.#records.open(this.#kind, key, value, this.#opener);
     const entry = opened && entryOf(opened);
     if (entry === undefined || typeof entry === "string") {
-      const message = "what is kept can't be opened: it was sealed under another secret";
+      const message = "the vault entry can't be decrypted: it was sealed under another secret";
       throw new JetonError("SEAL_UNREADABLE", message);
     }
     const isRooted = Object.keys(roots).length > 0;
@@ -586,7 +619,7 @@ export class Vault {
     return { kind: this.#kind, key, value, when, roots, lifetimeMs };
   }
 
-  /** Waits for a refresh that is under way. */
+  /** Acquires an entry's lock, waiting for a running refresh. */
   async #acquire(key: Digest, options: AcquireOptions): Promise<Lease> {
     const acquired = await this.#locks.acquire(this.#lock(key), options);
     if (acquired.outcome === "held") {
@@ -608,40 +641,43 @@ export class Vault {
     return `${this.#kind}/${hex(key.expose())}`;
   }
 
-  /** Names an entry among those of all tenants. */
-  #place(key: Digest): string {
+  /** Returns an entry id that is unique across tenants. */
+  #entryId(key: Digest): string {
     return `${this.#scope.tenant}\0${this.#lock(key)}`;
   }
 
-  #isGood({ accessToken, expiresAt }: Entry, not: string | undefined): boolean {
-    const lives = expiresAt === undefined || expiresAt.getTime() - Date.now() > this.#marginMs;
-    return lives && accessToken !== not;
+  #isUsable({ accessToken, expiresAt }: Entry, rejectedToken: string | undefined): boolean {
+    const isFresh = expiresAt === undefined || expiresAt.getTime() - Date.now() > this.#marginMs;
+    return isFresh && accessToken !== rejectedToken;
   }
 
-  /** Remembers an entry, unless it may end with something else: then it is read each time. */
+  /** Caches an entry. An entry with roots can be revoked, so it is never cached. */
   #remember(name: string, entry: Entry): void {
-    this.#known.delete(name);
+    this.#cache.delete(name);
     if (entry.roots !== undefined) {
       return;
     }
-    this.#known.set(name, { entry, until: now() + MEMORY_MS });
-    if (this.#known.size > KNOWN_MAX) {
-      // The one that was remembered first.
-      const [oldest = ""] = this.#known.keys();
-      this.#known.delete(oldest);
+    this.#cache.set(name, { entry, until: now() + CACHE_TTL_MS });
+    if (this.#cache.size > CACHE_ENTRIES_MAX) {
+      // Evict the oldest entry.
+      const [oldest = ""] = this.#cache.keys();
+      this.#cache.delete(oldest);
     }
   }
 }
 
-/** Makes a closing client try once more to store what its vaults could not store. @internal */
-export function saveLeftovers(caller: Caller): void {
-  SHARED.get(caller)?.unsaved.forEach(({ put }) => {
-    finishFirst(put(), caller.unfinished);
+/** Retries saving the unsaved tokens of a closing client's vaults. @internal */
+export function flushUnsavedTokens(caller: Caller): void {
+  CLIENT_STATES.get(caller)?.unsaved.forEach(({ put }) => {
+    delayExitUntil(put(), caller.unfinished);
   });
 }
 
-/** One secret for each purpose. */
-export function purposed(secret: Uint8Array, purpose: "names" | "records" | "flights"): Uint8Array {
+/** Derives a separate secret for each purpose. */
+export function deriveSecret(
+  secret: Uint8Array,
+  purpose: "names" | "records" | "flights",
+): Uint8Array {
   return createHmac("sha256", secret).update(`jeton/vault/1/${purpose}`).digest();
 }
 
@@ -659,19 +695,20 @@ function tokenOf({ accessToken, expiresAt }: Entry): VaultToken {
 }
 
 /**
- * Tokens as they are kept. Programs without types may have `null` for what the upstream server has left out, an
- * invalid date for an end that it has not named, and a number or text for one that it has.
+ * Normalizes upstream tokens. JavaScript callers may pass `null` for missing fields, and a number, a string
+ * or an invalid date as the expiry.
  *
- * @throws JetonError `INVALID_REQUEST` if there is no access token: this must not replace tokens that are good.
+ * @throws JetonError `INVALID_REQUEST` if the access token is missing, so that valid tokens are not
+ * overwritten.
  */
-function complete(tokens: UpstreamTokens): UpstreamTokens {
+function normalizeTokens(tokens: UpstreamTokens): UpstreamTokens {
   if (!hasAccessToken(tokens)) {
     throw invalid({ field: "accessToken", problem: "is missing" });
   }
-  const given = (tokens.expiresAt ?? NaN) as Date | number | string;
+  const input = (tokens.expiresAt ?? NaN) as Date | number | string;
   // Upstream servers count seconds since 1970, JavaScript milliseconds.
-  const isSeconds = typeof given === "number" && given < SECONDS_MAX;
-  const expiresAt = new Date(isSeconds ? given * 1_000 : given);
+  const isSeconds = typeof input === "number" && input < SECONDS_MAX;
+  const expiresAt = new Date(isSeconds ? input * 1_000 : input);
   return {
     ...tokens,
     expiresAt: Number.isNaN(expiresAt.getTime()) ? undefined : expiresAt,
@@ -680,7 +717,7 @@ function complete(tokens: UpstreamTokens): UpstreamTokens {
   };
 }
 
-/** An odd member of a response, such as a bigint or a cycle, must not cost its refresh token. */
+/** Returns whether a field is serializable. A bigint or a cycle must not prevent saving the refresh token. */
 function isJson(member: [string, unknown]): boolean {
   try {
     return isText(JSON.stringify(member));
@@ -689,40 +726,40 @@ function isJson(member: [string, unknown]): boolean {
   }
 }
 
-/** An entry as the upstream server has issued it. */
+/** Returns an entry's tokens without the vault's metadata. */
 function issuedOf({ accessToken, expiresAt, refreshToken, rest }: Entry): UpstreamTokens {
   return { accessToken, expiresAt, refreshToken, rest };
 }
 
-/** An entry as it is kept. */
+/** Serializes an entry as JSON. */
 export function textOf({ accessToken, expiresAt, refreshToken, fence, rest }: Entry): string {
   const expires = expiresAt?.getTime();
-  const kept = { accessToken, expiresAt: expires, refreshToken, fence: String(fence), rest };
-  return JSON.stringify(kept);
+  const stored = { accessToken, expiresAt: expires, refreshToken, fence: String(fence), rest };
+  return JSON.stringify(stored);
 }
 
 /**
- * Returns what other callers learn of an error: its name, and its code from OAuth or Node.js. Its message may
- * contain a token.
+ * Describes an error for other callers by its name and its OAuth or Node.js code. The message could leak a
+ * token.
  */
 function kindOf(error: unknown): string {
   if (!(error instanceof Error)) {
-    return "no error was thrown, but something else";
+    return "a value other than an Error was thrown";
   }
   const { error: ofOAuth, code: ofNode } = error as { error?: unknown; code?: unknown };
-  const code = [ofOAuth, ofNode].filter(isText).find((it) => /^[\w.-]{1,40}$/u.test(it));
+  const code = [ofOAuth, ofNode].filter(isText).find((value) => /^[\w.-]{1,40}$/u.test(value));
   return code === undefined ? error.name : `${error.name} ${code}`;
 }
 
-/** An entry as it was kept, or why there is none. */
+/** Parses an entry, or returns the error description of a failed refresh. */
 export function entryOf(text: Uint8Array): Entry | string {
-  const kept = JSON.parse(Buffer.from(text).toString()) as Partial<Kept> | null;
-  const { failed, accessToken, expiresAt: ms, refreshToken, fence, rest } = kept ?? {};
+  const stored = JSON.parse(Buffer.from(text).toString()) as Partial<EntryJson> | null;
+  const { failed, accessToken, expiresAt: ms, refreshToken, fence, rest } = stored ?? {};
   if (isText(failed)) {
     return failed;
   }
   if (!isText(accessToken) || fence === undefined) {
-    throw malformed("what is kept is no token");
+    throw malformed("the vault entry contains no token");
   }
   const expiresAt = ms === undefined ? undefined : new Date(ms);
   return { accessToken, expiresAt, refreshToken, fence: BigInt(fence), rest };

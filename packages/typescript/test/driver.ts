@@ -26,8 +26,8 @@ import {
   type VaultToken,
 } from "../src/index.js";
 
-/** A question as a careful program would put it. The stories also put careless ones. */
-interface Question extends Record<Text, string> {
+/** A well-formed request of a story. Stories also send malformed requests. */
+interface StoryRequest extends Record<Text, string> {
   readonly id: number;
   readonly of: number;
   readonly via?: string;
@@ -51,31 +51,39 @@ type Text =
   | ("result" | "name" | "upstream" | "position" | "before_ms");
 
 type Response = Record<string, unknown> & { readonly outcome: string };
-type Verb = (tenant: Tenant, asked: Question, call: { signal: AbortSignal }) => Promise<Response>;
+type Verb = (
+  tenant: Tenant,
+  request: StoryRequest,
+  call: { signal: AbortSignal },
+) => Promise<Response>;
 
 const handles = new Map<string, unknown>();
 const running = new Map<number, AbortController>();
 const lastTokens = new Map<string, VaultToken>();
 
-const number = (it: unknown): unknown => (it === "NaN" ? NaN : it);
-const position = (it: unknown): unknown => (typeof it === "number" ? BigInt(it) : number(it));
-const date = (it: unknown): Date => new Date(number(it) as number);
+const number = (value: unknown): unknown => (value === "NaN" ? NaN : value);
+const position = (value: unknown): unknown =>
+  typeof value === "number" ? BigInt(value) : number(value);
+const date = (value: unknown): Date => new Date(number(value) as number);
 const text = (bytes: Uint8Array): string => Buffer.from(bytes).toString();
 
 /** The fields whose names or types differ between the stories and the client. */
 const FIELDS: Record<string, readonly [string, (value: unknown) => unknown]> = {
-  family: ["familyId", (it) => it],
+  family: ["familyId", (value) => value],
   position: ["position", position],
   version: ["version", position],
-  request_id: ["requestId", (it) => new TextEncoder().encode(String(it))],
+  request_id: ["requestId", (value) => new TextEncoder().encode(String(value))],
   authenticated_at: ["authenticatedAt", position],
   issued_at_ms: ["issuedAt", date],
   expires_at_ms: ["expiresAt", date],
   created_before_ms: ["createdBefore", date],
-  expires_in: ["expiresAt", (it) => (it === null ? it : date(Date.now() + Number(it) * 1_000))],
+  expires_in: [
+    "expiresAt",
+    (value) => (value === null ? value : date(Date.now() + Number(value) * 1_000)),
+  ],
 };
 
-/** The fields with these names that are present, as the client calls them. Their type suits every call. */
+/** Picks the given fields, and converts them to the client's names. The result's type fits every call. */
 function pick(given: object, ...names: string[]): never {
   const present = Object.entries(given).filter(([name]) => names.includes(name));
   const fields = present.map(([name, value]): [string, unknown] => {
@@ -83,10 +91,10 @@ function pick(given: object, ...names: string[]): never {
     const [ours, convert] = FIELDS[name] ?? [camel, number];
     return [ours, convert(value)];
   });
-  return { ...Object.fromEntries(fields), ...(given as Partial<Question>).misspelt } as never;
+  return { ...Object.fromEntries(fields), ...(given as Partial<StoryRequest>).misspelt } as never;
 }
 
-function claimsOf({ claims }: Question): AccessClaims {
+function claimsOf({ claims }: StoryRequest): AccessClaims {
   return pick(claims, ...Object.keys(claims));
 }
 
@@ -128,13 +136,13 @@ async function all<T, U>(items: AsyncIterable<T>, convert: (item: T) => U): Prom
 }
 
 const OF_TOKENS: Record<string, Verb> = {
-  async issue({ tokens }, asked, call) {
+  async issue({ tokens }, request, call) {
     const names = ["subject", "client", "device", "session", "grace_ms", "lifetime_ms"];
-    return issued(accepted(await tokens.issue(pick(asked, ...names, "authenticated_at"), call)));
+    return issued(accepted(await tokens.issue(pick(request, ...names, "authenticated_at"), call)));
   },
-  async refresh({ tokens }, asked, call) {
-    const it = accepted(await tokens.refresh(asked.token, pick(asked, "client"), call));
-    return it.outcome === "superseded" ? { outcome: it.outcome } : issued(it);
+  async refresh({ tokens }, request, call) {
+    const value = accepted(await tokens.refresh(request.token, pick(request, "client"), call));
+    return value.outcome === "superseded" ? { outcome: value.outcome } : issued(value);
   },
   validate: ({ tokens }, { token }, call) => done(tokens.validate(token, call)),
   touch: ({ tokens }, { token }, call) => done(tokens.touch(token, call), "touched"),
@@ -142,18 +150,18 @@ const OF_TOKENS: Record<string, Verb> = {
     const { generation, subject, version } = accepted(await families.get(family, call)).family;
     return { outcome: "found", generation, subject, version };
   },
-  update_family: ({ families }, asked, call) =>
-    done(families.update(asked.family, pick(asked, "version", "attributes"), call)),
-  async list_families({ families }, asked, call) {
-    const found = families.list(pick(asked, "subject", "client"), call);
-    return { outcome: "found", subjects: await all(found, (it) => it.subject) };
+  update_family: ({ families }, request, call) =>
+    done(families.update(request.family, pick(request, "version", "attributes"), call)),
+  async list_families({ families }, request, call) {
+    const found = families.list(pick(request, "subject", "client"), call);
+    return { outcome: "found", subjects: await all(found, (value) => value.subject) };
   },
-  async count_families({ families }, asked, call) {
-    const counted = accepted(await families.count(pick(asked, "subject", "client"), call));
+  async count_families({ families }, request, call) {
+    const counted = accepted(await families.count(pick(request, "subject", "client"), call));
     return { outcome: "found", count: counted.families };
   },
-  create_session: ({ sessions }, asked, call) =>
-    done(sessions.create(pick(asked, "session", "subject", "device"), call)),
+  create_session: ({ sessions }, request, call) =>
+    done(sessions.create(pick(request, "session", "subject", "device"), call)),
   touch_session: ({ sessions }, { session }, call) => done(sessions.touch(session, call)),
   async end_session({ sessions }, { session }, call) {
     return { outcome: "ended", clients: accepted(await sessions.end(session, call)).clients };
@@ -165,7 +173,7 @@ const OF_TOKENS: Record<string, Verb> = {
   async list_sessions({ sessions }, { subject }, call) {
     return {
       outcome: "found",
-      sessions: await all(sessions.list(subject, call), (it) => it.session),
+      sessions: await all(sessions.list(subject, call), (value) => value.session),
     };
   },
   async list_session_clients({ sessions }, { session }, call) {
@@ -174,12 +182,12 @@ const OF_TOKENS: Record<string, Verb> = {
 };
 
 const OF_RECORDS: Record<string, Verb> = {
-  put({ records }, asked, call) {
+  put({ records }, request, call) {
     const names = ["kind", "key", "value", "lifetime_ms", "preconditions", "index_keys", "roots"];
-    return done(records.put(pick(asked, ...names), call));
+    return done(records.put(pick(request, ...names), call));
   },
-  update: ({ records }, asked, call) =>
-    done(records.update(asked.kind, asked.key, pick(asked, "value"), call)),
+  update: ({ records }, request, call) =>
+    done(records.update(request.kind, request.key, pick(request, "value"), call)),
   delete: ({ records }, { kind, key }, call) => done(records.delete(kind, key, call)),
   async get({ records }, { kind, key }, call) {
     const { record } = accepted(await records.get(kind, key, call));
@@ -189,19 +197,19 @@ const OF_RECORDS: Record<string, Verb> = {
     const { record } = accepted(await records.lookUp(kind, { key }, guesser, call));
     return { outcome: "found", value: text(record.value) };
   },
-  async consume({ records }, asked, call) {
+  async consume({ records }, request, call) {
     const first = accepted(
-      await records.consume(pick(asked, "kind", "key", "preconditions"), call),
+      await records.consume(pick(request, "kind", "key", "preconditions"), call),
     );
     return { outcome: "first", value: text(first.value) };
   },
-  seen_once({ records }, asked, call) {
+  seen_once({ records }, request, call) {
     const names = ["kind", "issuer", "id", "expires_at_ms", "issued_at_ms"];
-    const proof = pick({ ...asked, id: asked.key }, ...names);
+    const proof = pick({ ...request, id: request.key }, ...names);
     return done(records.seenOnce(proof, call), "first");
   },
   async find({ records }, { kind, index_key }, call) {
-    const values = await all(records.find(kind, index_key, call), (it) => text(it.value));
+    const values = await all(records.find(kind, index_key, call), (value) => text(value.value));
     return { outcome: "found", values };
   },
   delete_all: ({ records }, { kind, index_key }, call) =>
@@ -210,8 +218,11 @@ const OF_RECORDS: Record<string, Verb> = {
     done(records.collectExpired(kind, date(before_ms), call)),
   async transact(tenant, { puts, absent }, call) {
     const conditions = absent && [when.recordAbsent(absent.kind, absent.key)];
-    const it = await tenant.transact({ when: conditions, steps: puts.map(step.putRecord) }, call);
-    const { outcome } = accepted(it.outcome === "stopped" ? it.answer : it);
+    const value = await tenant.transact(
+      { when: conditions, steps: puts.map(step.putRecord) },
+      call,
+    );
+    const { outcome } = accepted(value.outcome === "stopped" ? value.answer : value);
     return { outcome: outcome === "otherwise" ? "unmet" : outcome };
   },
 };
@@ -221,15 +232,15 @@ const OF_REVOCATIONS: Record<string, Verb> = {
   log_out_all_users: (tenant, _, call) => done(tenant.logOutAllUsers(call)),
   reauthenticate: ({ revocations }, { subject }, call) =>
     done(revocations.requireReauthentication(subject, call), "revoked"),
-  revoke_where({ revocations }, asked, call) {
+  revoke_where({ revocations }, request, call) {
     const names = ["subject", "client", "device", "created_before_ms"];
-    return done(revocations.revoke({ where: pick(asked, ...names) }, call));
+    return done(revocations.revoke({ where: pick(request, ...names) }, call));
   },
   revoke: ({ families }, { family }, call) => done(families.revoke(family, call), "revoked"),
   revoke_token: ({ tokens }, { token, client }, call) =>
     done(tokens.revoke(token, client, call), "revoked"),
-  revoke_access: ({ access }, asked, call) =>
-    done(access.revoke(pick(asked, "jti", "client", "expires_at_ms"), call), "revoked"),
+  revoke_access: ({ access }, request, call) =>
+    done(access.revoke(pick(request, "jti", "client", "expires_at_ms"), call), "revoked"),
   suspend: ({ revocations }, { subject }, call) => done(revocations.suspend({ subject }, call)),
   resume: ({ revocations }, { subject }, call) => done(revocations.resume({ subject }, call)),
   get_revocation: ({ revocations }, { position }, call) =>
@@ -242,20 +253,20 @@ const OF_REVOCATIONS: Record<string, Verb> = {
     outcome: "found",
     position: await tenant.position(call),
   }),
-  async check({ access }, asked, call) {
-    const { answers } = accepted(await access.check([claimsOf(asked)], call));
+  async check({ access }, request, call) {
+    const { answers } = accepted(await access.check([claimsOf(request)], call));
     return { outcome: answers[0]?.verdict ?? "error" };
   },
-  async track_access({ access }, asked, call) {
-    return { outcome: "tracked", uri: accepted(await access.track(claimsOf(asked), call)).uri };
+  async track_access({ access }, request, call) {
+    return { outcome: "tracked", uri: accepted(await access.track(claimsOf(request), call)).uri };
   },
   send_signal: ({ revocations }, { subject, event, details }, call) =>
     done(revocations.sendSignal(subject, event, JSON.parse(details) as never, call)),
 };
 
-/** Keeps what a call has made under the question's name. */
-function keep(asked: Question, made: unknown, outcome: string): Promise<Response> {
-  handles.set(asked.as, made);
+/** Stores a call's result under the name given in the request. */
+function keep(request: StoryRequest, created: unknown, outcome: string): Promise<Response> {
+  handles.set(request.as, created);
   return Promise.resolve({ outcome });
 }
 
@@ -273,16 +284,16 @@ function refreshAt(url: string): Refresh {
 type Watch = ReturnType<Tenant["watch"]>;
 
 const OF_HANDLES: Record<string, Verb> = {
-  connect: (_, asked) =>
-    keep(asked, new Client(pick(asked, "endpoints", "reach", "timeout_ms")), "connected"),
+  connect: (_, request) =>
+    keep(request, new Client(pick(request, "endpoints", "reach", "timeout_ms")), "connected"),
   async close(_, { handle }) {
-    const it = handles.get(handle) as Client | RevocationView | Watch | undefined;
-    if (it instanceof Client) {
-      await it[Symbol.asyncDispose]();
-    } else if (it !== undefined && "close" in it) {
-      it.close();
+    const value = handles.get(handle) as Client | RevocationView | Watch | undefined;
+    if (value instanceof Client) {
+      await value[Symbol.asyncDispose]();
+    } else if (value !== undefined && "close" in value) {
+      value.close();
     } else {
-      void it?.return();
+      void value?.return();
     }
     return { outcome: "closed" };
   },
@@ -290,13 +301,13 @@ const OF_HANDLES: Record<string, Verb> = {
     running.get(of)?.abort();
     return Promise.resolve({ outcome: "cancelled" });
   },
-  async lock({ locks }, asked, call) {
-    const options = { ...call, ...(pick(asked, "ttl_ms", "wait_ms") as object) };
-    const it = accepted(await locks.acquire(asked.lock, options));
-    if (it.outcome === "held") {
+  async lock({ locks }, request, call) {
+    const options = { ...call, ...(pick(request, "ttl_ms", "wait_ms") as object) };
+    const value = accepted(await locks.acquire(request.lock, options));
+    if (value.outcome === "held") {
       return { outcome: "HELD" };
     }
-    return { ...(await keep(asked, it.lease, "granted")), fence: it.lease.fence };
+    return { ...(await keep(request, value.lease, "granted")), fence: value.lease.fence };
   },
   async get_lock({ locks }, { lock }, call) {
     return { outcome: "found", held: accepted(await locks.get(lock, call)).held !== undefined };
@@ -307,39 +318,39 @@ const OF_HANDLES: Record<string, Verb> = {
     await (handles.get(handle) as Lease).release();
     return { outcome: "released" };
   },
-  async single_flight({ locks }, asked, call) {
-    const { lock, secret } = asked;
+  async single_flight({ locks }, request, call) {
+    const { lock, secret } = request;
     const { result, shared } = await locks.singleFlight(
       lock,
       { ...call, secret },
       async ({ signal }) => {
-        await sleep(asked.work_ms ?? 0, undefined, { signal });
-        if (asked.work !== undefined) {
-          throw asked.work === "fails" ? new Error("it has failed") : new TypeError("a bug");
+        await sleep(request.work_ms ?? 0, undefined, { signal });
+        if (request.work !== undefined) {
+          throw request.work === "fails" ? new Error("it has failed") : new TypeError("a bug");
         }
-        return asked.result;
+        return request.result;
       },
     );
     return { outcome: "landed", result: text(result), shared };
   },
-  async view(tenant, asked) {
-    const view = tenant.view(asked.allow_stale === true ? { onStale: "allow" } : {});
-    handles.set(asked.as, view);
-    if (asked.unloaded === true) {
+  async view(tenant, request) {
+    const view = tenant.view(request.allow_stale === true ? { onStale: "allow" } : {});
+    handles.set(request.as, view);
+    if (request.unloaded === true) {
       return { outcome: "opened" };
     }
     await view.fresh(0n, { timeoutMs: 30_000 });
     return { outcome: "fresh" };
   },
-  view_check(_, asked) {
-    const view = handles.get(asked.handle) as RevocationView;
-    return Promise.resolve({ outcome: view.check(claimsOf(asked)).verdict });
+  view_check(_, request) {
+    const view = handles.get(request.handle) as RevocationView;
+    return Promise.resolve({ outcome: view.check(claimsOf(request)).verdict });
   },
-  async view_ask(_, asked, call) {
-    const view = handles.get(asked.handle) as RevocationView;
-    return { outcome: (await view.checkOrAsk(claimsOf(asked), call)).verdict };
+  async view_ask(_, request, call) {
+    const view = handles.get(request.handle) as RevocationView;
+    return { outcome: (await view.checkOrAsk(claimsOf(request), call)).verdict };
   },
-  watch: (tenant, asked) => keep(asked, tenant.watch({ from: "snapshot" }), "watching"),
+  watch: (tenant, request) => keep(request, tenant.watch({ from: "snapshot" }), "watching"),
   async next(_, { handle }) {
     const watch = handles.get(handle) as Watch;
     let { value } = await watch.next();
@@ -351,11 +362,15 @@ const OF_HANDLES: Record<string, Verb> = {
     }
     return { outcome: value.snapshot ? "snapshot" : "event", position: value.position };
   },
-  vault: (tenant, asked) =>
-    keep(asked, tenant.vault({ secret: asked.secrets.map((it) => Buffer.from(it)) }), "opened"),
-  async vault_put(_, asked, call) {
-    const options = { ...call, ...(pick(asked, "roots") as object) };
-    await (handles.get(asked.handle) as Vault).put(asked.name, tokensOf(asked), options);
+  vault: (tenant, request) =>
+    keep(
+      request,
+      tenant.vault({ secret: request.secrets.map((value) => Buffer.from(value)) }),
+      "opened",
+    ),
+  async vault_put(_, request, call) {
+    const options = { ...call, ...(pick(request, "roots") as object) };
+    await (handles.get(request.handle) as Vault).put(request.name, tokensOf(request), options);
     return { outcome: "put" };
   },
   async vault_get(_, { handle, name, upstream, refused }, call) {
@@ -374,15 +389,15 @@ const OF_HANDLES: Record<string, Verb> = {
 
 const VERBS = { ...OF_TOKENS, ...OF_RECORDS, ...OF_REVOCATIONS, ...OF_HANDLES };
 
-async function responseTo(asked: Question, signal: AbortSignal): Promise<Response> {
+async function responseTo(request: StoryRequest, signal: AbortSignal): Promise<Response> {
   try {
-    const tenant = (handles.get(asked.via ?? "default") as Client).tenant(asked.tenant);
+    const tenant = (handles.get(request.via ?? "default") as Client).tenant(request.tenant);
     const names = ["timeout_ms", "request_id", "include_suspended"];
-    const options: object = pick({ ...asked, misspelt: {} }, ...names);
+    const options: object = pick({ ...request, misspelt: {} }, ...names);
     const call = { signal, ...options };
-    const verb = VERBS[asked.do];
+    const verb = VERBS[request.do];
     return (
-      (await verb?.(asked.strict === true ? tenant.strict() : tenant, asked, call)) ?? {
+      (await verb?.(request.strict === true ? tenant.strict() : tenant, request, call)) ?? {
         outcome: "unsupported",
       }
     );
@@ -395,13 +410,13 @@ async function responseTo(asked: Question, signal: AbortSignal): Promise<Respons
   }
 }
 
-async function respond(asked: Question): Promise<void> {
+async function respond(request: StoryRequest): Promise<void> {
   const cancel = new AbortController();
-  running.set(asked.id, cancel);
-  const response = { ...(await responseTo(asked, cancel.signal)), id: asked.id };
-  running.delete(asked.id);
-  const line = JSON.stringify(response, (_, it: unknown) =>
-    typeof it === "bigint" ? Number(it) : it,
+  running.set(request.id, cancel);
+  const response = { ...(await responseTo(request, cancel.signal)), id: request.id };
+  running.delete(request.id);
+  const line = JSON.stringify(response, (_, value: unknown) =>
+    typeof value === "bigint" ? Number(value) : value,
   );
   process.stdout.write(`${line}\n`);
 }
@@ -409,6 +424,6 @@ async function respond(asked: Question): Promise<void> {
 const endpoints = process.env["JETON_ENDPOINTS"] ?? "";
 handles.set("default", new Client({ endpoints, reach: "configured", timeoutMs: 30_000 }));
 for await (const line of createInterface({ input: process.stdin })) {
-  void respond(JSON.parse(line) as Question);
+  void respond(JSON.parse(line) as StoryRequest);
 }
 process.exit();

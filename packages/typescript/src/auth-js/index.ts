@@ -1,12 +1,12 @@
 /**
- * Sessions and verification tokens of Auth.js (`next-auth`, `@auth/express` and others), in a cluster of Jeton.
- * Users and their accounts stay in a database, whose adapter is given along.
+ * Stores the sessions and verification tokens of Auth.js (`next-auth`, `@auth/express` and others) in Jeton.
+ * Users and their accounts stay in a database, whose adapter you pass as `users`.
  *
  * ```ts
  * NextAuth({ adapter: jetonSessions(tenant, { secret, users: PrismaAdapter(prisma) }), ... });
  * ```
  *
- * A session that was ended stays so: a request that began before can't store it again.
+ * A request that is still running at the logout can't write the session back.
  */
 
 import type { Adapter, AdapterSession, VerificationToken } from "@auth/core/adapters";
@@ -19,23 +19,23 @@ import type { Tenant } from "../tenant.js";
 
 export type { Secrets } from "../storage/secrets.js";
 
-/** How sessions are stored. */
+/** Options for {@link jetonSessions}. */
 export interface SessionsOptions extends SecretOptions {
   /**
-   * The adapter of the database that has the users. Sessions that aren't here yet are read there, and move when they
-   * are extended.
+   * The adapter of the user database. A session that isn't in Jeton yet is read from this database, and
+   * migrates to Jeton when it is extended.
    */
   readonly users: Adapter;
   /** Stores the user's id with each session, so that `revocations` of this subject end them. Default: false. */
   readonly namesSubjects?: boolean | undefined;
-  /** What the kinds of the records begin with. Default `"auth-js:"`. */
+  /** The prefix of the record kinds. Default `"auth-js:"`. */
   readonly prefix?: string | undefined;
 }
 
 type Change = Parameters<NonNullable<Adapter["updateSession"]>>[0];
 
 /**
- * The option `adapter`, for the session strategy `"database"`.
+ * Creates the `adapter` option of Auth.js, for the session strategy `"database"`.
  *
  * @throws JetonError `INVALID_REQUEST` if there is no secret, or it is too short.
  */
@@ -52,7 +52,7 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
     created?: bigint,
   ): Promise<boolean> => {
     const put = await sessions.put(session.sessionToken, JSON.stringify(session), {
-      lifetimeMs: leftOf(session),
+      lifetimeMs: remainingLifetimeMs(session),
       // eslint-disable-next-line @typescript-eslint/no-unnecessary-type-conversion -- Some databases have numbers.
       ...(namesSubjects && { roots: { subject: String(session.userId) } }),
       authenticatedAt: since,
@@ -60,8 +60,8 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
     });
     return acceptedOr(put, "ALREADY", "NOT_FOUND", "REVOKED") !== undefined;
   };
-  /** Stores a session of the database here, where it can be revoked. */
-  const move = async (change: Change): Promise<AdapterSession | null> => {
+  /** Migrates a session from the database to Jeton, where revocations apply to it. */
+  const migrate = async (change: Change): Promise<AdapterSession | null> => {
     const since = await tenant.strict().position();
     const old = await users.getSessionAndUser?.(change.sessionToken);
     if (!old) {
@@ -72,7 +72,7 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
     try {
       await users.deleteSession?.(change.sessionToken);
     } catch (error) {
-      // Another request may have moved it, too. Some databases then fail, since there is none.
+      // A concurrent request may have migrated the session. Some databases fail to delete a missing row.
       if (await users.getSessionAndUser?.(change.sessionToken)) {
         throw error;
       }
@@ -92,24 +92,24 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
       if (old) {
         return old;
       }
-      // Another request may have moved it between the two reads.
+      // A concurrent request may have migrated the session between the two reads.
       found ??= await sessions.find(sessionToken);
       if (found?.text === undefined) {
         return null;
       }
-      const session = dated(JSON.parse(found.text) as AdapterSession);
+      const session = withParsedExpiry(JSON.parse(found.text) as AdapterSession);
       const user = await users.getUser?.(session.userId);
       return user ? { session, user } : null;
     },
     updateSession: async (change) => {
       const found = await sessions.find(change.sessionToken);
       if (found === undefined) {
-        return await move(change);
+        return await migrate(change);
       }
       if (found.text === undefined) {
         return null;
       }
-      const session = { ...dated(JSON.parse(found.text) as AdapterSession), ...change };
+      const session = { ...withParsedExpiry(JSON.parse(found.text) as AdapterSession), ...change };
       const { originPosition, createdPosition } = found.record;
       return (await store(session, originPosition, createdPosition)) ? session : null;
     },
@@ -120,21 +120,21 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
       if (old) {
         await users.deleteSession?.(sessionToken);
       }
-      // The event `signOut` receives it.
+      // Auth.js passes the returned session to its `signOut` event.
       return found?.text === undefined
         ? old?.session
-        : dated(JSON.parse(found.text) as AdapterSession);
+        : withParsedExpiry(JSON.parse(found.text) as AdapterSession);
     },
     createVerificationToken: async (token) => {
       const text = JSON.stringify(token);
-      accepted(await tokens.put(keyOf(token), text, { lifetimeMs: leftOf(token) }));
+      accepted(await tokens.put(keyOf(token), text, { lifetimeMs: remainingLifetimeMs(token) }));
       return token;
     },
-    useVerificationToken: async (shown) => {
-      const consumed = await tokens.consume(keyOf(shown));
+    useVerificationToken: async (presented) => {
+      const consumed = await tokens.consume(keyOf(presented));
       return consumed.outcome === "refused"
-        ? ((await users.useVerificationToken?.(shown)) ?? null)
-        : dated(JSON.parse(consumed.text) as VerificationToken);
+        ? ((await users.useVerificationToken?.(presented)) ?? null)
+        : withParsedExpiry(JSON.parse(consumed.text) as VerificationToken);
     },
   };
 }
@@ -143,11 +143,11 @@ function keyOf({ identifier, token }: Pick<VerificationToken, "identifier" | "to
   return JSON.stringify([identifier, token]);
 }
 
-/** JSON has no dates. */
-function dated<T extends { readonly expires: Date }>(stored: T): T {
+/** Converts `expires` back to a `Date` after JSON parsing. */
+function withParsedExpiry<T extends { readonly expires: Date }>(stored: T): T {
   return { ...stored, expires: new Date(stored.expires) };
 }
 
-function leftOf({ expires }: { readonly expires: Date }): number {
+function remainingLifetimeMs({ expires }: { readonly expires: Date }): number {
   return Math.min(Math.max(1, expires.getTime() - Date.now()), LIFETIME_MAX_MS);
 }

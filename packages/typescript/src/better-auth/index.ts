@@ -1,5 +1,5 @@
 /**
- * Storage for `better-auth`: its sessions, one-time values and counters, in a cluster of Jeton.
+ * Stores the sessions, one-time values and counters of `better-auth` in Jeton.
  *
  * ```ts
  * betterAuth({ secondaryStorage: jetonStorage(client.tenant("default").strict(), { secret }), ... });
@@ -15,16 +15,19 @@ export type { PreviousStorage } from "../storage/read-sessions.js";
 export type { Secrets } from "../storage/secrets.js";
 export type { JetonStorage } from "./storage.js";
 
-/** How things are stored. */
+/** Options for {@link jetonStorage}. */
 export interface StorageOptions extends SecretOptions {
-  /** Of the records that it keeps. Default `"better-auth"`. */
+  /** The record kind that holds the data. Default `"better-auth"`. */
   readonly kind?: string | undefined;
-  /** The storage that the servers had before: what isn't here yet is read there, and moves when it is written. */
+  /**
+   * The storage to migrate from. A value that isn't in Jeton yet is read from this storage, and migrates when
+   * it is written. Its `set` method is only used for a logout of all sessions while the tenant is suspended.
+   */
   readonly previous?: PreviousStorage | undefined;
 }
 
 /**
- * The option `secondaryStorage`.
+ * Creates the `secondaryStorage` option of `better-auth`.
  *
  * @throws JetonError `INVALID_REQUEST` if there is no secret, or it is too short.
  */

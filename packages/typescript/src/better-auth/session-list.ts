@@ -11,47 +11,47 @@ import { AsyncLocalStorage } from "node:async_hooks";
 /** A session in the list, as better-auth writes it. */
 interface Entry {
   readonly token: string;
-  /** In Unix milliseconds. */
+  /** The session's expiry, in Unix milliseconds. */
   readonly expiresAt: number;
 }
 
-interface Reading {
+interface ListRead {
   readonly key: string;
   text: string | undefined;
 }
 
 const PREFIX = "active-sessions-";
 
-const readings = new AsyncLocalStorage<Reading>();
+const listReads = new AsyncLocalStorage<ListRead>();
 
-/** Whether a list is stored under this key. */
+/** Returns whether a key holds a user's session list. */
 export function isSessionList(key: string): boolean {
   return key.startsWith(PREFIX);
 }
 
-/** Remembers a reading for the rest of the request. Call it before anything is awaited, and fill it in then. */
-export function beginReading(key: string): Reading {
+/** Tracks a read of the list for the rest of the request. Call this before any `await`, and set `text` later. */
+export function trackListRead(key: string): ListRead {
   const reading = { key, text: undefined };
-  readings.enterWith(reading);
+  listReads.enterWith(reading);
   return reading;
 }
 
-/** The list as it has to be written: what this request changes, done to what is there now. */
-export function merged(
+/** Applies this request's changes to the stored list. Returns `undefined` if no unexpired session remains. */
+export function mergeSessionList(
   key: string,
   written: string | undefined,
   stored: string | undefined,
 ): { readonly text: string; readonly ttl: number } | undefined {
-  const reading = readings.getStore();
+  const reading = listReads.getStore();
   const read = entriesOf(reading?.key === key ? reading.text : undefined);
   const wanted = entriesOf(written);
   const changed = new Map(
     [...wanted].filter(([token, { expiresAt }]) => read.get(token)?.expiresAt !== expiresAt),
   );
-  const kept = [...entriesOf(stored).values()].filter(
+  const unchanged = [...entriesOf(stored).values()].filter(
     ({ token }) => !changed.has(token) && (wanted.has(token) || !read.has(token)),
   );
-  const list = [...kept, ...changed.values()].sort((a, b) => a.expiresAt - b.expiresAt);
+  const list = [...unchanged, ...changed.values()].sort((a, b) => a.expiresAt - b.expiresAt);
   const ttl = Math.floor(((list.at(-1)?.expiresAt ?? 0) - Date.now()) / 1_000);
   return ttl > 0 ? { text: JSON.stringify(list), ttl } : undefined;
 }

@@ -1,32 +1,32 @@
 /**
- * Stores values under keys, for several servers at once: only one caller gets a one-time value, and no increment of
- * a counter is lost.
+ * A key-value storage for concurrent servers: only one caller gets a one-time value, and no increment is
+ * lost.
  *
- * Both compare versions, which start again after a record was deleted. So a deleted record stays for a while as an
- * empty value, with another version than earlier readers saw.
+ * Both guarantees use compare-and-set on versions, which restart when a record is deleted. A deletion
+ * therefore leaves a temporary tombstone: an empty value with a new version.
  */
 
 import type { NewRecord } from "../operations/records.js";
 import { accepted, acceptedOr, RefusedError } from "../refusal.js";
 import { LIFETIME_MAX_MS, TIMEOUT_MS_MAX } from "../settings.js";
-import { ReadSessions, type Current, type PreviousStorage } from "../storage/read-sessions.js";
-import { SealedRecords, type Found } from "../storage/sealed-records.js";
-import { OVERTAKEN, type StorageSecrets } from "../storage/secrets.js";
+import { ReadSessions, type CurrentValue, type PreviousStorage } from "../storage/read-sessions.js";
+import { SealedRecords, type StoredValue } from "../storage/sealed-records.js";
+import { WRITE_CONFLICT_CODES, type StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
-import { beginReading, isSessionList, merged } from "./session-list.js";
+import { trackListRead, isSessionList, mergeSessionList } from "./session-list.js";
 
-/** How long a deletion is remembered: longer than any call takes. */
-const DELETED_MS = 2 * TIMEOUT_MS_MAX;
+/** The lifetime of a tombstone, which exceeds the longest call timeout. */
+const TOMBSTONE_LIFETIME_MS = 2 * TIMEOUT_MS_MAX;
 
-/** Increments that travel together. */
+/** Increments that are sent as one write. */
 interface Batch {
   count: number;
-  /** What the counter was before them. */
+  /** The counter's value before this batch. */
   before?: Promise<number>;
 }
 
-/** A session's token. `better-auth` puts a prefix before all other keys. */
-const SESSION = /^[A-Za-z0-9]{32}$/u;
+/** Matches a session token. `better-auth` prefixes all other keys. */
+const SESSION_TOKEN_PATTERN = /^[A-Za-z0-9]{32}$/u;
 /** Before it deletes a user's listed sessions, `better-auth` stores the time here, to deny unlisted ones. */
 const REVOKED_BEFORE = "revoked-sessions-before-";
 
@@ -35,9 +35,9 @@ export class JetonStorage {
   readonly #records: SealedRecords;
   readonly #sessions: ReadSessions;
   readonly #previous: PreviousStorage | undefined;
-  /** Increments that wait for those before them. */
-  readonly #waiting = new Map<string, Batch>();
-  readonly #counting = new Map<string, Promise<unknown>>();
+  /** The next batch of increments for each key, which waits for the batch in flight. */
+  readonly #nextBatches = new Map<string, Batch>();
+  readonly #batchesInFlight = new Map<string, Promise<unknown>>();
 
   /** @internal */
   constructor(
@@ -51,55 +51,71 @@ export class JetonStorage {
     this.#previous = previous;
   }
 
-  /** The value of a key; `null` if there is none. */
+  /**
+   * Returns the value of a key, or `null` if the key doesn't exist.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   readonly get = async (key: string): Promise<string | null> => {
     if (key.startsWith(REVOKED_BEFORE)) {
       return await this.#readCutoff(key);
     }
-    const reading = isSessionList(key) ? beginReading(key) : undefined;
+    const reading = isSessionList(key) ? trackListRead(key) : undefined;
     const { text } = await (reading
       ? this.#readList(key)
-      : this.#sessions.read(key, SESSION.test(key)));
+      : this.#sessions.read(key, SESSION_TOKEN_PATTERN.test(key)));
     if (reading !== undefined) {
       reading.text = text;
     }
     return text ?? null;
   };
 
-  /** Stores a value for so many seconds. Without them: for good. */
+  /**
+   * Stores a value for `ttl` seconds, or without expiry if `ttl` is omitted.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   readonly set = async (key: string, value: string, ttl?: number): Promise<void> => {
     if (ttl !== undefined && ttl <= 0) {
       await this.delete(key);
     } else if (isSessionList(key)) {
       await this.#merge(key, value);
-    } else if (SESSION.test(key)) {
-      await this.#sessions.save(key, value, living(ttl));
+    } else if (SESSION_TOKEN_PATTERN.test(key)) {
+      await this.#sessions.save(key, value, lifetimeFromTtl(ttl));
     } else if (key.startsWith(REVOKED_BEFORE)) {
       await this.#writeCutoff(key, value, ttl);
     } else {
-      accepted(await this.#records.put(key, value, living(ttl)));
+      accepted(await this.#records.put(key, value, lifetimeFromTtl(ttl)));
       await this.#previous?.delete(key);
     }
   };
 
-  /** Removes a key. */
+  /**
+   * Deletes a key. A deleted session can't be stored again.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   readonly delete = async (key: string): Promise<void> => {
     if (isSessionList(key)) {
       await this.#merge(key, undefined);
       return;
     }
     await this.#previous?.delete(key);
-    if (SESSION.test(key)) {
+    if (SESSION_TOKEN_PATTERN.test(key)) {
       await this.#records.end(key);
       return;
     }
-    const emptied = await this.#records.put(key, undefined, { lifetimeMs: DELETED_MS });
+    const emptied = await this.#records.put(key, undefined, { lifetimeMs: TOMBSTONE_LIFETIME_MS });
     if (acceptedOr(emptied, "SUSPENDED") === undefined) {
       await this.#records.delete(key);
     }
   };
 
-  /** The value of a key, which is removed: one caller in the world gets it, the others `null`. */
+  /**
+   * Atomically reads and deletes a key. One caller gets the value, and all others get `null`.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   readonly getAndDelete = async (key: string): Promise<string | null> => {
     for (;;) {
       const current = await this.#sessions.read(key, false);
@@ -118,25 +134,25 @@ export class JetonStorage {
    * don't extend it.
    */
   readonly increment = async (key: string, ttl: number): Promise<number> => {
-    // Callers of one process that come while one of them counts are counted together, after that one.
-    const batch = this.#waiting.get(key) ?? { count: 0 };
-    this.#waiting.set(key, batch);
-    const place = ++batch.count;
-    batch.before ??= this.#count(key, ttl, batch);
-    return (await batch.before) + place;
+    // Calls that arrive while an increment is in flight form the next batch.
+    const batch = this.#nextBatches.get(key) ?? { count: 0 };
+    this.#nextBatches.set(key, batch);
+    const offset = ++batch.count;
+    batch.before ??= this.#flushBatch(key, ttl, batch);
+    return (await batch.before) + offset;
   };
 
-  async #count(key: string, ttl: number, batch: Batch): Promise<number> {
+  async #flushBatch(key: string, ttl: number, batch: Batch): Promise<number> {
     // Wait at least one turn, so that simultaneous calls join this batch.
-    await (this.#counting.get(key) ?? Promise.resolve()).catch(() => undefined);
-    this.#waiting.delete(key);
+    await (this.#batchesInFlight.get(key) ?? Promise.resolve()).catch(() => undefined);
+    this.#nextBatches.delete(key);
     const counted = this.#add(key, batch.count, ttl);
-    this.#counting.set(key, counted);
+    this.#batchesInFlight.set(key, counted);
     try {
       return await counted;
     } finally {
-      if (this.#counting.get(key) === counted) {
-        this.#counting.delete(key);
+      if (this.#batchesInFlight.get(key) === counted) {
+        this.#batchesInFlight.delete(key);
       }
     }
   }
@@ -149,7 +165,7 @@ export class JetonStorage {
       const text = String(before + count);
       // The first increment decides when the counter ends.
       const endsAt =
-        found?.text === undefined ? living(ttl) : { expiresAt: found.record.expiresAt };
+        found?.text === undefined ? lifetimeFromTtl(ttl) : { expiresAt: found.record.expiresAt };
       if (await this.#replace(key, text, found, endsAt)) {
         return before;
       }
@@ -171,7 +187,7 @@ export class JetonStorage {
   async #writeCutoff(key: string, value: string, ttl: number | undefined): Promise<void> {
     const previous: (PreviousStorage & Partial<Pick<JetonStorage, "set">>) | undefined =
       this.#previous;
-    const response = await this.#records.put(key, value, living(ttl));
+    const response = await this.#records.put(key, value, lifetimeFromTtl(ttl));
     if (acceptedOr(response, "SUSPENDED") !== undefined) {
       await previous?.delete(key);
     } else if (previous?.set !== undefined) {
@@ -183,7 +199,7 @@ export class JetonStorage {
   }
 
   /** Reads the list of a user's sessions, also during a suspension: a logout needs it, and it grants no access. */
-  async #readList(key: string): Promise<Current> {
+  async #readList(key: string): Promise<CurrentValue> {
     return await this.#sessions.read(key, false, { includeSuspended: true });
   }
 
@@ -192,15 +208,15 @@ export class JetonStorage {
     for (;;) {
       // Not `#readList`: no comparison sees a suspended record, so replacing it could be retried for ever.
       const current = await this.#sessions.read(key, false);
-      const list = merged(key, value, current.text);
+      const list = mergeSessionList(key, value, current.text);
       try {
-        if (await this.#replace(key, list?.text, current.found, living(list?.ttl))) {
+        if (await this.#replace(key, list?.text, current.found, lifetimeFromTtl(list?.ttl))) {
           await this.#previous?.delete(key);
           return;
         }
       } catch (error) {
         // A logout must not fail in a suspended tenant. better-auth skips the entries of ended sessions.
-        const onlyRemoves = merged(key, value, undefined) === undefined;
+        const onlyRemoves = mergeSessionList(key, value, undefined) === undefined;
         const isSuspended = error instanceof RefusedError && error.refusal.code === "SUSPENDED";
         if (isSuspended && onlyRemoves) {
           return;
@@ -210,25 +226,25 @@ export class JetonStorage {
     }
   }
 
-  /** Stores a value, or that there is none, if it has not changed since. */
+  /** Writes a value or a tombstone if the record is unchanged since the read. Returns whether it was written. */
   async #replace(
     key: string,
     text: string | undefined,
-    found: Found | undefined,
+    found: StoredValue | undefined,
     lifetime: Lifetime = {},
   ): Promise<boolean> {
-    const storing = text === undefined ? { lifetimeMs: DELETED_MS } : lifetime;
-    const answer =
+    const writeOptions = text === undefined ? { lifetimeMs: TOMBSTONE_LIFETIME_MS } : lifetime;
+    const response =
       found === undefined
-        ? await this.#records.put(key, text, { ...storing, when: "absent" })
-        : await this.#records.replace(key, text, found, storing);
-    return acceptedOr(answer, ...OVERTAKEN) !== undefined;
+        ? await this.#records.put(key, text, { ...writeOptions, when: "absent" })
+        : await this.#records.replace(key, text, found, writeOptions);
+    return acceptedOr(response, ...WRITE_CONFLICT_CODES) !== undefined;
   }
 }
 
 type Lifetime = Pick<NewRecord, "lifetimeMs" | "expiresAt">;
 
-/** The lifetime of a record, from seconds. Without them, the record never ends. */
-function living(ttl: number | undefined): Lifetime {
+/** Converts a TTL in seconds to a record lifetime. Without a TTL, the record never expires. */
+function lifetimeFromTtl(ttl: number | undefined): Lifetime {
   return { lifetimeMs: ttl === undefined ? undefined : Math.min(ttl * 1_000, LIFETIME_MAX_MS) };
 }

@@ -1,11 +1,11 @@
 /**
- * Sessions of `express-session`, in a cluster of Jeton. `@fastify/session` takes the same store.
+ * Stores the sessions of `express-session` in Jeton. `@fastify/session` takes the same store.
  *
  * ```ts
  * app.use(session({ store: new JetonStore(client.tenant("default").strict(), { secret }), ... }));
  * ```
  *
- * A session that was ended stays so: its id is used up, and a request that began before can't store it again.
+ * A logout consumes the session's id, so a request that is still running can't write the session back.
  * A session that a suspension hides reads as empty. It keeps its id, so that a logout still ends it.
  */
 
@@ -15,19 +15,19 @@ import { Store, type SessionData } from "express-session";
 
 import { LIFETIME_MAX_MS } from "../settings.js";
 import { ReadSessions, type PreviousStorage } from "../storage/read-sessions.js";
-import { SealedRecords, type Storing } from "../storage/sealed-records.js";
+import { SealedRecords, type WriteOptions } from "../storage/sealed-records.js";
 import { StorageSecrets, type SecretOptions } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
 
 export type { Secrets } from "../storage/secrets.js";
 
-/** How sessions are stored. */
+/** Options for {@link JetonStore}. */
 export interface StoreOptions extends SecretOptions {
-  /** Of the records that they are kept in. Default `"session"`. */
+  /** The record kind that holds the sessions. Default `"session"`. */
   readonly kind?: string | undefined;
-  /** When an unused session ends, if its cookie has no `maxAge`. Default 1 day. */
+  /** The idle timeout of a session whose cookie has no `maxAge`. Default 1 day. */
   readonly idleMs?: number | undefined;
-  /** The store that the servers had before: sessions that aren't here yet are read there, and then move. */
+  /** The store to migrate from. A session that isn't in Jeton yet is read from this store, and then migrates. */
   readonly previous?: Pick<Store, "get" | "destroy"> | undefined;
 }
 
@@ -46,7 +46,11 @@ export class JetonStore extends Store {
   readonly #idleMs: number;
   readonly #previous: PreviousStorage | undefined;
 
-  /** @throws JetonError `INVALID_REQUEST` if there is no secret, or it is too short. */
+  /**
+   * Creates a store in the given tenant.
+   *
+   * @throws JetonError `INVALID_REQUEST` if the secret is missing or too short.
+   */
   constructor(
     tenant: Tenant,
     { secret, kind = "session", idleMs = DAY_MS, previous }: StoreOptions,
@@ -58,7 +62,7 @@ export class JetonStore extends Store {
     this.#idleMs = idleMs;
   }
 
-  /** The session with this id. */
+  /** Reads a session. The callback receives an error, the session, or `null` if the session doesn't exist. */
   // eslint-disable-next-line @typescript-eslint/no-explicit-any -- Fastify's sessions have a type of their own.
   override get(id: string, callback: (error: unknown, session?: any) => void): void {
     this.#find(id).then((session) => {
@@ -66,7 +70,7 @@ export class JetonStore extends Store {
     }, callback);
   }
 
-  /** Stores a session, unless it was ended. */
+  /** Stores a session, unless it has ended. The callback receives any error. */
   override set(id: string, session: SessionData, callback: Callback = ignore): void {
     if (isStandIn(session)) {
       callback(null);
@@ -75,17 +79,17 @@ export class JetonStore extends Store {
     report(this.#sessions.save(id, JSON.stringify(session), this.#lifetimeOf(session)), callback);
   }
 
-  /** Reading a session has already extended it, unless it is only in the store from before. */
+  /** Migrates a session that is still in the previous store. `get` has already extended sessions in Jeton. */
   override touch(id: string, session: SessionData, callback: Callback = ignore): void {
     if (this.#previous === undefined || isStandIn(session)) {
       callback(null);
       return;
     }
-    const storing = { ...this.#lifetimeOf(session), when: "absent" } as const;
-    report(this.#sessions.save(id, JSON.stringify(session), storing), callback);
+    const writeOptions = { ...this.#lifetimeOf(session), when: "absent" } as const;
+    report(this.#sessions.save(id, JSON.stringify(session), writeOptions), callback);
   }
 
-  /** Ends a session. */
+  /** Ends a session permanently. The callback receives any error. */
   override destroy(id: string, callback: Callback = ignore): void {
     const ending = this.#records.end(id).then(() => this.#previous?.delete(id));
     report(ending, callback);
@@ -104,7 +108,7 @@ export class JetonStore extends Store {
     return session;
   }
 
-  #lifetimeOf({ cookie }: SessionData): Pick<Storing, "idleMs"> {
+  #lifetimeOf({ cookie }: SessionData): Pick<WriteOptions, "idleMs"> {
     // `cookie.expires = false` also makes this `false`: the cookie ends with the browser.
     const { originalMaxAge } = cookie;
     const wanted = typeof originalMaxAge === "number" ? originalMaxAge : this.#idleMs;
@@ -117,7 +121,7 @@ function isStandIn(session: SessionData): boolean {
   return "jetonSuspended" in session && JSON.stringify({ ...session, cookie: undefined }) === "{}";
 }
 
-/** Gives a store with callbacks the form that the other adapters' storages have. */
+/** Adapts a callback-based store to {@link PreviousStorage}. */
 function storageOf(store: Pick<Store, "get" | "destroy">): PreviousStorage {
   const get = promisify(store.get.bind(store));
   return {
@@ -133,5 +137,5 @@ function report(work: Promise<unknown>, callback: Callback): void {
 }
 
 function ignore(): void {
-  // Nobody wants to know.
+  // The caller passed no callback.
 }

@@ -36,35 +36,36 @@ export type Handler = (
   next: (error?: unknown) => void,
 ) => void;
 
-/** The middleware, and more of the same for single routes. */
+/** The guard middleware, which can also create middleware for routes that require scopes. */
 export interface GuardHandler extends Handler {
-  /** The same guard for routes that take these scopes. */
+  /** Returns middleware that also requires all given scopes, and responds with 403 if one is missing. */
   readonly scopes: (...scopes: readonly string[]) => Handler;
 }
 
 /**
- * Makes the middleware. Keep it for the whole process: it has a view of what is revoked.
+ * Creates middleware that sets `request.auth`, or responds with 401, 403 or 503. Create it once for each
+ * process, because it maintains a revocation view.
  *
- * @throws JetonError `INVALID_REQUEST` if the options are wrong.
+ * @throws JetonError `INVALID_REQUEST` if an option is invalid.
  */
 export function guard(options: GuardOptions): GuardHandler {
   const guard = new Guard(options);
   const scopes =
     (...scopes: readonly string[]): Handler =>
     (request, response, next) => {
-      const answer = guard.judge(request, scopes).then((judged) => {
-        judged.cookies.forEach((cookie) => response.appendHeader("set-cookie", cookie));
-        if ("denied" in judged) {
-          const { status, headers, body } = judged.denied;
+      const handling = guard.evaluate(request, scopes).then((decision) => {
+        decision.cookies.forEach((cookie) => response.appendHeader("set-cookie", cookie));
+        if ("denied" in decision) {
+          const { status, headers, body } = decision.denied;
           response.writeHead(status, { ...headers, "content-type": "application/json" });
           response.end(JSON.stringify(body));
           return;
         }
-        request.auth = judged.claims;
+        request.auth = decision.claims;
         next();
       });
-      // No header can be written if something else has answered meanwhile: a time limit, for example.
-      answer.catch(next);
+      // Writing headers throws if other middleware, such as a timeout, has already responded.
+      handling.catch(next);
     };
   return Object.assign(scopes(), { scopes });
 }

@@ -1,11 +1,16 @@
-/** A token endpoint of one's own that answers a refresh once, and repeats it safely. */
+/** Makes the refreshes of an existing token endpoint idempotent. */
 
 import type { IncomingMessage, ServerResponse } from "node:http";
 
-import { turns, type Answered, type RefreshOptions } from "../refreshes/token-endpoint.js";
+import {
+  createRefreshDecider,
+  type ResponseHandler,
+  type RefreshOptions,
+} from "../refreshes/token-endpoint.js";
 
 /**
- * Makes the middleware. Register it after the parser of the form, and before the endpoint itself:
+ * Creates middleware that runs each refresh once, and replays its response to retries. Throws
+ * `INVALID_REQUEST` if `graceMs` is invalid. Register it after the form parser, and before the endpoint:
  *
  * ```ts
  * app.post("/token", express.urlencoded(), refreshOnce({ tenant, authenticate }), (request, response) => { … });
@@ -14,33 +19,34 @@ import { turns, type Answered, type RefreshOptions } from "../refreshes/token-en
 export function refreshOnce<Request extends IncomingMessage & { body?: unknown }>(
   options: RefreshOptions<Request>,
 ): (request: Request, response: ServerResponse, next: (error?: unknown) => void) => void {
-  const turnOf = turns(options);
+  const decide = createRefreshDecider(options);
   return (request, response, next) => {
-    const answer = async (): Promise<void> => {
-      const turn = await turnOf(request, request.body);
-      if ("status" in turn) {
+    const handle = async (): Promise<void> => {
+      const decision = await decide(request, request.body);
+      if ("status" in decision) {
         const headers = { "content-type": "application/json", "cache-control": "no-store" };
-        response.writeHead(turn.status, headers);
-        response.end(JSON.stringify(turn.body));
+        response.writeHead(decision.status, headers);
+        response.end(JSON.stringify(decision.body));
         return;
       }
-      if (turn.answered !== undefined) {
-        holdBack(response, turn.answered);
+      if (decision.answered !== undefined) {
+        deferResponse(response, decision.answered);
       }
       next();
     };
-    answer().catch(next);
+    handle().catch(next);
   };
 }
 
 /** Sends a response only after its content was stored, even if the client has disconnected by then. */
-function holdBack(response: ServerResponse, answered: Answered): void {
-  const [write, end] = [response.write.bind(response), response.end.bind(response)];
+function deferResponse(response: ServerResponse, answered: ResponseHandler): void {
+  const write = response.write.bind(response);
+  const end = response.end.bind(response);
   const parts: Buffer[] = [];
-  const see = (part: unknown, encoding: unknown): void => {
+  const captureChunk = (part: unknown, encoding: unknown): void => {
     if (typeof part === "string") {
-      const named = typeof encoding === "string" ? (encoding as BufferEncoding) : undefined;
-      parts.push(Buffer.from(part, named));
+      const charset = typeof encoding === "string" ? (encoding as BufferEncoding) : undefined;
+      parts.push(Buffer.from(part, charset));
     } else if (part instanceof Uint8Array) {
       parts.push(Buffer.from(part));
     }
@@ -50,16 +56,16 @@ function holdBack(response: ServerResponse, answered: Answered): void {
     if (ended) {
       return true;
     }
-    see(args[0], args[1]);
+    captureChunk(args[0], args[1]);
     return write(...(args as Parameters<typeof write>));
   };
   response.end = (...args: unknown[]): ServerResponse => {
-    // Something may answer once more while this waits: an error handler, for example.
+    // Other code, such as an error handler, may call `end` again while the response is being stored.
     if (ended) {
       return response;
     }
     ended = true;
-    see(args[0], args[1]);
+    captureChunk(args[0], args[1]);
     const { statusCode, headersSent } = response;
     const headers = Object.entries(response.getHeaders());
     void answered(statusCode, Buffer.concat(parts)).then(() => {

@@ -29,34 +29,35 @@ declare module "fastify" {
 /** A function for the hook `onRequest`, of the server or of a route. */
 export type Hook = (request: FastifyRequest, reply: FastifyReply) => Promise<void>;
 
-/** The hook, and more of the same for single routes. */
+/** The guard hook, which can also create hooks for routes that require scopes. */
 export interface GuardHook extends Hook {
-  /** The same guard for routes that take these scopes. */
+  /** Returns a hook that also requires all given scopes, and responds with 403 if one is missing. */
   readonly scopes: (...scopes: readonly string[]) => Hook;
 }
 
 /**
- * Makes the hook. Keep it for the whole process: it has a view of what is revoked.
+ * Creates a hook that sets `request.auth`, or responds with 401, 403 or 503. Create it once for each process,
+ * because it maintains a revocation view.
  *
- * @throws JetonError `INVALID_REQUEST` if the options are wrong.
+ * @throws JetonError `INVALID_REQUEST` if an option is invalid.
  */
 export function guard(options: GuardOptions): GuardHook {
   const guard = new Guard(options);
   const scopes =
     (...scopes: readonly string[]): Hook =>
     async (request, reply) => {
-      const judged = await guard.judge(request, scopes);
-      for (const cookie of judged.cookies) {
+      const decision = await guard.evaluate(request, scopes);
+      for (const cookie of decision.cookies) {
         void reply.header("set-cookie", cookie);
       }
-      if ("denied" in judged) {
-        const { status, headers, body } = judged.denied;
+      if ("denied" in decision) {
+        const { status, headers, body } = decision.denied;
         await reply.code(status).headers(headers).send(body);
         // Before 5.12.9, Fastify runs the route if the caller leaves while an `onSend` hook waits.
         void reply.hijack();
         return;
       }
-      request.auth = judged.claims;
+      request.auth = decision.claims;
     };
   return Object.assign(scopes(), { scopes });
 }

@@ -1,10 +1,14 @@
-/** A token endpoint of one's own that answers a refresh once, and repeats it safely. */
+/** Makes the refreshes of an existing token endpoint idempotent. */
 
 import type { FastifyReply, FastifyRequest } from "fastify";
 
-import { turns, type Answered, type RefreshOptions } from "../refreshes/token-endpoint.js";
+import {
+  createRefreshDecider,
+  type ResponseHandler,
+  type RefreshOptions,
+} from "../refreshes/token-endpoint.js";
 
-/** Hooks of a route. */
+/** The route hooks that {@link refreshOnce} returns. */
 export interface RefreshHooks {
   readonly preHandler: (request: FastifyRequest, reply: FastifyReply) => Promise<unknown>;
   readonly onSend: (
@@ -15,28 +19,29 @@ export interface RefreshHooks {
 }
 
 /**
- * Makes the hooks of the route that is the token endpoint:
+ * Creates route hooks that run each refresh once, and replay its response to retries. Throws
+ * `INVALID_REQUEST` if `graceMs` is invalid.
  *
  * ```ts
  * app.post("/token", refreshOnce({ tenant, authenticate }), async (request) => { … });
  * ```
  */
 export function refreshOnce(options: RefreshOptions<FastifyRequest>): RefreshHooks {
-  const turnOf = turns(options);
-  const waiting = new WeakMap<FastifyRequest, Answered | undefined>();
+  const decide = createRefreshDecider(options);
+  const responseHandlers = new WeakMap<FastifyRequest, ResponseHandler | undefined>();
   return {
     preHandler: async (request, reply) => {
-      const turn = await turnOf(request, request.body);
-      if ("status" in turn) {
-        await reply.code(turn.status).header("cache-control", "no-store").send(turn.body);
-        // As in the guard: the route must not run, even if the caller has left.
+      const decision = await decide(request, request.body);
+      if ("status" in decision) {
+        await reply.code(decision.status).header("cache-control", "no-store").send(decision.body);
+        // The route must not run, even if the client has disconnected.
         void reply.hijack();
       } else {
-        waiting.set(request, turn.answered);
+        responseHandlers.set(request, decision.answered);
       }
     },
     onSend: async (request, reply, payload) => {
-      await waiting.get(request)?.(reply.statusCode, payload);
+      await responseHandlers.get(request)?.(reply.statusCode, payload);
       return payload;
     },
   };

@@ -1,24 +1,24 @@
-/** Reads the claims of a genuine token: those that revocations match, and its scopes. */
+/** Extracts the scopes and the revocation-related claims from a verified token. */
 
 import { isName, isText } from "../arguments.js";
 import type { AccessClaims } from "../operations/access.js";
-import { SKEW_MS } from "../watching/marks.js";
+import { SKEW_MS } from "../watching/revocation-index.js";
 import type { GuardOptions } from "./guard.js";
 
 /** The claims of a token. */
 export type Claims = Readonly<Record<string, unknown>>;
 
 /**
- * Returns what revocations are matched with. A claim that is null or empty counts as absent.
+ * Returns the claims that revocations match. A null or empty claim counts as absent.
  *
  * @throws Error if a claim has a form that no revocation could match.
  */
 export function accessOf(claims: Claims, options: GuardOptions): AccessClaims {
   const { familyClaim = "jeton_family", deviceClaim = "jeton_device", clockToleranceMs } = options;
   const text = (name: string, form = /^/u): string | undefined => {
-    const given = claims[name] ?? "";
-    // Some issuers write ids as numbers. JSON.parse has rounded those that are not safe.
-    const value = typeof given === "number" && Number.isSafeInteger(given) ? String(given) : given;
+    const input = claims[name] ?? "";
+    // Some issuers encode ids as numbers. Unsafe integers are rejected, because JSON.parse has rounded them.
+    const value = typeof input === "number" && Number.isSafeInteger(input) ? String(input) : input;
     if (value === "") {
       return undefined;
     }
@@ -30,10 +30,10 @@ export function accessOf(claims: Claims, options: GuardOptions): AccessClaims {
   const client = text("client_id") ?? text("azp");
   const position = text("jpos", /^\d{1,19}$/u);
   const issuedMs = Number(claims["iat"] ?? 0) * 1_000;
-  // Without a position, a token that claims a later issue would escape all revocations until then.
+  // Without a position, a token with a future `iat` would escape all revocations until that time.
   const aheadMs = position === undefined ? SKEW_MS : Math.max(SKEW_MS, clockToleranceMs ?? 0);
   if (issuedMs < 0 || issuedMs > Date.now() + aheadMs) {
-    throw new Error("the claim iat is no time in the past");
+    throw new Error("the claim iat is not a time in the past");
   }
   return {
     subject: text("sub"),
@@ -48,7 +48,7 @@ export function accessOf(claims: Claims, options: GuardOptions): AccessClaims {
   };
 }
 
-/** Returns the scopes of a token, whichever way its issuer writes them. */
+/** Returns the scopes in a token's `scope` or `scp` claim, which may be a string or an array. */
 export function scopesOf(claims: Claims): readonly unknown[] {
   const scope = claims["scope"] ?? claims["scp"] ?? [];
   return typeof scope === "string" ? scope.split(" ") : [scope].flat();

@@ -1,4 +1,4 @@
-/** Cookies, as requests and answers carry them (RFC 6265). */
+/** Parses and formats cookies (RFC 6265). */
 
 /** The value of a cookie in the header `Cookie`. */
 export function cookieOf(header: string | undefined, name: string): string | undefined {
@@ -17,11 +17,11 @@ export interface CookieOptions {
   readonly secure?: boolean | undefined;
   /** The `Domain` that the login gives its cookies. With another one, the guard's cookies outlast a logout. */
   readonly cookieDomain?: string | undefined;
-  /** Their `Max-Age`. Default: until the browser is closed. */
+  /** The `Max-Age` of the cookies. Default: until the browser is closed. */
   readonly cookieMaxAgeMs?: number | undefined;
 }
 
-/** The header `Set-Cookie` for a value that no script and no other site may use. */
+/** Formats a `Set-Cookie` header with `HttpOnly` and `SameSite=Lax`. */
 export function setCookie(name: string, value: string, options: CookieOptions): string {
   const { secure = true, cookieDomain, cookieMaxAgeMs: ageMs } = options;
   const domain = cookieDomain ? `; Domain=${cookieDomain}` : "";

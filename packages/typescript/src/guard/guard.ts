@@ -2,48 +2,49 @@
  * Authenticates the callers of a resource server, and checks whether their tokens were revoked.
  *
  * ```text
- * token ─▶ signature, issuer, audience, end ─▶ what is revoked, in memory ─▶ claims
- *            └ ended, and in a cookie ─▶ refreshed by one caller for all, in all processes
+ * token ─▶ signature, issuer, audience, exp ─▶ in-memory revocation view ─▶ claims
+ *            └ expired, and in a cookie ─▶ refreshed once across all processes
  * ```
  *
- * The cluster is only asked for a refresh, and while the view of revocations is stale. Callers that can't be
+ * The cluster is only called for a refresh, and while the view of revocations is stale. Callers that can't be
  * checked are refused.
  */
 
 import type { IncomingHttpHeaders } from "node:http";
 
-import { blank, fieldsOf, usable } from "../arguments.js";
+import { blankFields, fieldsOf, validated } from "../arguments.js";
 import { invalid, type Violation } from "../error.js";
-import { LASTING } from "../locks/locks.js";
-import { Sharing } from "../operations/sharing.js";
+import { MUST_FINISH } from "../locks/locks.js";
+import { RequestCoalescer } from "../operations/request-coalescer.js";
 import type { Tenant } from "../tenant.js";
 import { digest } from "../tokens/digest.js";
 import { now } from "../clock.js";
 import { hex } from "../values.js";
-import { SKEW_MS } from "../watching/marks.js";
+import { SKEW_MS } from "../watching/revocation-index.js";
 import type { RevocationView } from "../watching/view.js";
 import { accessOf, scopesOf, type Claims } from "./claims.js";
 import { cookieOf, setCookie, type CookieOptions } from "./cookies.js";
 import { Keys, type JwkSet, type KeySource } from "./keys.js";
 
-/** What a token endpoint answers (RFC 6749 §5.1). */
+/** The response of a token endpoint (RFC 6749 §5.1). */
 export interface TokenResponse {
   readonly access_token: string;
   readonly refresh_token?: string | undefined;
 }
 
-/** Whom a guard lets in. */
+/** Options that determine which tokens a guard accepts. */
 export interface GuardOptions extends CookieOptions {
+  /** The tenant to use. */
   readonly tenant: Tenant;
-  /** The issuer's keys: a key set, the address where they are published, or what gets them. */
+  /** The issuer's keys: a key set, a JWKS URL, or a function that fetches a key set. */
   readonly keys: KeySource;
-  /** Who issued the tokens (`iss`). */
+  /** The expected issuer (`iss`). */
   readonly issuer: string;
   /** The accepted audiences (`aud`): a token must have one of them. */
   readonly audience: string | readonly string[];
-  /** The maximum age of the view of revocations, before the cluster is asked. Default 3 s. */
+  /** The maximum age of the revocation view. Beyond it, the guard queries the cluster. Default 3 s. */
   readonly maxStalenessMs?: number | undefined;
-  /** How far clocks may be apart. Default 5 s. Even with more, no token is admitted over 5 s after its `exp`. */
+  /** The tolerated clock skew. Default 5 s. A larger value still admits no token over 5 s after its `exp`. */
   readonly clockToleranceMs?: number | undefined;
   /**
    * The claim that names the family of refresh tokens: without it, tokens outlive a family that is revoked
@@ -52,100 +53,107 @@ export interface GuardOptions extends CookieOptions {
   readonly familyClaim?: string | undefined;
   /** The claim that names the device: without it, tokens outlive a revocation by device. Default `jeton_device`. */
   readonly deviceClaim?: string | undefined;
-  /** The cookie that has the access token of clients that send no header. */
+  /** The name of the access token cookie, for clients that send no `Authorization` header. */
   readonly cookie?: string | undefined;
-  /** The cookie that has the refresh token. */
+  /** The name of the refresh token cookie. */
   readonly refreshCookie?: string | undefined;
   /**
-   * Exchanges that when the access token has ended. Nothing: it is refused, and the caller gets 401. If this throws,
-   * the caller gets 503, and may try again.
+   * Exchanges the refresh token when the access token is missing or has expired. Return `undefined` if the
+   * issuer refuses: the guard responds with 401. If the function throws, the guard responds with 503.
    */
   readonly refresh?: ((refreshToken: string) => Promise<TokenResponse | undefined>) | undefined;
   /** Gets the cause of a 503 as one line, at most once in 10 s. Default: `console.warn`. */
   readonly log?: ((line: string) => void) | undefined;
 }
 
-/** What matters of a request. */
-export interface Asking {
+/** The parts of an HTTP request that the guard reads. */
+export interface GuardRequest {
   readonly method?: string | undefined;
   readonly headers: IncomingHttpHeaders;
 }
 
-/** Who calls, or what to answer instead. The browser must get the cookies in both cases: they have new tokens. */
-export type Judged = ({ readonly claims: Claims } | { readonly denied: Denied }) & {
+/** The caller's claims, or an error response. Send the cookies in both cases, because they contain new tokens. */
+export type GuardDecision = ({ readonly claims: Claims } | { readonly denied: DenialResponse }) & {
   readonly cookies: readonly string[];
 };
 
-/** The answer to a refused caller. */
-export interface Denied {
+/** The response to a refused caller. */
+export interface DenialResponse {
   readonly status: 401 | 403 | 503;
   readonly headers: Readonly<Record<string, string>>;
   readonly body: { readonly error: string; readonly error_description: string };
 }
 
-/** The time limit for the cluster's answer if the view can't decide. */
-const ASK_MS = 1_000;
-/** How long a request waits for the refresh of another one. Its own refresh has no limit. */
-const REFRESH_MS = 15_000;
-/** The shortest secret of a single flight. */
+/** Timeout for querying the cluster when the view can't decide. */
+const CLUSTER_CHECK_TIMEOUT_MS = 1_000;
+/** Timeout for waiting on another request's refresh. A request's own refresh has no timeout. */
+const REFRESH_WAIT_TIMEOUT_MS = 15_000;
+/** The minimum length of a single flight's secret. */
 const SECRET_BYTES_MIN = 16;
-const LOG_EVERY_MS = 10_000;
+const LOG_INTERVAL_MS = 10_000;
 
-/** What the guards of all frameworks share. */
+/** The framework-independent implementation of the guard. */
 export class Guard {
   readonly #options: GuardOptions;
   readonly #keys: Keys;
   readonly #view: RevocationView;
-  /** The claims of requests that were let in, by their headers: a route may require more scopes than the server. */
+  /** The claims of authenticated requests, keyed by their headers object. A route's scope check reuses them. */
   readonly #admitted = new WeakMap<IncomingHttpHeaders, Claims>();
-  readonly #refreshing = new Sharing<TokenResponse | undefined>();
+  readonly #refreshing = new RequestCoalescer<TokenResponse | undefined>();
   #loggedAt = -Infinity;
 
   /** @throws JetonError `INVALID_REQUEST`, naming the options that are wrong. */
   constructor(options: GuardOptions) {
-    const given = fieldsOf(usable(options, "guard"));
-    const { tenant, keys, maxStalenessMs, cookie, refreshCookie, refresh } = given;
+    const input = fieldsOf(validated(options, "guard"));
+    const { tenant, keys, maxStalenessMs, cookie, refreshCookie, refresh } = input;
     // JavaScript callers may leave out fields without which every request would be let in.
     const violations: Violation[] = (["tenant", "issuer", "audience"] as const)
-      .filter((field) => !given[field])
+      .filter((field) => !input[field])
       .map((field) => ({ field, problem: "is missing" }));
     // Elsewhere `null` counts as left out. Here it would turn a check off, or delete a cookie.
-    const { familyClaim, deviceClaim, secure, cookieMaxAgeMs } = given;
+    const { familyClaim, deviceClaim, secure, cookieMaxAgeMs } = input;
     const checks = { familyClaim, deviceClaim, secure, cookieMaxAgeMs };
-    violations.push(...blank(checks, (it) => it === null || it === ""));
+    violations.push(...blankFields(checks, (value) => value === null || value === ""));
     for (const field of ["clockToleranceMs", "cookieMaxAgeMs"] as const) {
-      const ms = given[field] ?? 0;
+      const ms = input[field] ?? 0;
       if (!Number.isFinite(ms) || ms < 0) {
-        violations.push({ field, problem: "is no number from 0 on" });
+        violations.push({ field, problem: "is not a non-negative number" });
       }
     }
     const isSet = Array.isArray((keys as Partial<JwkSet> | undefined)?.keys);
     if (!isSet && !(keys instanceof URL) && typeof keys !== "function") {
-      const problem = "is no key set: give one, `new URL(…)` or a function";
+      const problem = "is not a key set: give one, `new URL(…)` or a function";
       violations.push({ field: "keys", problem });
     }
-    const some = [refreshCookie, refresh].filter((it) => it !== undefined).length;
-    if (some === 1 || (some === 2 && cookie === undefined)) {
+    const refreshOptionCount = [refreshCookie, refresh].filter(
+      (value) => value !== undefined,
+    ).length;
+    if (refreshOptionCount === 1 || (refreshOptionCount === 2 && cookie === undefined)) {
       violations.push({ field: "refresh", problem: "needs refreshCookie and cookie, too" });
     }
     if (violations.length > 0) {
       throw invalid(...violations);
     }
-    this.#options = { ...given, tenant: tenant.strict() };
+    this.#options = { ...input, tenant: tenant.strict() };
     this.#keys = new Keys(keys);
     this.#view = tenant.view({ maxStalenessMs });
   }
 
-  /** Judges a request. The token must have all of these scopes. */
-  async judge(asking: Asking, scopes: readonly string[] = []): Promise<Judged> {
+  /** Authenticates a request, and checks that its token has all given scopes. */
+  async evaluate(request: GuardRequest, scopes: readonly string[] = []): Promise<GuardDecision> {
     const cookies: string[] = [];
     try {
-      const claims = this.#admitted.get(asking.headers) ?? (await this.#identify(asking, cookies));
-      this.#admitted.set(asking.headers, claims);
-      const has = scopesOf(claims);
-      const missing = scopes.filter((scope) => !has.includes(scope));
+      const claims =
+        this.#admitted.get(request.headers) ?? (await this.#identify(request, cookies));
+      this.#admitted.set(request.headers, claims);
+      const grantedScopes = scopesOf(claims);
+      const missing = scopes.filter((scope) => !grantedScopes.includes(scope));
       if (missing.length > 0) {
-        throw denial(403, "insufficient_scope", `it takes the scope ${missing.join(" ")}`);
+        throw denial(
+          403,
+          "insufficient_scope",
+          `the request requires the scope ${missing.join(" ")}`,
+        );
       }
       return { claims, cookies };
     } catch (error) {
@@ -157,11 +165,11 @@ export class Guard {
   }
 
   /** Returns the claims of an active token, or throws a {@link Denial}. A refresh adds to `cookies`. */
-  async #identify(asking: Asking, cookies: string[]): Promise<Claims> {
-    const { token, isCookie } = this.#shown(asking);
-    let claims = await this.#read(token);
+  async #identify(request: GuardRequest, cookies: string[]): Promise<Claims> {
+    const { token, isCookie } = this.#extractToken(request);
+    let claims = await this.#verifyToken(token);
     if (claims === undefined && isCookie) {
-      claims = await this.#read(await this.#renewed(asking.headers, cookies));
+      claims = await this.#verifyToken(await this.#refreshFromCookie(request.headers, cookies));
     }
     if (claims === undefined) {
       throw token === undefined
@@ -172,24 +180,27 @@ export class Guard {
     return claims;
   }
 
-  /** The access token that a request shows, and whether it came in a cookie. */
-  #shown({ method, headers }: Asking): { token: string | undefined; isCookie: boolean } {
+  /** Returns a request's access token, and whether the request relies on cookies. */
+  #extractToken({ method, headers }: GuardRequest): {
+    token: string | undefined;
+    isCookie: boolean;
+  } {
     const { cookie } = this.#options;
     const [, bearer] = /^bearer +(\S+) *$/iu.exec(headers.authorization ?? "") ?? [];
-    const kept = cookie === undefined ? undefined : cookieOf(headers.cookie, cookie);
-    if (bearer !== undefined && kept !== undefined && kept !== bearer) {
+    const cookieToken = cookie === undefined ? undefined : cookieOf(headers.cookie, cookie);
+    if (bearer !== undefined && cookieToken !== undefined && cookieToken !== bearer) {
       throw denial(401, "invalid_request", "the header and the cookie have different tokens");
     }
     // Browsers send cookies whichever site caused the request, and let any site read a WebSocket.
     const isSafe = ["GET", "HEAD", "OPTIONS", undefined].includes(method) && !headers.upgrade;
     if (bearer === undefined && !isSafe && headers["sec-fetch-site"] === "cross-site") {
-      throw denial(403, "invalid_request", "another site has sent this");
+      throw denial(403, "invalid_request", "cross-site requests can't use cookie authentication");
     }
-    return { token: bearer ?? kept, isCookie: bearer === undefined };
+    return { token: bearer ?? cookieToken, isCookie: bearer === undefined };
   }
 
-  /** Returns the claims of a genuine token, or nothing if it is missing or has ended. */
-  async #read(token: string | undefined): Promise<Claims | undefined> {
+  /** Verifies a token and returns its claims, or `undefined` if the token is missing or has expired. */
+  async #verifyToken(token: string | undefined): Promise<Claims | undefined> {
     if (token === undefined) {
       return undefined;
     }
@@ -209,21 +220,21 @@ export class Guard {
     if ("problem" in verified) {
       throw denial(401, "invalid_token", verified.problem);
     }
-    // The cluster forgets a revoked token so long after its expiry, whatever the guard tolerates.
+    // The cluster drops a token's revocation `SKEW_MS` after its expiry, regardless of the guard's tolerance.
     const isForgotten = Number(verified.claims["exp"]) * 1_000 + SKEW_MS <= Date.now();
     return isForgotten ? undefined : verified.claims;
   }
 
   /** Throws a {@link Denial} if a token was revoked, or if that can't be checked. */
   async #refuseRevoked(claims: Claims): Promise<void> {
-    let known;
+    let accessClaims;
     try {
-      known = accessOf(claims, this.#options);
+      accessClaims = accessOf(claims, this.#options);
     } catch (error) {
       throw denial(401, "invalid_token", (error as Error).message);
     }
     const { verdict } = await this.#view
-      .checkOrAsk(known, { timeoutMs: ASK_MS })
+      .checkOrAsk(accessClaims, { timeoutMs: CLUSTER_CHECK_TIMEOUT_MS })
       .catch(this.#unavailable("revocations can't be checked at the moment"));
     if (verdict !== "active") {
       throw denial(401, "invalid_token", "the token is revoked");
@@ -231,7 +242,10 @@ export class Guard {
   }
 
   /** Exchanges a valid refresh token. Returns the new access token, and adds both new tokens to `cookies`. */
-  async #renewed(headers: IncomingHttpHeaders, cookies: string[]): Promise<string | undefined> {
+  async #refreshFromCookie(
+    headers: IncomingHttpHeaders,
+    cookies: string[],
+  ): Promise<string | undefined> {
     const { cookie, refreshCookie, refresh } = this.#options;
     if (cookie === undefined || refreshCookie === undefined || refresh === undefined) {
       return undefined;
@@ -241,17 +255,22 @@ export class Guard {
       return undefined;
     }
     const name = hex(digest(old).expose());
-    let own: Promise<TokenResponse | undefined> | undefined;
+    let ownRefresh: Promise<TokenResponse | undefined> | undefined;
     const shared = this.#refreshing
-      .ask(name, now() + REFRESH_MS, undefined, () => (own = this.#exchange(name, old, refresh)))
+      .request(
+        name,
+        now() + REFRESH_WAIT_TIMEOUT_MS,
+        undefined,
+        () => (ownRefresh = this.#exchange(name, old, refresh)),
+      )
       .then(({ answer }) => answer);
     const tokens = await shared
-      .catch(() => own ?? shared)
+      .catch(() => ownRefresh ?? shared)
       .catch(this.#unavailable("the token can't be refreshed at the moment"));
     if (tokens === undefined) {
       return undefined;
     }
-    // Even without an access token, the browser needs the new refresh token. An empty one is none.
+    // The browser needs the new refresh token even without an access token. An empty token counts as absent.
     const token = typeof tokens.access_token === "string" ? tokens.access_token : "";
     const next = tokens.refresh_token ?? "";
     cookies.push(setCookie(cookie, token, this.#options));
@@ -259,16 +278,17 @@ export class Guard {
     return token;
   }
 
-  /** One caller in the world exchanges a refresh token, and all get what comes of it. */
+  /** Exchanges a refresh token once across all processes, and shares the result. */
   async #exchange(
     name: string,
     old: string,
     refresh: NonNullable<GuardOptions["refresh"]>,
   ): Promise<TokenResponse | undefined> {
     const { locks } = this.#options.tenant;
-    // The issuer chooses the length. Whoever can guess a short token has no need to open the result.
+    // The issuer chooses the length. Padding is safe: an attacker who guesses a short token can already use
+    // it.
     const secret = old.padEnd(SECRET_BYTES_MIN, "\0");
-    const options = { secret, timeoutMs: REFRESH_MS, [LASTING]: true };
+    const options = { secret, timeoutMs: REFRESH_WAIT_TIMEOUT_MS, [MUST_FINISH]: true };
     const refused = new Error("the issuer refused: the next caller asks it again");
     try {
       const { result } = await locks.singleFlight(`guard/${name}`, options, async () => {
@@ -278,7 +298,7 @@ export class Guard {
         }
         return JSON.stringify(tokens);
       });
-      // Clients in other languages may have published that there are none.
+      // Clients in other languages may publish `null` for a refused refresh.
       const tokens = JSON.parse(Buffer.from(result).toString()) as TokenResponse | null;
       return tokens ?? undefined;
     } catch (error) {
@@ -289,33 +309,33 @@ export class Guard {
     }
   }
 
-  /** Makes the handler of an error that keeps a token from being checked. Only the log gets the cause. */
-  #unavailable(words: string): (cause: unknown) => never {
+  /** Returns an error handler that denies the request with 503. The cause is logged, but not sent. */
+  #unavailable(message: string): (cause: unknown) => never {
     return (cause) => {
-      if (now() >= this.#loggedAt + LOG_EVERY_MS) {
+      if (now() >= this.#loggedAt + LOG_INTERVAL_MS) {
         this.#loggedAt = now();
-        const line = `jeton: the guard responds with 503, since ${words}: ${String(cause)}`;
+        const line = `jeton: the guard responds with 503, since ${message}: ${String(cause)}`;
         (this.#options.log ?? console.warn)(line.replace(/[\p{Cc}\s]+/gu, " "));
       }
-      const body = { error: "temporarily_unavailable", error_description: words };
+      const body = { error: "temporarily_unavailable", error_description: message };
       throw new Denial({ status: 503, headers: { "retry-after": "1" }, body });
     };
   }
 }
 
-/** Ends the check of a request. */
+/** Thrown internally to deny a request. */
 class Denial extends Error {
-  readonly denied: Denied;
+  readonly denied: DenialResponse;
 
-  constructor(denied: Denied) {
+  constructor(denied: DenialResponse) {
     super(denied.body.error_description);
     this.denied = denied;
   }
 }
 
-/** A refusal as RFC 6750 has it. Without an error: nothing was shown. */
-function denial(status: 401 | 403, error: string, words: string): Denial {
-  const parameters = error === "" ? "" : ` error="${error}", error_description="${words}"`;
-  const body = { error: error || "invalid_request", error_description: words };
+/** Creates an RFC 6750 error response. An empty `error` means that the request had no token. */
+function denial(status: 401 | 403, error: string, message: string): Denial {
+  const parameters = error === "" ? "" : ` error="${error}", error_description="${message}"`;
+  const body = { error: error || "invalid_request", error_description: message };
   return new Denial({ status, headers: { "www-authenticate": `Bearer${parameters}` }, body });
 }

@@ -26,100 +26,101 @@ export interface JwkSet {
   readonly keys: readonly Jwk[];
 }
 
-/** The keys, where they are published (`jwks_uri`), or what gets them. */
+/** A key set, its URL (`jwks_uri`), or a function that fetches the key set. */
 export type KeySource = JwkSet | URL | (() => Promise<JwkSet>);
 
 /** The claims of a valid token, or why it is not valid. */
-export type Verified = { readonly claims: Claims } | { readonly problem: string } | "ended";
+export type VerificationResult =
+  { readonly claims: Claims } | { readonly problem: string } | "ended";
 
-/** How often keys are fetched anew because of tokens that name unknown ones. */
-const FETCH_EVERY_MS = 10_000;
-const FETCH_MS = 5_000;
-/** An issuer that withdraws a key is heeded after this time. */
-const KEEP_MS = 300_000;
+/** The minimum interval between fetches that unknown keys trigger. */
+const KEY_FETCH_INTERVAL_MS = 10_000;
+const KEY_FETCH_TIMEOUT_MS = 5_000;
+/** How long keys are cached, and thus how long a withdrawn key is still accepted. */
+const KEY_CACHE_TTL_MS = 300_000;
 /** The algorithms that need no shared secret. */
 const ALGORITHMS = /^(?:[RPE]S(?:256|384|512)|EdDSA|Ed25519)$/u;
-/** A token's signed part, the claims within that, and its signature. */
-const PARTS = /^([\w-]+\.([\w-]+))\.([\w-]+)$/u;
+/** Captures a JWT's signing input, payload and signature. */
+const JWT_PARTS = /^([\w-]+\.([\w-]+))\.([\w-]+)$/u;
 /** The header of a token without a signature. */
-const UNSIGNED = Buffer.from('{"alg":"none"}').toString("base64url");
+const UNSIGNED_HEADER = Buffer.from('{"alg":"none"}').toString("base64url");
 
 /** The keys of one issuer. */
 export class Keys {
   readonly #fetch: (() => Promise<JwkSet>) | undefined;
-  #known: readonly Jwk[] = [];
+  #cachedKeys: readonly Jwk[] = [];
   #fetching: Promise<void> | undefined;
   #fetchedAt = -Infinity;
-  #keptUntil = -Infinity;
+  #cachedUntil = -Infinity;
 
   constructor(source: KeySource) {
     if (source instanceof URL) {
-      this.#fetch = async () => await published(source);
+      this.#fetch = async () => await fetchKeySet(source);
     } else if (typeof source === "function") {
       this.#fetch = source;
     } else {
-      this.#known = source.keys;
+      this.#cachedKeys = source.keys;
     }
   }
 
   /** Checks a token's signature, and then its claims. @throws Error if the keys can't be fetched. */
-  async verify(token: string, demands: JWTVerifyOptions): Promise<Verified> {
+  async verify(token: string, options: JWTVerifyOptions): Promise<VerificationResult> {
     let header;
     try {
       header = decodeProtectedHeader(token);
     } catch {
-      return { problem: "that is no signed token" };
+      return { problem: "the token is not a signed JWT" };
     }
     const { alg, kid } = header;
     if (typeof alg !== "string" || !ALGORITHMS.test(alg)) {
       return { problem: "the token's algorithm is not accepted" };
     }
-    const suits = (key: Jwk): boolean =>
+    const matchesHeader = (key: Jwk): boolean =>
       (key.use ?? "sig") === "sig" &&
       (key.alg ?? alg) === alg &&
       (kid === undefined || (key.kid ?? kid) === kid);
-    const tried = this.#known;
-    let verified = await verifyWith(tried.filter(suits), token, demands);
-    // Some issuers don't name their keys: then only the signature shows whether a key is known.
+    const tried = this.#cachedKeys;
+    let verified = await verifyWith(tried.filter(matchesHeader), token, options);
+    // Some issuers omit `kid`. Only the signature then shows whether the key is known.
     const isNamed = kid !== undefined && tried.some((key) => key.kid === kid);
     await this.#renew(isNamed || verified !== undefined);
-    if (this.#known !== tried) {
-      verified = await verifyWith(this.#known.filter(suits), token, demands);
+    if (this.#cachedKeys !== tried) {
+      verified = await verifyWith(this.#cachedKeys.filter(matchesHeader), token, options);
     }
     return verified ?? { problem: "no key of the issuer has signed the token" };
   }
 
-  /** Fetches the keys if that is due, which is sooner for a token whose key is unknown. */
+  /** Refetches the keys when the cache has expired, or sooner if a token's key is unknown. */
   async #renew(isKnown: boolean): Promise<void> {
-    const due = isKnown ? this.#keptUntil : this.#fetchedAt + FETCH_EVERY_MS;
+    const due = isKnown ? this.#cachedUntil : this.#fetchedAt + KEY_FETCH_INTERVAL_MS;
     if (this.#fetch !== undefined && now() >= due) {
       this.#fetching ??= this.#get(this.#fetch).finally(() => (this.#fetching = undefined));
-      // While the issuer can't be reached, what it has signed stays valid.
+      // The cached keys stay valid while the issuer is unreachable.
       await (isKnown ? this.#fetching.catch(() => undefined) : this.#fetching);
     }
   }
 
   async #get(fetch: () => Promise<JwkSet>): Promise<void> {
-    this.#keptUntil = now() + KEEP_MS;
+    this.#cachedUntil = now() + KEY_CACHE_TTL_MS;
     const { keys } = (await fetch()) as Partial<JwkSet>;
     if (!Array.isArray(keys)) {
       throw new Error("the issuer has answered without a key set");
     }
-    this.#known = keys;
+    this.#cachedKeys = keys;
     this.#fetchedAt = now();
   }
 }
 
-/** Returns nothing if none of these keys has signed the token. */
+/** Verifies a token with each key in turn. Returns `undefined` if no key matches the signature. */
 async function verifyWith(
   keys: readonly Jwk[],
   token: string,
-  demands: JWTVerifyOptions,
-): Promise<Verified | undefined> {
+  options: JWTVerifyOptions,
+): Promise<VerificationResult | undefined> {
   for (const key of keys) {
     try {
       const check = key.crv === "Ed448" ? verifyEd448 : jwtVerify;
-      return { claims: (await check(token, publicPartOf(key), demands)).payload };
+      return { claims: (await check(token, publicPartOf(key), options)).payload };
     } catch (error) {
       // Claims are only checked after the signature. After any other error, the next key may fit.
       if (error instanceof errors.JWTExpired) {
@@ -134,17 +135,18 @@ async function verifyWith(
 }
 
 /** `jose` lacks Ed448: so this checks the signature, and `jose` then checks only the claims. */
-function verifyEd448(token: string, key: JWK, demands: JWTVerifyOptions): { payload: Claims } {
-  const [, signed = "", body = "", signature = ""] = PARTS.exec(token) ?? [];
+function verifyEd448(token: string, key: JWK, options: JWTVerifyOptions): { payload: Claims } {
+  const [, signed = "", body = "", signature = ""] = JWT_PARTS.exec(token) ?? [];
   const { alg, crit } = decodeProtectedHeader(token);
-  const [data, proof] = [Buffer.from(signed), Buffer.from(signature, "base64url")];
+  const data = Buffer.from(signed);
+  const proof = Buffer.from(signature, "base64url");
   if (alg !== "EdDSA" || crit !== undefined || !verify(null, data, { key, format: "jwk" }, proof)) {
     throw new errors.JWSSignatureVerificationFailed();
   }
-  return UnsecuredJWT.decode(`${UNSIGNED}.${body}.`, demands);
+  return UnsecuredJWT.decode(`${UNSIGNED_HEADER}.${body}.`, options);
 }
 
-/** `jose` imports each of these objects once. */
+/** Caches the public keys, because `jose` caches its imports by object identity. */
 const publicParts = new WeakMap<Jwk, JWK>();
 
 /** An issuer that guards its own API may pass its private keys, which `jose` refuses. */
@@ -155,10 +157,10 @@ function publicPartOf(key: Jwk): JWK {
   return part;
 }
 
-async function published(url: URL): Promise<JwkSet> {
-  const answer = await fetch(url, { signal: AbortSignal.timeout(FETCH_MS) });
-  if (!answer.ok) {
-    throw new Error(`${url.href} has no keys: status ${String(answer.status)}`);
+async function fetchKeySet(url: URL): Promise<JwkSet> {
+  const response = await fetch(url, { signal: AbortSignal.timeout(KEY_FETCH_TIMEOUT_MS) });
+  if (!response.ok) {
+    throw new Error(`${url.href} has no keys: status ${String(response.status)}`);
   }
-  return (await answer.json()) as JwkSet;
+  return (await response.json()) as JwkSet;
 }

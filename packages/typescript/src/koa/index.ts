@@ -1,17 +1,17 @@
 /**
- * Middleware for Koa: a token endpoint of one's own that answers a refresh once, and repeats it safely.
+ * Koa middleware that makes the refreshes of an existing token endpoint idempotent.
  *
  * ```ts
  * router.post("/token", refreshOnce({ tenant, authenticate }), async (context) => { … });
  * ```
  */
 
-import { turns, type RefreshOptions } from "../refreshes/token-endpoint.js";
+import { createRefreshDecider, type RefreshOptions } from "../refreshes/token-endpoint.js";
 
 export type { Presenter } from "../refreshes/refresh-once.js";
 export type { RefreshOptions } from "../refreshes/token-endpoint.js";
 
-/** What is needed of Koa's context. */
+/** The parts of Koa's context that the middleware uses. */
 export interface TokenContext {
   readonly request: { readonly body?: unknown };
   status: number;
@@ -19,24 +19,29 @@ export interface TokenContext {
   set(name: string, value: string): void;
 }
 
-/** Makes the middleware. Register it after the parser of the form. */
+/**
+ * Creates middleware that runs each refresh once, and replays its response to retries. Register it after the
+ * form parser.
+ *
+ * @throws JetonError `INVALID_REQUEST` if `graceMs` is invalid.
+ */
 export function refreshOnce<Context extends TokenContext>(
   options: RefreshOptions<Context>,
 ): (context: Context, next: () => Promise<unknown>) => Promise<void> {
-  const turnOf = turns(options);
+  const decide = createRefreshDecider(options);
   return async (context, next) => {
-    const turn = await turnOf(context, context.request.body);
-    if ("status" in turn) {
+    const decision = await decide(context, context.request.body);
+    if ("status" in decision) {
       context.set("cache-control", "no-store");
-      context.status = turn.status;
-      context.body = turn.body;
+      context.status = decision.status;
+      context.body = decision.body;
       return;
     }
     try {
       await next();
-      await turn.answered?.(context.status, context.body);
+      await decision.answered?.(context.status, context.body);
     } catch (error) {
-      await turn.answered?.(500, undefined);
+      await decision.answered?.(500, undefined);
       throw error;
     }
   };

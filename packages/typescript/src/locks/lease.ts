@@ -4,7 +4,7 @@
  *
  * ```text
  *  sent ─────────────── ttl × (1 − 2ε) ──────────▶ own deadline: `signal` is aborted
- *    └─▶ cluster: granted or renewed ─────────── ttl ──────────▶ the next one may have it
+ *    └─▶ cluster: granted or renewed ─────────── ttl ──────────▶ the lock is free
  * ```
  *
  * The holder counts from the moment when it *sent* the granted request, by its own monotonic clock, and subtracts ε
@@ -17,27 +17,29 @@ import { now, sleep, within } from "../clock.js";
 import { JetonError } from "../error.js";
 import type { LeaseName } from "../generated/jeton/v1/lock.js";
 
-/** Largest error of the rate of a monotonic clock, twice. */
-const RATE_ERRORS = 0.04;
+/** The safety margin for clock drift: 2 % each for the holder and the leader. */
+const CLOCK_DRIFT_MARGIN = 0.04;
 
-/** Timers stand still while the machine is suspended: its end is noticed after this time at most. */
-const LOOK_EVERY_MS = 1_000;
+/** The interval of deadline checks. A single timer would stop while the machine is suspended. */
+const DEADLINE_CHECK_INTERVAL_MS = 1_000;
 
-/** Gives leases back. */
+/** Releases a lease on the cluster, and returns whether it was still held. */
 export type Release = (name: LeaseName, options: { timeoutMs?: number }) => Promise<boolean>;
 
 /** A lock that the caller holds. It is renewed until it is released or lost. */
 export class Lease implements AsyncDisposable {
+  /** The lock's name. */
   readonly lock: string;
+  /** The holder's name. */
   readonly holder: string;
   /**
    * Larger than the fence of every earlier grant of this lock. Send it to the protected resource, which should
    * refuse smaller fences than it has seen.
    */
   readonly fence: bigint;
-  /** How long each renewal makes it last. */
+  /** The duration of the lease after each renewal. */
   readonly ttlMs: number;
-  /** Whose lock it is. */
+  /** The name of the lock's tenant. */
   readonly tenant: string;
   readonly #release: Release;
   readonly #lost = new AbortController();
@@ -61,30 +63,34 @@ export class Lease implements AsyncDisposable {
     void this.#watch();
   }
 
-  /** Whether it may be acted on now. */
+  /** Whether the lease is still valid. */
   get isHeld(): boolean {
     return !this.#lost.signal.aborted && now() < this.#until;
   }
 
-  /** Aborted when it must not be acted on any more: it was lost, or given back. */
+  /** A signal that aborts when the lease is lost or released. */
   get signal(): AbortSignal {
     return this.#lost.signal;
   }
 
-  /** How long it may be acted on if nothing renews it. */
+  /** The remaining time until the lease expires, unless it is renewed. */
   get leftMs(): number {
     return this.isHeld ? this.#until - now() : 0;
   }
 
-  /** Gives the lock back. `false`: the lease had ended before. */
+  /**
+   * Releases the lock. Returns `false` if the lease had already ended.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async release(options: { timeoutMs?: number } = {}): Promise<boolean> {
     const wasHeld = !this.#lost.signal.aborted;
     // From here on the lease must not be used, however long the release takes.
-    this.lose("the lock was given back");
+    this.lose("the lock was released");
     return wasHeld && (await this.#release(this.name, options));
   }
 
-  /** Gives the lock back, best effort: it ends by itself else. */
+  /** Releases the lock and ignores errors. If the release fails, the lease expires. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.release().catch(() => false);
   }
@@ -113,12 +119,12 @@ export class Lease implements AsyncDisposable {
     return { lock: this.lock, holder: this.holder, fence: this.fence };
   }
 
-  /** When its holder has to stop, by the monotonic clock. @internal */
+  /** The holder's deadline, on the monotonic clock. @internal */
   get until(): number {
     return this.#until;
   }
 
-  /** The cluster has renewed it, on what was sent then. One that was lost meanwhile stays so. @internal */
+  /** Extends the deadline for a renewal that was sent at `sentAt`. A lost lease stays lost. @internal */
   renewed(sentAt: number): void {
     if (this.isHeld) {
       this.#until = Math.max(this.#until, this.#deadline(sentAt));
@@ -133,13 +139,16 @@ export class Lease implements AsyncDisposable {
   }
 
   #deadline(sentAt: number): number {
-    return sentAt + this.ttlMs * (1 - RATE_ERRORS);
+    return sentAt + this.ttlMs * (1 - CLOCK_DRIFT_MARGIN);
   }
 
-  /** Ends the lease when its deadline has passed, which renewals put off. */
+  /** Marks the lease as lost once its current deadline has passed. */
   async #watch(): Promise<void> {
     do {
-      await sleep(Math.min(LOOK_EVERY_MS, this.leftMs), { signal: this.signal, background: true });
+      await sleep(Math.min(DEADLINE_CHECK_INTERVAL_MS, this.leftMs), {
+        signal: this.signal,
+        background: true,
+      });
     } while (this.isHeld);
     this.lose();
   }

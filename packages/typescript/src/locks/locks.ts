@@ -1,38 +1,39 @@
-/** Locks that end by themselves, with fences and queues, and work that one does for all. */
+/** Distributed locks with leases, fencing tokens and queues, and single flights built on them. */
 
 import { now, sleep, within } from "../clock.js";
 import { invalid, JetonError, malformed } from "../error.js";
 import type { AcquireResponse, AwaitResponse, LeaseName } from "../generated/jeton/v1/lock.js";
-import { decided, type ReadAt, type ReadOptions, type Scope } from "../operations/step.js";
+import { decodeOutcome, type ReadAt, type ReadOptions, type Scope } from "../operations/step.js";
 import { accepted, acceptedOr, refusalOf, RefusedError, type Refused } from "../refusal.js";
-import { flightPlace, open, seal } from "../sealing/seal.js";
+import { flightSealParams, open, seal } from "../sealing/seal.js";
 import { NONCE_BYTES } from "../sealing/xchacha20.js";
 import type { CallOptions } from "../transport/call-options.js";
-import { bytesOf, checkResultMs, hex, whole } from "../values.js";
+import { bytesOf, checkResultMs, hex, toUnsigned } from "../values.js";
 import { randomBytes } from "../random.js";
-import type { Keeper } from "./keeper.js";
+import type { LeaseKeeper } from "./lease-keeper.js";
 import { Lease } from "./lease.js";
 
-const TTL_MS = 15_000;
+const DEFAULT_LEASE_TTL_MS = 15_000;
 const RESULT_TTL_MS = 30_000;
-/** The cluster could guess a shorter secret, and open the result. */
+/** The minimum secret length. The cluster could guess a shorter secret, and decrypt the result. */
 const SECRET_BYTES_MIN = 16;
-/** A grant that took longer than this part of its lease is renewed before it is used. */
-const OLD_PART = 0.1;
+/** If acquiring took longer than this fraction of the TTL, the lease is renewed before use. */
+const SLOW_GRANT_TTL_FRACTION = 0.1;
 /** The time limit for withdrawing a request that no caller waits for. */
-const WITHDRAW_MS = 5_000;
+const WITHDRAW_TIMEOUT_MS = 5_000;
 /** A caller waits at least this long for its result to be published. */
 const PUBLISH_WAIT_MS = 5_000;
-/** Publishing continues in the background for this long, in the first half of each round. */
-const [PUBLISH_MS, ROUND_MS] = [600_000, 3_000];
-/** A closing client waits for lasting work until this long after its start. */
-const LASTING_MS = 60_000;
-/** An option of a flight that only this library can set. @internal */
-export const LASTING = Symbol("lasting");
+/** Timeout for publishing a result in the background. Attempts run in the first half of each retry interval. */
+const PUBLISH_TIMEOUT_MS = 600_000;
+const PUBLISH_RETRY_INTERVAL_MS = 3_000;
+/** How long a closing client waits for work marked `MUST_FINISH`, counted from the start of the work. */
+const CLOSE_WAIT_TIMEOUT_MS = 60_000;
+/** The key of a private option of single flights. @internal */
+export const MUST_FINISH = Symbol("lasting");
 
 /** Options for acquiring a lock. */
 export interface AcquireOptions extends CallOptions {
-  /** How long to wait while others hold it, at most 10 min; `timeoutMs` comes on top. Default 0. */
+  /** How long to wait for a held lock: at most 10 min, in addition to `timeoutMs`. Default 0. */
   readonly waitMs?: number | undefined;
   /** How long the lock stays taken if its holder's process ends: 100 ms to 1 h. Default 15 s. */
   readonly ttlMs?: number | undefined;
@@ -42,22 +43,22 @@ export interface AcquireOptions extends CallOptions {
 
 /** The outcome of acquiring a lock. */
 export type Acquired =
-  /** It is the caller's, as long as the lease is kept. */
+  /** The caller holds the lock until the lease is released or lost. */
   | { readonly outcome: "granted"; readonly lease: Lease }
-  /** Another one holds it, and the wait is over. */
+  /** Another caller still held the lock when the wait ended. */
   | { readonly outcome: "held"; readonly holder: string; readonly remainingMs: number }
   | Refused;
 
-/** A lock as it is. */
+/** The current state of a lock. */
 export interface LockState extends ReadAt {
   readonly outcome: "found";
-  /** Missing: it is free. */
+  /** The current lease, or `undefined` if the lock is free. */
   readonly held: { holder: string; fence: bigint; ttlMs: number; remainingMs: number } | undefined;
-  /** How many wait for it. */
+  /** The number of callers in the lock's queue. */
   readonly waiters: number;
 }
 
-/** How work is done once for all. */
+/** Options for {@link Locks.singleFlight}. */
 export interface FlightOptions extends CallOptions {
   /**
    * The secret that seals the result, shared by all callers: at least 128 random bits. The cluster can't read the
@@ -66,50 +67,59 @@ export interface FlightOptions extends CallOptions {
   readonly secret: string | Uint8Array;
   /** How long other callers wait if the process that does the work ends. Default 15 s. */
   readonly ttlMs?: number | undefined;
-  /** How long callers get the result: at most 1 h. Default 30 s. */
+  /** How long the result is cached for later callers: at most 1 h. Default 30 s. */
   readonly resultTtlMs?: number | undefined;
-  /** Only a result of a later flight than this one: for callers that have found it stale. */
+  /** Accepts only a result with a greater fence. Pass the `fence` of a result that turned out to be stale. */
   readonly after?: bigint | undefined;
-  /** The work spends a token: its caller waits for it even without the lease, and so does `close`. @internal */
-  readonly [LASTING]?: boolean;
+  /** Marks work that spends a token. The caller and `close` wait for it even if the lease is lost. @internal */
+  readonly [MUST_FINISH]?: boolean;
 }
 
-/** The result of work that was done once for all. */
+/** The result of a single flight. */
 export interface Landed {
+  /** The bytes that the work returned. */
   readonly result: Uint8Array;
-  /** Which flight it was of: for {@link FlightOptions.after}. */
+  /** The fence of the flight that produced the result: see {@link FlightOptions.after}. */
   readonly fence: bigint;
   /** Whether another caller did the work. */
   readonly shared: boolean;
 }
 
-/** A result as the cluster has it. */
-type Sealed = Extract<AwaitResponse["outcome"], { $case: "landed" }>["value"];
+/** A sealed result, as the cluster stores it. */
+type SealedResult = Extract<AwaitResponse["outcome"], { $case: "landed" }>["value"];
 
 /** Acquires locks, and lets one caller do work whose result all callers get. */
 export class Locks {
   readonly #scope: Scope;
-  readonly #keeper: Keeper;
+  readonly #keeper: LeaseKeeper;
 
   /** @internal */
-  constructor(scope: Scope, keeper: Keeper) {
+  constructor(scope: Scope, keeper: LeaseKeeper) {
     this.#scope = scope;
     this.#keeper = keeper;
   }
 
   /**
-   * Gets a lock, or waits for it in a queue, first come, first served. Its lease is renewed by itself
-   * until it is given back: `await using lease = …`, or `lease.release()`.
+   * Acquires a lock, waiting in a FIFO queue for up to `waitMs`. The lease is renewed automatically until you
+   * release it with `lease.release()` or `await using`.
+   *
+   * @returns The lease, the current holder if the wait expired, or a refusal.
+   * @throws JetonError if an argument is invalid or the call fails.
    */
   async acquire(lock: string, options: AcquireOptions = {}): Promise<Acquired> {
-    const { waitMs = 0, ttlMs = TTL_MS, holder = hex(randomBytes(16)), signal } = options;
+    const {
+      waitMs = 0,
+      ttlMs = DEFAULT_LEASE_TTL_MS,
+      holder = hex(randomBytes(16)),
+      signal,
+    } = options;
     const endsAt = now() + waitMs;
     const deadline = this.#scope.deadlineOf(options, "acquire") + waitMs;
     for (;;) {
       const sentAt = now();
       const left = Math.max(0, endsAt - sentAt);
-      const answer = await this.#ask({ lock, holder }, ttlMs, left, deadline, signal);
-      const grant = decided(answer, (it) => ({ outcome: "granted", ...it }));
+      const response = await this.#requestLock({ lock, holder }, ttlMs, left, deadline, signal);
+      const grant = decodeOutcome(response, (details) => ({ outcome: "granted", ...details }));
       if (grant.outcome === "refused") {
         const { refusal } = grant;
         if (refusal.code === "HELD") {
@@ -122,16 +132,16 @@ export class Locks {
       }
       const { fence, ttlMs: granted, waited } = grant;
       const name = { lock, holder, fence };
-      // After a wait, the rest of the lease is unknown: count from a renewal.
-      const isOld = waited || now() - sentAt > Number(granted) * OLD_PART;
-      const countsFrom = isOld ? await this.#renewed(name, deadline, signal) : sentAt;
+      // After a wait, the lease's remaining time is unknown, so renew it first.
+      const isOld = waited || now() - sentAt > Number(granted) * SLOW_GRANT_TTL_FRACTION;
+      const countsFrom = isOld ? await this.#renewBeforeUse(name, deadline, signal) : sentAt;
       if (countsFrom === undefined) {
         if (now() < endsAt) {
           continue;
         }
         const message = "the lock was granted, and its lease ended before the answer came";
         const refusal = { code: "LOST", message } as const;
-        return { outcome: "refused", refusal, position: answer.position };
+        return { outcome: "refused", refusal, position: response.position };
       }
       const { tenant } = this.#scope;
       const lease = new Lease(tenant, name, Number(granted), countsFrom, this.#release);
@@ -140,7 +150,11 @@ export class Locks {
     }
   }
 
-  /** Who holds a lock, and how many wait for it. */
+  /**
+   * Returns a lock's holder and the number of waiters, or a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async get(lock: string, options: ReadOptions = {}): Promise<LockState | Refused> {
     return await this.#scope.find("getLock", { lock }, options, ({ held, waiters }) => ({
       outcome: "found",
@@ -150,10 +164,12 @@ export class Locks {
   }
 
   /**
-   * Of all simultaneous callers for the same lock, in any process, one does the work, and all get its result, at
-   * most 64 KiB. The work should stop when its lease is lost.
+   * Runs `work` once for all concurrent callers of the same lock, across processes, and returns its result
+   * (at most 64 KiB) to each. The work should stop when its lease is lost.
    *
-   * @throws whatever the work throws; the others try in turn then.
+   * @throws The error of `work`. The next waiting caller then runs its own work.
+   * @throws JetonError `LEASE_LOST`, `DEADLINE_EXCEEDED`, or `SEAL_UNREADABLE` if the callers' secrets
+   * differ.
    */
   async singleFlight(
     lock: string,
@@ -167,10 +183,10 @@ export class Locks {
     const secret = bytesOf(options.secret, "secret");
     if (secret.length < SECRET_BYTES_MIN) {
       const problem = `has ${String(secret.length)} bytes: give at least 16 random ones`;
-      this.#scope.mistake("secret", invalid({ field: "secret", problem }));
+      this.#scope.reportMisuse("secret", invalid({ field: "secret", problem }));
     }
-    const landed = ({ fence, sealedResult }: Sealed): Landed => {
-      const result = open(flightPlace(this.#scope.tenant, lock, fence, secret), sealedResult);
+    const openResult = ({ fence, sealedResult }: SealedResult): Landed => {
+      const result = open(flightSealParams(this.#scope.tenant, lock, fence, secret), sealedResult);
       if (result === undefined) {
         const message = "the result can't be opened: it was sealed under another secret";
         throw new JetonError("SEAL_UNREADABLE", message);
@@ -182,28 +198,28 @@ export class Locks {
       const acquired = accepted(await this.acquire(lock, { ttlMs, timeoutMs, signal }));
       if (acquired.outcome === "granted") {
         const { lease } = acquired;
-        const publish = async (made: string | Uint8Array): Promise<Landed> => {
-          const result = Buffer.from(bytesOf(made, "the result"));
-          const place = flightPlace(this.#scope.tenant, lock, lease.fence, secret);
-          const sealed = seal(place, result, randomBytes(NONCE_BYTES));
+        const publish = async (output: string | Uint8Array): Promise<Landed> => {
+          const result = Buffer.from(bytesOf(output, "the result"));
+          const sealParams = flightSealParams(this.#scope.tenant, lock, lease.fence, secret);
+          const sealed = seal(sealParams, result, randomBytes(NONCE_BYTES));
           const waitMs = Math.max(deadline - now(), PUBLISH_WAIT_MS);
           await within(this.#publish(lease, sealed, Math.max(1, resultTtlMs), waitMs), waitMs);
           return { result, fence: lease.fence, shared: false };
         };
         try {
-          // Another flight may have landed between the asking and the grant.
-          const seen = await this.#await(lock, after, 0, { timeoutMs, signal });
-          if (seen.$case === "landed") {
+          // Another flight may have published its result before the lock was granted.
+          const flight = await this.#awaitResult(lock, after, 0, { timeoutMs, signal });
+          if (flight.$case === "landed") {
             void lease.release().catch(() => false);
-            return landed(seen.value);
+            return openResult(flight.value);
           }
           const { landing } = await lease.whileHeld(async () => {
             const working = Promise.resolve(work(lease));
             // Late work is published, too: the lease may have ended only by this process's clock.
             const landing = working.then(publish);
-            const over = landing.catch(() => undefined);
-            if (options[LASTING] === true) {
-              this.#delayClose(within(over, LASTING_MS, { background: true }));
+            const settled = landing.catch(() => undefined);
+            if (options[MUST_FINISH] === true) {
+              this.#delayClose(within(settled, CLOSE_WAIT_TIMEOUT_MS, { background: true }));
             } else {
               await working;
             }
@@ -211,36 +227,36 @@ export class Locks {
           });
           return await landing;
         } catch (error) {
-          // Without a result, the others are next.
+          // Release the lock, so that the next caller can try.
           void lease.release().catch(() => false);
           throw error;
         }
       }
       const leftMs = deadline - now();
-      // The rest is for the way there and back.
+      // Reserve a tenth of the time for the round trip.
       const waitMs = Math.max(0, leftMs * 0.9);
-      const seen = await this.#await(lock, after, waitMs, {
+      const flight = await this.#awaitResult(lock, after, waitMs, {
         timeoutMs: Math.max(1, leftMs - waitMs),
         signal,
       });
-      if (seen.$case === "landed") {
-        return landed(seen.value);
+      if (flight.$case === "landed") {
+        return openResult(flight.value);
       }
-      if (seen.$case === "flying" || now() >= deadline) {
+      if (flight.$case === "flying" || now() >= deadline) {
         const message = "no caller finished the work before the deadline";
         throw new JetonError("DEADLINE_EXCEEDED", message, { retriable: true });
       }
     }
   }
 
-  /** Unlike `finishFirst`, this delays no signal: a busy token endpoint always has unfinished work. */
+  /** Makes `close` wait for the work. Signals are not delayed, because a busy token endpoint is never idle. */
   #delayClose(work: Promise<unknown>): void {
     const { unfinished } = this.#scope.caller;
     unfinished.add(work);
     void work.then(() => unfinished.delete(work));
   }
 
-  async #ask(
+  async #requestLock(
     name: { lock: string; holder: string },
     ttlMs: number,
     waitMs: number,
@@ -250,27 +266,27 @@ export class Locks {
     const requestId = randomBytes(16);
     const request = {
       ...name,
-      ttlMs: whole(ttlMs, "ttlMs") ?? 0n,
-      waitMs: whole(waitMs, "waitMs") ?? 0n,
+      ttlMs: toUnsigned(ttlMs, "ttlMs") ?? 0n,
+      waitMs: toUnsigned(waitMs, "waitMs") ?? 0n,
     };
     try {
-      // An attempt lasts as long as the wait: asking again would only find the same place.
-      const paceMs = waitMs + this.#scope.caller.router.settings.attemptTimeoutMs;
-      const way = { deadline: () => deadline, paceMs };
-      return await this.#scope.send("acquire", request, { requestId, signal }, way);
+      // One attempt covers the whole wait, because a retry would only rejoin the queue at the same position.
+      const firstAttemptTimeoutMs = waitMs + this.#scope.caller.router.settings.attemptTimeoutMs;
+      const attemptOptions = { deadline: () => deadline, firstAttemptTimeoutMs };
+      return await this.#scope.send("acquire", request, { requestId, signal }, attemptOptions);
     } catch (error) {
       if (error instanceof JetonError && !error.outcomeKnown) {
-        // Nobody waits for it any more. Best effort: its wait or its lease ends by itself.
+        // Withdraw the abandoned request. If that fails, its wait or lease expires.
         const withdrawal = { lock: name.lock, acquireId: requestId };
-        const options = { timeoutMs: WITHDRAW_MS };
+        const options = { timeoutMs: WITHDRAW_TIMEOUT_MS };
         void this.#scope.send("withdraw", withdrawal, options).catch(() => undefined);
       }
       throw error;
     }
   }
 
-  /** Renews a grant before its first use. Returns when the renewal was sent, or nothing if the lease is lost. */
-  async #renewed(
+  /** Renews a grant before its first use. Returns when the renewal was sent, or `undefined` if the lease is lost. */
+  async #renewBeforeUse(
     name: LeaseName,
     deadline: number,
     signal: AbortSignal | undefined,
@@ -281,41 +297,41 @@ export class Locks {
       const lost = await this.#renew([{ name }], { timeoutMs, signal });
       return lost.length > 0 ? undefined : sentAt;
     } catch (error) {
-      // Nobody will know of this grant: the next one may have the lock.
-      void this.#release(name, { timeoutMs: WITHDRAW_MS }).catch(() => false);
+      // The caller never receives this lease, so release the lock for the next waiter.
+      void this.#release(name, { timeoutMs: WITHDRAW_TIMEOUT_MS }).catch(() => false);
       throw error;
     }
   }
 
   readonly #renew = async (
     leases: readonly Pick<Lease, "name">[],
-    times: { paceMs?: number; timeoutMs: number; signal?: AbortSignal | undefined },
+    times: { firstAttemptTimeoutMs?: number; timeoutMs: number; signal?: AbortSignal | undefined },
   ): Promise<readonly number[]> => {
     const request = { leases: leases.map(({ name }) => name) };
     const response = await this.#scope.send("renew", request, {}, times);
-    return accepted(decided(response, ({ lost }) => ({ outcome: "renewed", lost }))).lost;
+    return accepted(decodeOutcome(response, ({ lost }) => ({ outcome: "renewed", lost }))).lost;
   };
 
   readonly #release = async (lease: LeaseName, options: CallOptions): Promise<boolean> => {
     const response = await this.#scope.send("release", { lease }, options);
-    const answer = decided(response, () => ({ outcome: "released" }));
-    return acceptedOr(answer, "LOST") !== undefined;
+    const result = decodeOutcome(response, () => ({ outcome: "released" }));
+    return acceptedOr(result, "LOST") !== undefined;
   };
 
-  /** Sends a result to the waiting callers, and releases the lock. The work is done anyway. */
+  /** Publishes a result to the waiting callers, and releases the lock. Throws only if the result is invalid. */
   async #publish(lease: Lease, sealed: Uint8Array, ttlMs: number, waitMs: number): Promise<void> {
     const request = {
       lease: lease.name,
       sealedResult: sealed,
-      ttlMs: whole(ttlMs, "resultTtlMs") ?? 0n,
+      ttlMs: toUnsigned(ttlMs, "resultTtlMs") ?? 0n,
       release: true,
     };
-    const until = now() + PUBLISH_MS;
-    for (let timeoutMs = waitMs; now() < until; timeoutMs = ROUND_MS / 2) {
+    const until = now() + PUBLISH_TIMEOUT_MS;
+    for (let timeoutMs = waitMs; now() < until; timeoutMs = PUBLISH_RETRY_INTERVAL_MS / 2) {
       try {
         const { refusal } = await this.#scope.send("publish", request, { timeoutMs });
         if (refusal === undefined) {
-          lease.lose("the lock was given back with the result");
+          lease.lose("the lock was released with the result");
         }
         break;
       } catch (error) {
@@ -328,13 +344,15 @@ export class Locks {
           break;
         }
       }
-      // A call keeps the process running. All flights pause at the same time, so that it can end.
-      await sleep(ROUND_MS - (now() % ROUND_MS), { background: true });
+      // A pending call keeps the process running. All flights pause together, so that the process can exit.
+      await sleep(PUBLISH_RETRY_INTERVAL_MS - (now() % PUBLISH_RETRY_INTERVAL_MS), {
+        background: true,
+      });
     }
     void lease.release().catch(() => false);
   }
 
-  async #await(
+  async #awaitResult(
     lock: string,
     afterFence: bigint,
     waitMs: number,
@@ -344,7 +362,7 @@ export class Locks {
     const request = { lock, afterFence, waitMs: 0n };
     const limits = { signal: options.signal, timeoutMs: waitMs + options.timeoutMs };
     const { outcome } = await this.#scope.read("await", request, limits, {
-      paceMs: waitMs + this.#scope.caller.router.settings.attemptTimeoutMs,
+      firstAttemptTimeoutMs: waitMs + this.#scope.caller.router.settings.attemptTimeoutMs,
       prepare: () => {
         request.waitMs = BigInt(Math.floor(Math.max(0, endsAt - now())));
       },

@@ -1,6 +1,5 @@
 /**
- * For the authorization server of the MCP SDK (`@modelcontextprotocol/sdk`): refreshes that are answered once, and
- * repeated safely.
+ * Makes refreshes idempotent in the authorization server of the MCP SDK (`@modelcontextprotocol/sdk`).
  *
  * ```ts
  * app.use(mcpAuthRouter({ provider: refreshOnce(provider, { tenant }), issuerUrl }));
@@ -18,8 +17,10 @@ import { checkResultMs } from "../values.js";
 export type { RepeatOptions } from "../refreshes/refresh-once.js";
 
 /**
- * Wraps the exchange of refresh tokens of a provider, and returns the same provider. The SDK authenticates the
- * client before it calls this.
+ * Patches a provider so that each refresh runs once, and retries get the same response. Returns that
+ * provider. The SDK authenticates the client before the exchange.
+ *
+ * @throws JetonError `INVALID_REQUEST` if `graceMs` is invalid.
  */
 export function refreshOnce<Provider extends OAuthServerProvider>(
   provider: Provider,

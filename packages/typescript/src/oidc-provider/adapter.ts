@@ -1,16 +1,16 @@
 /**
- * The storage of one model of the provider.
+ * Stores one model of the provider.
  *
- * An id is what the client holds: the token, the code. It reaches the cluster as a digest, and the payload,
- * which repeats it, sealed with it. What the provider does in two steps, looking whether something was
- * consumed and consuming it, has one winner all the same: {@link JetonAdapter.consume} refuses the others.
+ * An id is the token or code that the client holds. The cluster receives only its digest, and a payload that
+ * is sealed with the id. The provider checks and consumes a code in two steps. Only one concurrent request
+ * succeeds, because {@link JetonAdapter.consume} rejects the others.
  */
 
 import type { NewRecord, RecordReadOptions } from "../operations/records.js";
 import { step, when } from "../operations/transactions.js";
 import { acceptedOr, RefusedError, type Refusal, type Refused } from "../refusal.js";
 import { LIFETIME_MAX_MS, TIMEOUT_MS_MAX } from "../settings.js";
-import { SealedRecords, type Found, type Storing } from "../storage/sealed-records.js";
+import { SealedRecords, type StoredValue, type WriteOptions } from "../storage/sealed-records.js";
 import type { StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
 import { exchangeOf } from "./grace.js";
@@ -20,11 +20,11 @@ import { ProtocolError } from "./protocol-error.js";
 import { requests, write, type ProviderRequest } from "./request.js";
 import { originOf, sessions, sourceOf, sources, type Source } from "./source.js";
 
-/** What the provider stores. */
+/** An object that the provider stores. */
 export type Payload = Record<string, unknown>;
 
-/** What of a payload matters here. */
-interface Known {
+/** The payload fields that the adapter reads. */
+interface PayloadFields {
   readonly grantId?: string;
   readonly uid?: string;
   readonly userCode?: string;
@@ -34,7 +34,7 @@ interface Known {
   readonly authorizations?: Record<string, { grantId?: string; persistsLogout?: boolean }>;
 }
 
-/** The storage that a provider had before. */
+/** The adapter to migrate from. */
 export interface PreviousAdapter {
   find(id: string): Promise<MaybePayload>;
   findByUid(uid: string): Promise<MaybePayload>;
@@ -45,18 +45,18 @@ export interface PreviousAdapter {
 
 // eslint-disable-next-line @typescript-eslint/no-invalid-void-type -- The provider's own type has it.
 type MaybePayload = Payload | undefined | void;
-type Ask = (previous: PreviousAdapter) => Promise<MaybePayload>;
+type PreviousLookup = (previous: PreviousAdapter) => Promise<MaybePayload>;
 
-/** What an adapter is made with. */
-export interface Parts extends AdapterOptions {
+/** The options and shared dependencies of an adapter. */
+export interface AdapterConfig extends AdapterOptions {
   readonly model: string;
   readonly prefix: string;
   readonly secrets: StorageSecrets;
   readonly grants: Grants;
 }
 
-/** Models that tokens are made from. */
-const SOURCES = new Set([
+/** Models that can be exchanged for tokens. */
+const SOURCE_MODELS = new Set([
   "AuthorizationCode",
   "RefreshToken",
   "DeviceCode",
@@ -64,79 +64,91 @@ const SOURCES = new Set([
   "PreAuthorizedCode",
 ]);
 /** Models that the revocation endpoint ends. */
-const TOKENS = new Set(["AccessToken", "ClientCredentials", "RefreshToken"]);
+const REVOCABLE_MODELS = new Set(["AccessToken", "ClientCredentials", "RefreshToken"]);
 /** The routes of a user's logout. */
-const LOGOUTS = new Set<unknown>(["end_session", "end_session_confirm"]);
-/** How long a successor that no response has carried waits for its client's retry. */
-const UNDELIVERED_MS = 86_400_000;
+const LOGOUT_ROUTES = new Set<unknown>(["end_session", "end_session_confirm"]);
+/** How long an undelivered successor is retained for the client's retry. */
+const UNDELIVERED_SUCCESSOR_TTL_MS = 86_400_000;
 /** The version of a successor's record until its grace starts. */
 const UNDELIVERED_VERSION = 1n;
 /** Models that stay when a grant is revoked, though they may name it. */
-const OUTLIVE = new Set(["Grant", "Interaction", "Session"]);
+const MODELS_OUTLIVING_GRANT = new Set(["Grant", "Interaction", "Session"]);
 /** Refusals that mean that a record doesn't exist, or has ended. */
-const GONE: readonly Refusal["code"][] = ["NOT_FOUND", "REVOKED", "SUSPENDED", "EXPIRED"];
+const GONE_CODES: readonly Refusal["code"][] = ["NOT_FOUND", "REVOKED", "SUSPENDED", "EXPIRED"];
 
-/** Refusals of a move which mean that Jeton has the payload already, or has ended it. */
-const DECIDED: readonly Refusal["code"][] = ["ALREADY_EXISTS", "ALREADY", "REVOKED"];
+/** Refusals of a migration which mean that Jeton already has the payload, or has ended it. */
+const ALREADY_MIGRATED_CODES: readonly Refusal["code"][] = ["ALREADY_EXISTS", "ALREADY", "REVOKED"];
 
 /** The adapter that the provider calls to store, find, consume and revoke the objects of one model. */
 export class JetonAdapter {
   readonly #tenant: Tenant;
-  readonly #parts: Parts;
+  readonly #config: AdapterConfig;
   readonly #records: SealedRecords;
-  /** The refresh token that came of another one, for as long as that has a grace. */
+  /** Maps each spent refresh token to its successor during the grace period. */
   readonly #successors: SealedRecords;
   readonly #previous: PreviousAdapter | undefined;
 
   /** @internal */
-  constructor(tenant: Tenant, parts: Parts) {
-    const { model, prefix, secrets, previous } = parts;
+  constructor(tenant: Tenant, config: AdapterConfig) {
+    const { model, prefix, secrets, previous } = config;
     this.#tenant = tenant;
-    this.#parts = parts;
+    this.#config = config;
     this.#records = new SealedRecords(tenant, prefix + model, secrets);
     this.#successors = new SealedRecords(tenant, `${prefix}Successor`, secrets);
     this.#previous = previous?.(model);
   }
 
-  /** Stores a payload, in place of an earlier one, for so many seconds. Without them: for good. */
+  /**
+   * Creates or replaces a payload. It expires after `expiresIn` seconds, or never if that is omitted.
+   *
+   * @throws ProtocolError if the id was already used, or its grant has ended.
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async upsert(id: string, payload: Payload, expiresIn?: number): Promise<undefined> {
-    const { model, grants } = this.#parts;
+    const { model, grants } = this.#config;
     if (typeof expiresIn === "number" && expiresIn <= 0) {
       await this.destroy(id);
       return;
     }
-    const { grantId }: Known = SOURCES.has(model) ? payload : {};
-    const [text, storing] = [JSON.stringify(payload), this.#storing(payload, expiresIn)];
-    await write(model, () => Promise.all([this.#put(id, text, storing), grants.hint(grantId, id)]));
+    const { grantId }: PayloadFields = SOURCE_MODELS.has(model) ? payload : {};
+    const text = JSON.stringify(payload);
+    const writeOptions = this.#writeOptions(payload, expiresIn);
+    await write(model, () =>
+      Promise.all([this.#put(id, text, writeOptions), grants.hint(grantId, id)]),
+    );
   }
 
-  async #put(id: string, text: string, storing: Storing): Promise<void> {
-    const { model } = this.#parts;
+  async #put(id: string, text: string, writeOptions: WriteOptions): Promise<void> {
+    const { model } = this.#config;
     const request = model === "RefreshToken" ? requests.getStore() : undefined;
-    const answer =
+    const response =
       request?.consume === undefined
-        ? await this.#records.put(id, text, storing)
-        : await this.#exchange(request, id, this.#records.record(id, text, storing));
+        ? await this.#records.put(id, text, writeOptions)
+        : await this.#exchange(request, id, this.#records.record(id, text, writeOptions));
     // The grant was revoked after the code was consumed, for example because the code was used again. The client
     // gets a token that is already revoked, as if that had happened a moment later.
-    const code = answer?.outcome === "refused" ? answer.refusal.code : undefined;
-    const isBornDead = code === "REVOKED";
+    const code = response?.outcome === "refused" ? response.refusal.code : undefined;
+    const isRevoked = code === "REVOKED";
     // A session that this request had read was ended meanwhile, and must not come back.
-    const isEnded = isBornDead && storing.authenticatedAt !== undefined;
+    const isEnded = isRevoked && writeOptions.authenticatedAt !== undefined;
     const isLoggedOut = code === "ALREADY" && model === "Session";
-    const isHarmless = isEnded || isLoggedOut || (isBornDead && storing.madeFrom !== undefined);
+    const isHarmless = isEnded || isLoggedOut || (isRevoked && writeOptions.madeFrom !== undefined);
     if (isEnded) {
-      // It may still be there: if its user has to authenticate anew, for example.
+      // The record may still exist, for example if its user only has to reauthenticate.
       await this.#records.delete(id);
     }
-    if (answer?.outcome === "refused" && !isHarmless) {
-      throw this.#refusal(answer);
+    if (response?.outcome === "refused" && !isHarmless) {
+      throw this.#refusal(response);
     }
   }
 
-  /** What is stored, with a truthy `consumed` if it was consumed. */
+  /**
+   * Returns the payload of an id, or `undefined`. A consumed payload has a truthy `consumed` field.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async find(id: string): Promise<Payload | undefined> {
-    const { model, grants } = this.#parts;
+    const { model, grants } = this.#config;
     const session = {};
     if (model === "Session") {
       sessions.enterWith(session);
@@ -146,15 +158,20 @@ export class JetonAdapter {
       return JSON.parse(grant) as Payload;
     }
     await requests.getStore()?.earlyWrites.get(model);
-    const reading = SOURCES.has(model) ? grants.readAhead(id) : undefined;
-    const read = (): Promise<Found | Refused> => this.#records.get(id, readOptions());
+    const reading = SOURCE_MODELS.has(model) ? grants.readAhead(id) : undefined;
+    const read = (): Promise<StoredValue | Refused> => this.#records.get(id, readOptions());
     const [stored] = await Promise.all([read(), reading]);
     const exchange = model === "RefreshToken" ? exchangeOf(id) : undefined;
-    const { found, payload } = await this.#orMoved(stored, read, (it) => it.find(id), id);
+    const { found, payload } = await this.#findOrMigrate(
+      stored,
+      read,
+      (previous) => previous.find(id),
+      id,
+    );
     if (found === undefined || payload === undefined) {
-      if (model === "Session" && LOGOUTS.has(currentRoute())) {
+      if (model === "Session" && LOGOUT_ROUTES.has(currentRoute())) {
         await this.#endHiddenSession(id);
-      } else if (TOKENS.has(model) && currentRoute() === "revocation") {
+      } else if (REVOCABLE_MODELS.has(model) && currentRoute() === "revocation") {
         // Nodes of release 0.3.0 never return a token that a suspension hides, but they delete it.
         await this.#records.delete(id);
       }
@@ -164,7 +181,7 @@ export class JetonAdapter {
     Object.assign(session, { origin: found.record.originPosition, accountId, loginTs });
     if (model === "Client" || found.record.expiresAt === undefined) {
       // A client may outlast the secret that it was stored with.
-      await this.#records.renew(id, found, this.#storing(payload, undefined));
+      await this.#records.renew(id, found, this.#writeOptions(payload, undefined));
     }
     if (exchange !== undefined) {
       exchange.presented = found;
@@ -173,60 +190,78 @@ export class JetonAdapter {
     return exchange?.successor === undefined ? payload : payloadOf(found, true);
   }
 
-  /** The session with this `uid`, which doesn't change when its id does. */
+  /**
+   * Returns the session with this `uid`, or `undefined`. The `uid` survives changes of the session's id.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async findByUid(uid: string): Promise<Payload | undefined> {
     return await this.#newest(uid, (previous) => previous.findByUid(uid));
   }
 
-  /** The device code that a person types the short code of. */
+  /**
+   * Returns the device code that belongs to a user code, or `undefined`.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async findByUserCode(userCode: string): Promise<Payload | undefined> {
     return await this.#newest(userCode, (previous) => previous.findByUserCode(userCode));
   }
 
   /**
-   * Marks it as consumed. One caller in the world may.
+   * Marks a code or token as consumed. Only one caller succeeds, across all processes.
    *
-   * @throws ProtocolError for all others: `invalid_grant`.
+   * @throws ProtocolError `invalid_grant` for all other callers, or `invalid_request_uri` for a pushed
+   * request.
    */
   async consume(id: string): Promise<undefined> {
     const source: Source = {};
-    if (SOURCES.has(this.#parts.model)) {
+    if (SOURCE_MODELS.has(this.#config.model)) {
       sources.enterWith(source);
     }
     const consume = async (): Promise<void> => {
-      const answer = await this.#records.consume(id);
-      if (answer.outcome === "refused") {
-        throw this.#refusal(answer);
+      const response = await this.#records.consume(id);
+      if (response.outcome === "refused") {
+        throw this.#refusal(response);
       }
-      source.record = answer.record;
-      source.grantId = (JSON.parse(answer.text) as Known).grantId;
+      source.record = response.record;
+      source.grantId = (JSON.parse(response.text) as PayloadFields).grantId;
     };
-    const exchange = this.#parts.model === "RefreshToken" ? exchangeOf(id) : undefined;
+    const exchange = this.#config.model === "RefreshToken" ? exchangeOf(id) : undefined;
     if (exchange?.presented === undefined) {
       await consume();
     } else {
       source.record = exchange.presented.record;
-      source.grantId = (payloadOf(exchange.presented) as Known | undefined)?.grantId;
+      source.grantId = (payloadOf(exchange.presented) as PayloadFields | undefined)?.grantId;
       exchange.consume = consume;
     }
   }
 
-  /** Removes it. That it was consumed is still known, and no slow request brings back a session. */
+  /**
+   * Deletes a payload. A consumed id stays consumed, and a slow request can't write a session back.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async destroy(id: string): Promise<undefined> {
     await this.#previous?.destroy(id);
-    const { model } = this.#parts;
+    const { model } = this.#config;
     await write(model, () => this.#records[model === "Session" ? "end" : "delete"](id));
   }
 
-  /** Ends all tokens and codes of a grant, of all models, including those that are being created. */
+  /**
+   * Revokes a grant's tokens and codes of all models, including those that are being created.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async revokeByGrantId(grantId: string): Promise<undefined> {
     if (sourceOf(grantId) !== undefined) {
-      // A request that ends a grant itself, and then makes something new on it, means that.
+      // If this request revokes the grant and then issues tokens for it, the new tokens are meant to be
+      // valid.
       sources.enterWith({});
     }
     await this.#previous?.revokeByGrantId(grantId);
     await Promise.allSettled([...(requests.getStore()?.earlyWrites.values() ?? [])]);
-    await this.#parts.grants.end(grantId);
+    await this.#config.grants.end(grantId);
   }
 
   /**
@@ -234,24 +269,24 @@ export class JetonAdapter {
    * first have to store its confirmation in the session.
    */
   async #endHiddenSession(id: string): Promise<void> {
-    const session: Known | undefined = payloadOf(await this.#records.findToEnd(id));
+    const session: PayloadFields | undefined = payloadOf(await this.#records.findToEnd(id));
     if (session === undefined) {
       return;
     }
     for (const { grantId, persistsLogout } of Object.values(session.authorizations ?? {})) {
       if (grantId !== undefined && persistsLogout !== true) {
-        await this.#parts.grants.end(grantId);
+        await this.#config.grants.end(grantId);
       }
     }
     await this.#records.end(id);
   }
 
-  async #newest(other: string, ask: Ask): Promise<Payload | undefined> {
-    const read = (): Promise<Found | Refused> => this.#records.newest(other, readOptions());
-    return (await this.#orMoved(await read(), read, ask)).payload;
+  async #newest(other: string, lookup: PreviousLookup): Promise<Payload | undefined> {
+    const read = (): Promise<StoredValue | Refused> => this.#records.newest(other, readOptions());
+    return (await this.#findOrMigrate(await read(), read, lookup)).payload;
   }
 
-  /** Stores the successor of a refresh token and consumes that, unless another request has done so. */
+  /** Atomically consumes a refresh token and stores its successor, unless another request was first. */
   async #exchange(
     exchange: ProviderRequest,
     id: string,
@@ -266,45 +301,51 @@ export class JetonAdapter {
     const { kind, key, version } = presented.record;
     const { roots = {}, madeFrom } = successor;
     // A grace of 0 is stored as 1 ms, and allows no retry.
-    const lifetimeMs = graceMs > 1 ? UNDELIVERED_MS : graceMs;
-    const note = this.#successors.record(old, id, { lifetimeMs, roots, madeFrom });
+    const lifetimeMs = graceMs > 1 ? UNDELIVERED_SUCCESSOR_TTL_MS : graceMs;
+    const successorLink = this.#successors.record(old, id, { lifetimeMs, roots, madeFrom });
     const done = await this.#tenant.transact({
       when: [when.recordVersion(kind, key, version)],
       steps: [
         step.consume({ kind, key, keepValue: true }),
         step.putRecord(successor),
-        step.putRecord(note),
+        step.putRecord(successorLink),
       ],
     });
     if (done.outcome === "done") {
-      this.#startGraceWithResponse(exchange, note);
+      this.#startGraceWithResponse(exchange, successorLink);
     } else if (done.outcome === "otherwise") {
       exchange.successor = await this.#successorOf(exchange, old);
       if (exchange.successor === undefined) {
         throw new ProtocolError("invalid_grant", "the refresh token has ended");
       }
     }
-    const answer = done.outcome === "stopped" ? done.answer : done;
-    return answer.outcome === "refused" ? answer : undefined;
+    const response = done.outcome === "stopped" ? done.answer : done;
+    return response.outcome === "refused" ? response : undefined;
   }
 
   /** Returns the successor of a spent refresh token, unless the token's grace is over. */
   async #successorOf(exchange: ProviderRequest, id: string): Promise<string | undefined> {
     // A suspension that begins after the token was read must not look like the end of its grace.
-    const note = acceptedOr(await this.#successors.get(id, { includeSuspended: true }), ...GONE);
-    if (note?.text === undefined || note.record.version !== UNDELIVERED_VERSION) {
-      return note?.text;
+    const successorLink = acceptedOr(
+      await this.#successors.get(id, { includeSuspended: true }),
+      ...GONE_CODES,
+    );
+    if (successorLink?.text === undefined || successorLink.record.version !== UNDELIVERED_VERSION) {
+      return successorLink?.text;
     }
     // The start of the grace may have been lost. A successor that was used has reached its client.
-    const isLate = Date.now() > note.record.createdAt.getTime() + exchange.graceMs;
-    if (isLate && (await this.#records.findToEnd(note.text))?.record.consumedAt !== undefined) {
+    const isLate = Date.now() > successorLink.record.createdAt.getTime() + exchange.graceMs;
+    if (
+      isLate &&
+      (await this.#records.findToEnd(successorLink.text))?.record.consumedAt !== undefined
+    ) {
       return undefined;
     }
-    this.#startGraceWithResponse(exchange, note.record);
-    return note.text;
+    this.#startGraceWithResponse(exchange, successorLink.record);
+    return successorLink.text;
   }
 
-  /** Lets the response shorten a successor's record to the grace. Only the first response does, and it doesn't wait. */
+  /** Arranges for the first response to shorten the successor record's lifetime to the grace, in the background. */
   #startGraceWithResponse(
     exchange: ProviderRequest,
     { kind, key }: Pick<NewRecord, "kind" | "key">,
@@ -318,70 +359,72 @@ export class JetonAdapter {
     };
   }
 
-  /** What was read here, or else what the previous storage has. Unless that was consumed, it moves here. */
-  async #orMoved(
-    stored: Found | Refused,
-    read: () => Promise<Found | Refused>,
-    ask: Ask,
+  /** Returns the stored payload, or falls back to the previous storage. An unconsumed payload is then migrated. */
+  async #findOrMigrate(
+    stored: StoredValue | Refused,
+    read: () => Promise<StoredValue | Refused>,
+    lookup: PreviousLookup,
     id?: string,
-  ): Promise<{ found?: Found | undefined; payload: Payload | undefined }> {
-    let found = acceptedOr(stored, ...GONE);
+  ): Promise<{ found?: StoredValue | undefined; payload: Payload | undefined }> {
+    let found = acceptedOr(stored, ...GONE_CODES);
     if (found === undefined && this.#previous !== undefined) {
-      const payload = await ask(this.#previous);
+      const payload = await lookup(this.#previous);
       if (payload?.["consumed"] !== undefined) {
         return { payload };
       }
       if (payload) {
-        await this.#move(id ?? String(payload["jti"]), payload, (stored as Refused).position);
+        await this.#migrate(id ?? String(payload["jti"]), payload, (stored as Refused).position);
       }
-      // Also if the previous storage has nothing: another request may have just moved it.
-      found = acceptedOr(await read(), ...GONE);
+      // Read again even after a miss in the previous storage: another request may have just migrated the
+      // payload.
+      found = acceptedOr(await read(), ...GONE_CODES);
     }
     return { found, payload: payloadOf(found) };
   }
 
-  /** Stores a payload of the previous storage, unless it was revoked since the position `missedAt`. */
-  async #move(id: string, payload: Payload, missedAt: bigint): Promise<void> {
-    const { exp }: Known = payload;
+  /** Migrates a payload from the previous storage, unless it was revoked after the position `missedAt`. */
+  async #migrate(id: string, payload: Payload, missedAt: bigint): Promise<void> {
+    const { exp }: PayloadFields = payload;
     const expiresIn = exp === undefined ? undefined : exp - Math.floor(Date.now() / 1_000);
     if (expiresIn !== undefined && expiresIn <= 0) {
       return;
     }
-    const storing = { ...this.#storing(payload, expiresIn), authenticatedAt: missedAt };
+    const writeOptions = { ...this.#writeOptions(payload, expiresIn), authenticatedAt: missedAt };
     const put = await this.#records.put(id, JSON.stringify(payload), {
-      ...storing,
+      ...writeOptions,
       when: "absent",
     });
-    const isDecided = put.outcome === "put" || DECIDED.includes(put.refusal.code);
-    // The former copy would return once this one has ended. Clients are settings, which stay where they are.
-    if (isDecided && this.#parts.model !== "Client") {
+    const isDecided = put.outcome === "put" || ALREADY_MIGRATED_CODES.includes(put.refusal.code);
+    // Delete the old copy, which would reappear once the new record ends. Clients are configuration, and
+    // stay.
+    if (isDecided && this.#config.model !== "Client") {
       await this.#previous?.destroy(id);
     }
   }
 
-  #storing(payload: Payload, expiresIn: number | undefined): Storing {
-    const { model, grants, namesSubjects } = this.#parts;
-    const { grantId, uid, userCode, accountId, clientId }: Known = payload;
-    const hangs = isText(grantId) && !OUTLIVE.has(model);
-    const named = namesSubjects === true && model !== "Client";
+  #writeOptions(payload: Payload, expiresIn: number | undefined): WriteOptions {
+    const { model, grants, namesSubjects } = this.#config;
+    const { grantId, uid, userCode, accountId, clientId }: PayloadFields = payload;
+    const belongsToGrant = isText(grantId) && !MODELS_OUTLIVING_GRANT.has(model);
+    const storesSubject = namesSubjects === true && model !== "Client";
     const roots = {
-      ...(hangs && { grant: grants.nameOf(grantId) }),
-      ...(named && accountId !== undefined && { subject: String(accountId) }),
-      ...(named && isText(clientId) && { client: clientId }),
+      ...(belongsToGrant && { grant: grants.nameOf(grantId) }),
+      ...(storesSubject && accountId !== undefined && { subject: String(accountId) }),
+      ...(storesSubject && isText(clientId) && { client: clientId }),
     };
     const isRooted = Object.keys(roots).length > 0;
     return {
       others: [model === "Session" ? uid : undefined, userCode].filter(isText),
       ...(isRooted && { roots }),
-      // Of the callers that present one proof at the same time, one is the first.
+      // Only one of the concurrent callers that present a proof may succeed.
       when: model === "ReplayDetection" ? "absent" : undefined,
-      madeFrom: hangs ? sourceOf(grantId) : undefined,
-      authenticatedAt: named && model === "Session" ? originOf(payload) : undefined,
+      madeFrom: belongsToGrant ? sourceOf(grantId) : undefined,
+      authenticatedAt: storesSubject && model === "Session" ? originOf(payload) : undefined,
       ...this.#lifetime(expiresIn, isRooted),
     };
   }
 
-  #lifetime(expiresIn: number | undefined, isRooted: boolean): Storing {
+  #lifetime(expiresIn: number | undefined, isRooted: boolean): WriteOptions {
     const ms = typeof expiresIn === "number" ? expiresIn * 1_000 : Infinity;
     if (ms <= LIFETIME_MAX_MS) {
       return { lifetimeMs: ms };
@@ -389,16 +432,16 @@ export class JetonAdapter {
     if (isRooted) {
       return { lifetimeMs: LIFETIME_MAX_MS };
     }
-    if (this.#parts.model === "Client") {
-      return { idleMs: this.#parts.unusedClientsEndAfterMs };
+    if (this.#config.model === "Client") {
+      return { idleMs: this.#config.unusedClientsEndAfterMs };
     }
-    // Longer than a record's maximum lifetime: it lasts while it is used.
+    // The TTL exceeds a record's maximum lifetime, so use an idle timeout instead.
     return Number.isFinite(ms) ? { idleMs: LIFETIME_MAX_MS } : {};
   }
 
   /** Returns the error that the client gets for a refusal, or an error about the configuration. */
   #refusal({ refusal }: Refused): Error {
-    const { model } = this.#parts;
+    const { model } = this.#config;
     const cause = new RefusedError(refusal);
     switch (refusal.code) {
       case "ALREADY":
@@ -406,9 +449,9 @@ export class JetonAdapter {
           ? new ProtocolError("invalid_request_uri", "the request was already used", cause)
           : new ProtocolError("invalid_grant", "grant request is invalid: already used", cause);
       case "ALREADY_EXISTS":
-        return new ProtocolError("invalid_request", "the proof was already shown", cause);
+        return new ProtocolError("invalid_request", "the proof was already used", cause);
       default:
-        return GONE.includes(refusal.code)
+        return GONE_CODES.includes(refusal.code)
           ? new ProtocolError("invalid_grant", "the grant has ended", cause)
           : cause;
     }
@@ -420,13 +463,13 @@ function currentRoute(): string | undefined {
   return requests.getStore()?.context.oidc?.route;
 }
 
-/** The revocation endpoint grants nothing, and must find what a suspension hides. */
+/** Returns the read options. Only the revocation endpoint, which grants nothing, sees suspended records. */
 function readOptions(): RecordReadOptions {
   return { includeSuspended: currentRoute() === "revocation" };
 }
 
-/** A payload, as the provider wants it. A session that has ended has a record, but no payload. */
-function payloadOf(found: Found | undefined, asIfUnused = false): Payload | undefined {
+/** Converts a record to the provider's payload. An ended session has a record, but no payload. */
+function payloadOf(found: StoredValue | undefined, asIfUnused = false): Payload | undefined {
   const consumedAt = asIfUnused ? undefined : found?.record.consumedAt;
   const payload = found?.text === undefined ? undefined : (JSON.parse(found.text) as Payload);
   return payload && consumedAt

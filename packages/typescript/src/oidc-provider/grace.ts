@@ -1,15 +1,15 @@
 /**
- * Refresh tokens that are presented twice: by two tabs of a browser, or by a phone that never received the answer.
+ * Handles refresh tokens that are presented twice: by two tabs of a browser, or by a phone that never received the response.
  *
  * The provider handles each of these requests by itself, from authenticating the client and its key to the new
- * access token. But a refresh token is exchanged once, and all get the same new one:
+ * access token. But a refresh token is exchanged once, and all requests get the same successor:
  *
  * ```text
  * find(old)      exchanged within its grace: the provider sees a fresh token, and its successor is remembered
  * consume(old)   waits for the successor
  * upsert(new)    in one step: old is consumed, new stored, and `new` sealed under `old`
  *                another request was faster: its successor counts, and this one is dropped
- * the answer     names the successor, and the first such answer starts the grace
+ * the response   contains the successor, and the first such response starts the grace
  * ```
  *
  * If the process ends before that step, nothing has changed; if it ends later, a retry gets the successor. So the
@@ -31,12 +31,12 @@ import { requests, type ProviderContext, type ProviderRequest } from "./request.
  *
  * @throws JetonError `INVALID_REQUEST` if the grace is not 0 to 1 h.
  */
-export function refreshGrace({ graceMs: given }: { readonly graceMs?: number | undefined } = {}): (
+export function refreshGrace({ graceMs: input }: { readonly graceMs?: number | undefined } = {}): (
   context: ProviderContext,
   next: () => Promise<unknown>,
 ) => Promise<void> {
-  checkResultMs(given, "graceMs");
-  const graceMs = Math.max(1, given ?? 30_000);
+  checkResultMs(input, "graceMs");
+  const graceMs = Math.max(1, input ?? 30_000);
   return async (context, next) => {
     const request: ProviderRequest = { context, graceMs, earlyWrites: new Map() };
     await requests.run(request, next);
@@ -62,7 +62,7 @@ export function refreshGrace({ graceMs: given }: { readonly graceMs?: number | u
   };
 }
 
-/** This request, if it presents this token for an exchange. */
+/** Returns the current request if it is a refresh with this token. */
 export function exchangeOf(token: string): ProviderRequest | undefined {
   const request = requests.getStore();
   const { grant_type: type, refresh_token: presented } = request?.context.oidc?.params ?? {};

@@ -15,8 +15,8 @@ export class Grants {
   readonly #tenant: Tenant;
   readonly #kind: string;
   readonly #peppers: readonly [Pepper, ...Pepper[]];
-  /** Those that will be ended when this turn of the event loop is over. */
-  readonly #next = new Map<string, Promise<void>>();
+  /** The revocations that are queued for the next microtask, by grant id. */
+  readonly #queuedRevocations = new Map<string, Promise<void>>();
 
   constructor(tenant: Tenant, kind: string, peppers: readonly [Pepper, ...Pepper[]]) {
     this.#tenant = tenant;
@@ -24,12 +24,12 @@ export class Grants {
     this.#peppers = peppers;
   }
 
-  /** What the cluster calls a grant: not its id. */
+  /** Returns the keyed digest that identifies a grant in the cluster, which never sees the grant's id. */
   nameOf(grantId: string, pepper: Pepper = this.#peppers[0]): string {
     return Buffer.from(pepper.digest(`grant:${grantId}`).expose()).toString("base64url");
   }
 
-  /** Makes a token the hint of its grant. A grant that has ended refuses that, which is no error. */
+  /** Sets a token as the index key of its grant. A refusal, as for an ended grant, is ignored. */
   async hint(grantId: string | undefined, token: string): Promise<void> {
     if (grantId !== undefined && openRequest() !== undefined) {
       const [pepper] = this.#peppers;
@@ -38,7 +38,7 @@ export class Grants {
     }
   }
 
-  /** Reads the grant that has this hint, if this request is for the token endpoint. */
+  /** Prefetches a token's grant, if the current request is for the token endpoint. */
   async readAhead(token: string): Promise<void> {
     const request = openRequest();
     if (request?.context.oidc?.route === "token") {
@@ -47,9 +47,10 @@ export class Grants {
     }
   }
 
-  /** Returns once what this request has read ahead, if it is this grant: no other id opens it. */
+  /** Returns and clears the prefetched grant. Returns `undefined` for another grant, whose id can't decrypt it. */
   take(grantId: string): string | undefined {
-    const [request, [pepper]] = [openRequest(), this.#peppers];
+    const request = openRequest();
+    const [pepper] = this.#peppers;
     if (request?.grant === undefined) {
       return undefined;
     }
@@ -64,15 +65,15 @@ export class Grants {
    * calls share one revocation.
    */
   async end(grantId: string): Promise<void> {
-    const ending = this.#next.get(grantId) ?? this.#begin(grantId);
-    this.#next.set(grantId, ending);
+    const ending = this.#queuedRevocations.get(grantId) ?? this.#revoke(grantId);
+    this.#queuedRevocations.set(grantId, ending);
     await ending;
   }
 
-  async #begin(grantId: string): Promise<void> {
+  async #revoke(grantId: string): Promise<void> {
     await Promise.resolve();
-    // A call that comes from here on must also end what was made since.
-    this.#next.delete(grantId);
+    // A later call needs a new revocation, which also covers tokens created in the meantime.
+    this.#queuedRevocations.delete(grantId);
     for (const pepper of this.#peppers) {
       const grant = this.nameOf(grantId, pepper);
       accepted(await this.#tenant.revocations.revoke({ where: { grant } }));

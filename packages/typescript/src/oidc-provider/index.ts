@@ -1,5 +1,5 @@
 /**
- * Storage for `oidc-provider` (node-oidc-provider): everything that it keeps, in a cluster of Jeton.
+ * Stores all data of `oidc-provider` (node-oidc-provider) in Jeton.
  *
  * ```ts
  * new Provider(issuer, { adapter: jetonAdapter(client.tenant("default").strict(), { secret }), ... });
@@ -18,23 +18,26 @@ export { refreshGrace } from "./grace.js";
 export type { ProviderContext } from "./request.js";
 export { ProtocolError } from "./protocol-error.js";
 
-/** How the adapter keeps things. */
+/** Options for {@link jetonAdapter}. */
 export interface AdapterOptions extends SecretOptions {
-  /** What the kinds of the records begin with, where several issuers share a tenant. Default `"oidc:"`. */
+  /** The prefix of the record kinds. Set it if several issuers share a tenant. Default `"oidc:"`. */
   readonly prefix?: string | undefined;
   /**
    * Stores the account's name with its tokens, sessions and grants, so that `revocations` of this subject end them.
    * Default: false.
    */
   readonly namesSubjects?: boolean | undefined;
-  /** Clients that registered themselves end when they were not used for so long. Default: never. */
+  /** The idle timeout of dynamically registered clients. Default: none. */
   readonly unusedClientsEndAfterMs?: number | undefined;
-  /** The adapter that the provider had before: what isn't here yet is looked for there, and moves over. */
+  /**
+   * The adapter to migrate from. A payload that isn't in Jeton yet is read from this adapter, and then
+   * migrates.
+   */
   readonly previous?: ((model: string) => PreviousAdapter) | undefined;
 }
 
 /**
- * The option `adapter` of a provider: makes the storage of each model.
+ * Creates the provider's `adapter` option: a factory that returns the storage of each model.
  *
  * @throws JetonError `INVALID_REQUEST` if there is no secret, or it is too short.
  */

@@ -1,15 +1,16 @@
 /**
- * What the adapter knows of one request under the middleware `refreshGrace`. Nothing of it outlasts the request.
+ * Per-request state of the adapter, provided by the `refreshGrace` middleware.
  *
- * The provider makes its calls one after the other. An *early* write returns before it is acknowledged, and so travels
- * with the next call. Later calls for its model, the next write that is not early, and the response all wait for it.
+ * The provider makes its calls sequentially. An *early* write returns before it is acknowledged, so it is
+ * pipelined with the next call. Later calls for its model, the next ordinary write, and the response all wait
+ * for it.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
-import type { Found } from "../storage/sealed-records.js";
+import type { StoredValue } from "../storage/sealed-records.js";
 
-/** What the middleware needs of a request: Koa's context, and what the provider adds to it. */
+/** The parts of the provider's Koa context that the middleware uses. */
 export interface ProviderContext {
   body?: unknown;
   status?: number;
@@ -30,26 +31,26 @@ export interface ProviderRequest {
   /** The sealed grant that was read together with the token. Any write discards it. */
   grant?: Uint8Array | undefined;
   /** The refresh token that was presented, as it is stored. */
-  presented?: Found;
-  /** What all who present it get, if another request was first. */
+  presented?: StoredValue;
+  /** The successor to return, if another request exchanged the token first. */
   successor?: string | undefined;
   /** Starts the grace of the presented token. Set while no response has carried its successor. */
   startGrace?: () => void;
-  /** Consumes the token: set until its successor is stored, which does it, too. */
+  /** Consumes the presented token. Cleared when the successor is stored, because that also consumes the token. */
   consume?: (() => Promise<void>) | undefined;
 }
 
 export const requests = new AsyncLocalStorage<ProviderRequest>();
 
 /** The routes and grant types in which a write of a model is early. */
-const EARLY: Readonly<Record<string, readonly unknown[]>> = {
+const EARLY_WRITE_ROUTES: Readonly<Record<string, readonly unknown[]>> = {
   Interaction: ["resume"],
   AuthorizationCode: ["authorization", "resume"],
   AccessToken: ["authorization_code"],
   RefreshToken: ["refresh_token"],
 };
 
-/** This request, until it has a response. */
+/** Returns the current request, or `undefined` once it has a response body. */
 export function openRequest(): ProviderRequest | undefined {
   const request = requests.getStore();
   return request?.context.body === undefined ? request : undefined;
@@ -62,7 +63,7 @@ export async function write(model: string, send: () => Promise<unknown>): Promis
   request.grant = undefined;
   const sent = early.get(model)?.then(send) ?? send();
   const { route, params } = openRequest()?.context.oidc ?? {};
-  if (EARLY[model]?.includes(route === "token" ? params?.["grant_type"] : route)) {
+  if (EARLY_WRITE_ROUTES[model]?.includes(route === "token" ? params?.["grant_type"] : route)) {
     early.set(model, sent);
     sent.catch(() => undefined);
     return;

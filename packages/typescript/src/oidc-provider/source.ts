@@ -18,7 +18,7 @@ export interface Source {
 
 /** The session that a request has read. */
 interface SeenSession {
-  /** Since when it has been the session of this login; missing until the cluster has answered. */
+  /** The session's origin position. Unset until the read completes. */
   origin?: bigint;
   accountId?: unknown;
   loginTs?: unknown;
@@ -28,15 +28,15 @@ interface SeenSession {
 export const sources = new AsyncLocalStorage<Source>();
 export const sessions = new AsyncLocalStorage<SeenSession>();
 
-/** Since when a session has been the login that this request has read. */
+/** Returns the origin position of the session that this request read, if `session` is still the same login. */
 export function originOf(session: Record<string, unknown>): bigint | undefined {
   const read = sessions.getStore();
   const isSame = read?.accountId === session["accountId"] && read?.loginTs === session["loginTs"];
-  // Requests of one connection may share this context: nobody's session is the same as another one.
+  // Requests on one connection may share this context, so anonymous sessions never count as the same login.
   return isSame && session["accountId"] !== undefined ? read?.origin : undefined;
 }
 
-/** What this request has consumed last, if it was of this grant. */
+/** Returns the record that this request consumed last, if it belongs to the grant. */
 export function sourceOf(grantId: string): RecordKey | undefined {
   const source = sources.getStore();
   return source?.grantId === grantId ? source.record : undefined;

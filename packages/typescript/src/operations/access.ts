@@ -1,9 +1,9 @@
 /**
- * Checks and revokes access tokens. The cluster doesn't store them, but judges them by their claims: see
+ * Checks and revokes access tokens. The cluster doesn't store them, but evaluates their claims: see
  * `docs/reference/access.md`.
  */
 
-import { isMissing, listed, UNIX_MS_MIN, usable } from "../arguments.js";
+import { isMissing, requireArray, UNIX_MS_MIN, validated } from "../arguments.js";
 import { malformed } from "../error.js";
 import {
   AccessDenied_Basis as WireBasis,
@@ -12,103 +12,127 @@ import {
 } from "../generated/jeton/v1/access.js";
 import { causeOf, refused, type Refused, type RevocationCause } from "../refusal.js";
 import { familyBytes, NO_BYTES, unixMs } from "../values.js";
-import { revoked, type Revoked } from "./families.js";
+import { decodeRevocationResult, type Revoked } from "./families.js";
 import { Operations } from "./operations.js";
-import { decided, readAt, type ChangeOptions, type ReadAt, type ReadOptions } from "./step.js";
+import {
+  decodeOutcome,
+  readAt,
+  type ChangeOptions,
+  type ReadAt,
+  type ReadOptions,
+} from "./step.js";
 
 /**
- * The claims of an access token. Missing ones match no revocation: give all that the token has. A view needs each,
- * and is exact only with the position.
+ * The claims of an access token. Pass all claims that the token has: an omitted claim matches no revocation.
+ * A view's result is exact only with `position`.
  */
 export interface AccessClaims {
-  /** `jti`. It is compared together with the client, which must be given, too. */
+  /** The token's id (`jti`). Requires `client`, because ids are compared per client. */
   readonly jti?: string | undefined;
-  /** `sub`. */
+  /** The user (`sub`). */
   readonly subject?: string | undefined;
-  /** `client_id`. */
+  /** The OAuth client (`client_id`). */
   readonly client?: string | undefined;
-  /** The device that it was issued to. */
+  /** The device that the token was issued to. */
   readonly device?: string | undefined;
-  /** `sid`: the session that it was issued in. */
+  /** The session that the token was issued in (`sid`). */
   readonly session?: string | undefined;
-  /** The family of refresh tokens that it was issued with. */
+  /** The refresh token family that the access token belongs to. */
   readonly familyId?: string | undefined;
-  /** `jpos`: the position of the answer that it was made from. */
+  /** The log position of the login or refresh that produced the token (`jpos`). */
   readonly position?: bigint | undefined;
-  /** `iat`. */
+  /** The issue time (`iat`). */
   readonly issuedAt?: Date | undefined;
 }
 
-/** Which claim a token was judged by. All but `IAT` are exact. */
+/** The check that denied a token. All checks except `IAT` are exact. */
 export type Basis = keyof typeof WireBasis;
 
 /** A token that must not be used. */
 export interface AccessDenied {
   readonly verdict: "denied";
+  /** The check that denied the token. */
   readonly basis: Basis;
+  /** The type of the revocation. */
   readonly cause: RevocationCause;
   /** Position of the revocation. */
   readonly position: bigint;
+  /** The time of the revocation. */
   readonly at: Date;
 }
 
-/** Whether a token may be used. Its signature and expiry are the caller's to check. */
+/** Whether a token is revoked. The caller must verify its signature and expiry. */
 export type Access = { readonly verdict: "active" } | AccessDenied;
 
 /** Checks, tracks and revokes access tokens by their claims. */
 export class AccessTokens extends Operations {
-  /** Judges 1 to 256 tokens: one answer for each, in their order. */
+  /**
+   * Checks 1 to 256 tokens for revocation. Returns one verdict for each token, in order, or a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async check(
     tokens: readonly AccessClaims[],
     options: ReadOptions = {},
   ): Promise<({ outcome: "checked"; answers: readonly Access[] } & ReadAt) | Refused> {
-    const given = listed(tokens, "tokens").map((it) => usable(it, "claims"));
-    const request = { tokens: given.map(claimsOf) };
+    const input = requireArray(tokens, "tokens").map((token) => validated(token, "claims"));
+    const request = { tokens: input.map(claimsOf) };
     const { read, answers, refusal } = await this.scope.read("checkAccess", request, options);
     const at = readAt(read);
     if (refusal !== undefined) {
       return refused(refusal, at.position);
     }
     if (answers.length !== tokens.length) {
-      throw malformed("not every token was judged");
+      throw malformed("the number of verdicts differs from the number of tokens");
     }
     return { outcome: "checked", answers: answers.map(accessOf), ...at };
   }
 
   /**
-   * Gives an access token that is about to be issued a place in a status list. Put `uri` and `idx` into its claim
-   * `status.status_list`.
+   * Allocates a status list entry for an access token that is about to be issued.
+   *
+   * @returns `uri` and `idx` for the token's claim `status.status_list`, or a refusal.
+   * @throws JetonError if an argument is invalid or the call fails.
    */
   async track(
     token: AccessClaims & {
-      /** Its `exp`. Default: as late as the tenant allows. */
+      /** The token's expiry (`exp`). Default: the latest that the tenant allows. */
       readonly expiresAt?: Date | undefined;
     },
     options?: ChangeOptions,
   ): Promise<{ outcome: "tracked"; uri: string; idx: number; position: bigint } | Refused> {
-    const { expiresAt } = usable(token, "tracked");
+    const { expiresAt } = validated(token, "tracked");
     const request = { claims: claimsOf(token), expiresAtUnixMs: unixMs(expiresAt, "expiresAt") };
     const response = await this.scope.send("trackAccessToken", request, options);
-    return decided(response, (place, position) => ({ outcome: "tracked", ...place, position }));
+    return decodeOutcome(response, (entry, position) => ({
+      outcome: "tracked",
+      ...entry,
+      position,
+    }));
   }
 
   /**
-   * Revokes one access token by its `jti` (RFC 7009), until it has expired. Another client's token of
-   * that name is not hit. `unknown`: it has expired already.
+   * Revokes one client's access token by its `jti` (RFC 7009), until the token expires.
+   *
+   * @returns The outcome, which is `unknown` if the token has already expired, or a refusal.
+   * @throws JetonError if an argument is invalid or the call fails.
    */
   async revoke(
     token: {
       readonly jti: string;
       readonly client: string;
-      /** Its `exp`. By default, and for a time before 2001: as late as the tenant allows. */
+      /** The token's expiry (`exp`). If omitted or before 2001: the latest that the tenant allows. */
       readonly expiresAt?: Date | undefined;
     },
     options?: ChangeOptions,
   ): Promise<Revoked | Refused> {
-    const expiry = unixMs(usable(token, "accessToken").expiresAt, "expiresAt") ?? 0n;
+    const expiry = unixMs(validated(token, "accessToken").expiresAt, "expiresAt") ?? 0n;
     const expiresAtUnixMs = expiry < UNIX_MS_MIN ? undefined : expiry;
     const request = { jti: token.jti, client: token.client, expiresAtUnixMs };
-    return decided(await this.scope.send("revokeAccessToken", request, options), revoked);
+    return decodeOutcome(
+      await this.scope.send("revokeAccessToken", request, options),
+      decodeRevocationResult,
+    );
   }
 }
 

@@ -1,43 +1,45 @@
-/** What is shown for a record that is consumed once. */
+/** The arguments for consuming a one-time record. */
 
-import { entriesOf, usable } from "../arguments.js";
+import { entriesOf, validated } from "../arguments.js";
 import type { Consumption as WireConsumption, Precondition } from "../generated/jeton/v1/types.js";
 import { digestOf, type Key } from "../tokens/digest.js";
 import { NO_BYTES } from "../values.js";
 
-/** Names, and what has to be shown for each: digests of it reach the cluster. */
+/** Named values that a caller must present to consume a record. The cluster receives only their digests. */
 export type Preconditions = Readonly<Record<string, Key>>;
 
-/** A record to be consumed: a code, for example. */
+/** Identifies a record to consume, such as an authorization code. */
 export interface Consumption {
+  /** The record kind. */
   readonly kind: string;
+  /** The record's key. */
   readonly key: Key;
-  /** Exactly the record's preconditions: at most 8. */
+  /** The presented values, which must match the record's preconditions exactly: at most 8. */
   readonly preconditions?: Preconditions | undefined;
-  /** The session or address whose misses are counted, in kinds that do so. */
+  /** The session or address that failed attempts are counted against, in kinds that limit guesses. */
   readonly guesser?: Key | undefined;
   /**
    * If the record was consumed before, revokes what was made from it in the same command: its family, and
    * everything of its grant.
    */
   readonly revokeOnReplay?: boolean | undefined;
-  /** Later reads still show the value, and `consumedAt`. Default: it is erased. */
+  /** Whether later reads still return the value, along with `consumedAt`. By default, the value is erased. */
   readonly keepValue?: boolean | undefined;
 }
 
-/** It as protobuf has it. */
-export function consumption(given: Consumption): WireConsumption {
+/** Converts a consumption to its protobuf message. */
+export function encodeConsumption(input: Consumption): WireConsumption {
   return {
-    kind: usable(given, "record").kind,
-    key: digestOf(given.key),
-    preconditions: preconditions(given.preconditions),
-    guesser: given.guesser === undefined ? NO_BYTES : digestOf(given.guesser),
-    revokeOnReplay: given.revokeOnReplay ?? false,
-    keepValue: given.keepValue ?? false,
+    kind: validated(input, "record").kind,
+    key: digestOf(input.key),
+    preconditions: encodePreconditions(input.preconditions),
+    guesser: input.guesser === undefined ? NO_BYTES : digestOf(input.guesser),
+    revokeOnReplay: input.revokeOnReplay ?? false,
+    keepValue: input.keepValue ?? false,
   };
 }
 
-/** Preconditions as protobuf has them. */
-export function preconditions(given: Preconditions | undefined): Precondition[] {
-  return entriesOf(given ?? {}).map(([name, value]) => ({ name, digest: digestOf(value) }));
+/** Converts preconditions to protobuf messages. */
+export function encodePreconditions(input: Preconditions | undefined): Precondition[] {
+  return entriesOf(input ?? {}).map(([name, value]) => ({ name, digest: digestOf(value) }));
 }

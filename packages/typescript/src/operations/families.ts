@@ -1,13 +1,13 @@
-/** Families of refresh tokens: looking at them, changing them, ending them. */
+/** Operations on refresh token families. */
 
-import { fieldsOf, usable } from "../arguments.js";
+import { fieldsOf, validated } from "../arguments.js";
 import { malformed } from "../error.js";
 import { RevocationResult } from "../generated/jeton/v1/access.js";
 import type { FamilyFilter } from "../generated/jeton/v1/token.js";
 import type { Refused } from "../refusal.js";
 import { OpaqueToken } from "../tokens/opaque-token.js";
 import { RefreshToken } from "../tokens/refresh-token.js";
-import { familyBytes, mapOf, NO_BYTES, whole, type Attributes } from "../values.js";
+import { familyBytes, mapOf, NO_BYTES, toUnsigned, type Attributes } from "../values.js";
 import { familyOf, type Family } from "./family.js";
 import { Operations } from "./operations.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
@@ -21,46 +21,51 @@ import {
   type Step,
 } from "./step.js";
 
-/** Which families are meant: all that is named must match, and a subject, client, device, session or grant must be named. */
+/** A filter for families. All given fields must match. A subject, client, device, session or grant is required. */
 export interface WhichFamilies extends Omit<Roots, "familyId"> {
   /** Attributes with exactly these values. */
   readonly attributes?: Attributes | undefined;
-  /** Dead, expired and suspended ones too, as long as answers name their cause: 24 hours. */
+  /** Also includes revoked, expired and suspended families. Ended families are retained for 24 hours. */
   readonly includeDead?: boolean | undefined;
 }
 
-/** A change to a family. What is missing stays. */
+/** An update of a family. Omitted fields are unchanged. */
 export interface FamilyChange {
-  /** As it was read: if it has changed since, the answer is `VERSION_MISMATCH`. */
+  /** The expected version. If the family has another version, the update is refused with `VERSION_MISMATCH`. */
   readonly version: bigint;
-  /** Replace all of them. */
+  /** New attributes, which replace all existing attributes. */
   readonly attributes?: Attributes | undefined;
+  /** New application data: at most 64 KiB. */
   readonly payload?: Uint8Array | undefined;
+  /** The new grace period: at most 1 h. Turns `graceUntilUsed` off, unless that is set, too. */
   readonly graceMs?: number | undefined;
+  /** If `true`, grace lasts until the successor is used. `false` counts as omitted: to turn it off, set `graceMs`. */
   readonly graceUntilUsed?: boolean | undefined;
 }
 
-/** What a revocation did: all of it is success (RFC 7009 §2.2). */
+/** The result of a revocation. Every outcome counts as success (RFC 7009 §2.2). */
 export interface Revoked {
-  /**
-   * `revoked`: from `position` on. `already`: it was revoked or had expired before. `unknown`: it doesn't exist.
-   */
+  /** `revoked`: effective from `position`. `already`: previously revoked or expired. `unknown`: not found. */
   readonly outcome: "revoked" | "already" | "unknown";
+  /** The log position at which the operation took effect. */
   readonly position: bigint;
 }
 
-/** Changes a family, if it is still at the version that was read. */
+/** Returns a step that updates a family if its version matches. */
 export function updateFamily(
   familyId: string,
   change: FamilyChange,
 ): Step<{ outcome: "updated"; version: bigint; position: bigint } | Refused, "updateFamily"> {
-  const { version, attributes, payload, graceMs, graceUntilUsed } = usable(change, "familyChange");
+  const { version, attributes, payload, graceMs, graceUntilUsed } = validated(
+    change,
+    "familyChange",
+  );
   const request = {
     familyId: familyBytes(familyId),
     version,
     attributes: attributes && { values: mapOf(attributes) },
     payload,
-    graceMs: whole(graceMs, "graceMs"),
+    graceMs: toUnsigned(graceMs, "graceMs"),
     graceUntilUsed: graceUntilUsed ?? false,
   };
   return stepOf("updateFamily", request, ({ version, position }) => {
@@ -68,26 +73,37 @@ export function updateFamily(
   });
 }
 
-/** Revokes one family. Refusals contain the reason: at most 256 bytes. */
+/** Returns a step that revokes one family. Later refusals contain `reason` (at most 256 bytes). */
 export function revokeFamily(
   familyId: string,
   reason?: string,
 ): Step<Revoked | Refused, "revokeFamily"> {
-  return stepOf("revokeFamily", { familyId: familyBytes(familyId), reason: reason ?? "" }, revoked);
+  return stepOf(
+    "revokeFamily",
+    { familyId: familyBytes(familyId), reason: reason ?? "" },
+    decodeRevocationResult,
+  );
 }
 
-/** What a revocation did, in this client's words. */
-export function revoked(result: RevocationResult | undefined, position: bigint): Revoked {
+/** Converts a revocation result from protobuf. */
+export function decodeRevocationResult(
+  result: RevocationResult | undefined,
+  position: bigint,
+): Revoked {
   const outcome = RevocationResult[result ?? RevocationResult.UNSPECIFIED];
   if (outcome !== "REVOKED" && outcome !== "ALREADY" && outcome !== "UNKNOWN") {
-    throw malformed("a revocation does not say what it did");
+    throw malformed("a revocation has no result");
   }
   return { outcome: outcome.toLowerCase() as Lowercase<typeof outcome>, position };
 }
 
 /** Reads, lists, changes and revokes families of refresh tokens. */
 export class Families extends Operations {
-  /** Returns a family by its id or any of its tokens, also if it was revoked or has expired. */
+  /**
+   * Returns a family by its id or any of its tokens, even if it is revoked or expired, or a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async get(
     which: string | RefreshToken | OpaqueToken,
     options: ReadOptions = {},
@@ -102,8 +118,8 @@ export class Families extends Operations {
   }
 
   /**
-   * Families in the order of their creation. One that matches during the whole listing appears exactly
-   * once, others may. Payloads are left out.
+   * Iterates over matching families in creation order, without payloads. A family that matches throughout the
+   * iteration appears exactly once. Other families may or may not appear.
    *
    * @throws RefusedError if there is no such tenant.
    */
@@ -111,18 +127,26 @@ export class Families extends Operations {
     return pages(async (pageToken) => await this.page(which, { ...fieldsOf(options), pageToken }));
   }
 
-  /** One page of {@link Families.list}. */
+  /**
+   * Returns one page of {@link Families.list}, or a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async page(
     which: WhichFamilies,
     options: ReadOptions & PageOptions = {},
   ): Promise<Page<Family> | Refused> {
     const request = { filter: this.#filter(which) };
-    return await this.scope.page("listFamilies", request, options, (it) =>
-      it.families.map(familyOf),
+    return await this.scope.page("listFamilies", request, options, (page) =>
+      page.families.map(familyOf),
     );
   }
 
-  /** How many match: exact up to 10,000, unless `atLeast`. */
+  /**
+   * Counts matching families, up to 10,000. If the result has `atLeast` set, the count is a lower bound.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async count(
     which: WhichFamilies,
     options: ReadOptions = {},
@@ -133,7 +157,11 @@ export class Families extends Operations {
     });
   }
 
-  /** Changes a family, if it is still at the version that was read. */
+  /**
+   * Updates a family. Returns its new version, or a refusal such as `VERSION_MISMATCH`.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async update(
     familyId: string,
     change: FamilyChange,
@@ -142,13 +170,17 @@ export class Families extends Operations {
     return await this.scope.change(updateFamily(familyId, change), options);
   }
 
-  /** Revokes one family: see {@link revokeFamily}. */
+  /**
+   * Revokes one family, and returns the outcome. Later refusals contain `options.reason`.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async revoke(familyId: string, options: ReasonOptions = {}): Promise<Revoked | Refused> {
     return await this.scope.change(revokeFamily(familyId, options.reason), options);
   }
 
   #filter(which: WhichFamilies): FamilyFilter {
-    this.scope.narrowing(usable(which, "filter"));
+    this.scope.checkCriteria(validated(which, "filter"));
     return {
       subject: which.subject ?? "",
       client: which.client ?? "",

@@ -1,6 +1,6 @@
-/** The fields of a family of refresh tokens: as it is created, and as it is shown. */
+/** The types of refresh token families, and their protobuf conversions. */
 
-import { usable } from "../arguments.js";
+import { validated } from "../arguments.js";
 import {
   CreateFamilyRequest,
   FamilyCap_Policy as Policy,
@@ -9,10 +9,18 @@ import {
 } from "../generated/jeton/v1/token.js";
 import type { Binding as WireBinding } from "../generated/jeton/v1/types.js";
 import { refusalOf, type Refusal } from "../refusal.js";
-import { familyBytes, hex, hexOf, mapOf, NO_BYTES, whole, type Attributes } from "../values.js";
-import { consumption, type Consumption } from "./consumption.js";
+import {
+  familyBytes,
+  hex,
+  hexOf,
+  mapOf,
+  NO_BYTES,
+  toUnsigned,
+  type Attributes,
+} from "../values.js";
+import { encodeConsumption, type Consumption } from "./consumption.js";
 
-/** Keys that a token is bound to, or that a client has proved. */
+/** The keys that a token is bound to, or that a client has proved possession of. */
 export interface Binding {
   /** Thumbprint of a DPoP key, base64url (RFC 9449 §6.1). */
   readonly jkt?: string | undefined;
@@ -22,122 +30,149 @@ export interface Binding {
 
 /** The maximum number of active families, enforced by the creating command. */
 export interface FamilyCap {
-  /** The new one included: 1 to 256. */
+  /** The limit, including the new family: 1 to 256. */
   readonly max: number;
-  /** Which are counted: all of the subject, or those that the client holds. */
+  /** Whether the limit applies per subject, or per subject and client. */
   readonly of: "subject" | "subject and client";
-  /** What happens when one more would be one too many. */
+  /** The action to take when a new family would exceed the limit. */
   readonly beyond: "evict oldest" | "refuse";
 }
 
-/** A family of refresh tokens to be made. */
+/** The properties of a new refresh token family. */
 export interface NewFamily {
-  /** Whose authorization it is (`sub`). */
+  /** The user who granted the authorization (`sub`). */
   readonly subject: string;
-  /** The client that it is given to. */
+  /** The OAuth client that receives the tokens. */
   readonly client: string;
+  /** The device's id. */
   readonly device?: string | undefined;
+  /** The keys that the family's tokens are bound to. */
   readonly binding?: Binding | undefined;
-  /** Where the request came from. */
+  /** The IP address of the login request. */
   readonly ip?: string | undefined;
-  /** At most 16, names of at most 64 and values of at most 256 bytes. */
+  /** Up to 16 custom attributes, with names of at most 64 bytes and values of at most 256 bytes. */
   readonly attributes?: Attributes | undefined;
-  /** At most 64 KiB of your own: the store doesn't look into them. */
+  /** Application data that the cluster doesn't interpret: at most 64 KiB. */
   readonly payload?: Uint8Array | undefined;
   /** The absolute lifetime: at most 400 days. Default: the tenant's maximum. */
   readonly lifetimeMs?: number | undefined;
-  /** When it ends if it isn't rotated. Default: the tenant's. */
+  /** The idle timeout: the family expires if it isn't refreshed for this long. Default: the tenant's setting. */
   readonly idleMs?: number | undefined;
-  /** How long a spent token is answered with its successor: at most 1 h. Default: the tenant's. */
+  /**
+   * The grace period, in which a spent token still returns its successor: at most 1 h. Default: the tenant's
+   * setting.
+   */
   readonly graceMs?: number | undefined;
-  /** The direct predecessor is answered until its successor is first used, however late that is. */
+  /**
+   * If `true`, a spent token's grace also lasts until its successor is first used.
+   *
+   * `false` is equivalent to omitting the option, so the tenant's default `grace_until_used` still applies.
+   * To override that default with a fixed grace, set `graceMs`.
+   */
   readonly graceUntilUsed?: boolean | undefined;
-  /** Position read when the user's credentials were checked: revocations since then apply. */
+  /** The result of `tenant.position()` from before the user's credentials were checked. Later revocations apply. */
   readonly authenticatedAt?: bigint | undefined;
+  /** Limits the number of the subject's active families. */
   readonly cap?: FamilyCap | undefined;
-  /** The session that it is bound to: it ends with it at the latest. */
+  /** The session to bind the family to. Ending the session revokes the family. */
   readonly session?: string | undefined;
-  /** The code that it is made from: consumed in the same command, or no family is made. */
+  /** An authorization code to consume atomically. If the code can't be consumed, no family is created. */
   readonly code?: Consumption | undefined;
   /**
-   * The grant that it belongs to: `revocations.revoke({ where: { grant } })` ends it. A grant has at most 1,000
+   * The family's grant, which `revocations.revoke({ where: { grant } })` revokes. A grant has at most 1,000
    * families. Default: the code's grant.
    */
   readonly grant?: string | undefined;
-  /** The family whose token is exchanged (RFC 8693). The new family ends with it at the latest. */
+  /** The parent family in a token exchange (RFC 8693). The new family can't outlive its parent. */
   readonly parentFamilyId?: string | undefined;
-  /** 32 hexadecimal digits that were never used. Default: drawn. */
+  /** An unused family id of 32 hexadecimal digits. Default: random. */
   readonly familyId?: string | undefined;
 }
 
-/** A family as it may be shown: never a secret, digest or seal. */
+/** The state of a family. It contains no secrets, digests or seals. */
 export interface Family {
+  /** The family's id, in hexadecimal. */
   readonly familyId: string;
+  /** The user (`sub`). */
   readonly subject: string;
+  /** The OAuth client's id. */
   readonly client: string;
+  /** The device's id. */
   readonly device: string | undefined;
+  /** The session id (`sid`). */
   readonly session: string | undefined;
+  /** The keys that the family's tokens are bound to. */
   readonly binding: Binding | undefined;
-  /** Address last seen. */
+  /** The IP address that was last seen. */
   readonly ip: string | undefined;
+  /** The application-defined attributes. */
   readonly attributes: Attributes;
-  /** Left out of listings. */
+  /** The application's data. Empty in listings. */
   readonly payload: Uint8Array;
-  /** For {@link Families.update}. */
+  /** The version to pass to {@link Families.update}. */
   readonly version: bigint;
-  /** Of its newest token. */
+  /** The generation of the newest token. */
   readonly generation: bigint;
+  /** The log position of the creation. */
   readonly createdPosition: bigint;
+  /** The creation time. */
   readonly createdAt: Date;
-  /** What revocations are compared with. */
+  /** The position that revocations are compared with: later revocations apply to the family. */
   readonly originPosition: bigint;
+  /** The position at which the user's credentials were checked, if known. */
   readonly authenticatedAt: bigint | undefined;
+  /** When the newest token was issued. */
   readonly rotatedAt: Date;
+  /** The absolute expiry. */
   readonly expiresAt: Date;
+  /** When the idle timeout expires without further use. */
   readonly idleExpiresAt: Date;
+  /** The grace period, in which a spent token still returns its successor. */
   readonly graceMs: number;
+  /** Whether the grace also lasts until the successor is first used. */
   readonly graceUntilUsed: boolean;
+  /** Whether the family uses opaque tokens. */
   readonly opaque: boolean;
-  /** The grant that it belongs to. */
+  /** The grant that the family belongs to. */
   readonly grant: string | undefined;
-  /** The family that its token was exchanged for. */
+  /** The family whose token was exchanged to create this family (RFC 8693). */
   readonly parentFamilyId: string | undefined;
-  /** Why it was revoked or has expired. Missing while it is active. */
+  /** Why the family is inactive, or `undefined` while it is active. */
   readonly dead: Refusal | undefined;
 }
 
-/** The request that creates a family, by default with the id `drawn`. What is not named keeps protobuf's default. */
-export function creation(
+/** Builds the request that creates a family. The generated id is used unless `family` has an id. */
+export function createFamilyRequest(
   family: NewFamily,
-  drawn: Uint8Array,
+  generatedId: Uint8Array,
   secretDigest: Uint8Array,
   opaque: boolean,
 ): CreateFamilyRequest {
-  const { familyId, cap } = usable(family, "family");
+  const { familyId, cap } = validated(family, "family");
   return {
     ...CreateFamilyRequest.decode(NO_BYTES),
-    familyId: familyId === undefined ? drawn : familyBytes(familyId),
+    familyId: familyId === undefined ? generatedId : familyBytes(familyId),
     secretDigest,
     subject: family.subject,
     client: family.client,
     device: family.device ?? "",
-    binding: binding(family.binding),
+    binding: encodeBinding(family.binding),
     ip: family.ip ?? "",
     attributes: mapOf(family.attributes),
     payload: family.payload ?? NO_BYTES,
-    lifetimeMs: whole(family.lifetimeMs, "lifetimeMs"),
-    idleMs: whole(family.idleMs, "idleMs"),
-    graceMs: whole(family.graceMs, "graceMs"),
+    lifetimeMs: toUnsigned(family.lifetimeMs, "lifetimeMs"),
+    idleMs: toUnsigned(family.idleMs, "idleMs"),
+    graceMs: toUnsigned(family.graceMs, "graceMs"),
     graceUntilUsed: family.graceUntilUsed ?? false,
     authenticatedAtPosition: family.authenticatedAt,
     cap: cap && {
-      max: usable(cap, "cap").max,
+      max: validated(cap, "cap").max,
       scope: cap.of === "subject" ? CapScope.SUBJECT : CapScope.SUBJECT_CLIENT,
       policy: cap.beyond === "refuse" ? Policy.DENY : Policy.EVICT_OLDEST,
     },
     session: family.session ?? "",
     opaque,
-    code: family.code && consumption(family.code),
+    code: family.code && encodeConsumption(family.code),
     grant: family.grant ?? "",
     parentFamilyId:
       family.parentFamilyId === undefined
@@ -146,13 +181,13 @@ export function creation(
   };
 }
 
-/** Keys as protobuf has them; none if none are named. */
-export function binding(keys: Binding | undefined): WireBinding | undefined {
-  const { jkt = "", x5tS256 = "" } = usable(keys ?? {}, "binding");
+/** Converts a binding to protobuf. Returns `undefined` if it has no keys. */
+export function encodeBinding(keys: Binding | undefined): WireBinding | undefined {
+  const { jkt = "", x5tS256 = "" } = validated(keys ?? {}, "binding");
   return jkt === "" && x5tS256 === "" ? undefined : { jkt, x5tS256 };
 }
 
-/** A family in this client's words. */
+/** Converts a family from protobuf. */
 export function familyOf(wire: WireFamily): Family {
   const { jkt = "", x5tS256 = "" } = wire.binding ?? {};
   return {

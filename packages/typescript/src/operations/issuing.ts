@@ -1,91 +1,94 @@
-/** Creates families of refresh tokens, and what is known of a token that was issued. */
+/** The steps that create refresh token families, and their results. */
 
 import { malformed } from "../error.js";
 import type { CreateFamilyResponse, IssuedToken } from "../generated/jeton/v1/token.js";
 import type { Refused } from "../refusal.js";
-import { firstHalf } from "../tokens/digest.js";
+import { truncatedSha256 } from "../tokens/digest.js";
 import type { OpaqueToken } from "../tokens/opaque-token.js";
 import { RefreshToken, SECRET_BYTES } from "../tokens/refresh-token.js";
 import { FAMILY_BYTES, hex } from "../values.js";
-import { drawing, randomBytes } from "../random.js";
-import { creation, type NewFamily } from "./family.js";
-import { decided, type Step } from "./step.js";
+import { memoizeByRequestId, randomBytes } from "../random.js";
+import { createFamilyRequest, type NewFamily } from "./family.js";
+import { decodeOutcome, type Step } from "./step.js";
 
-/** A token that was issued, and what is known of it. */
+/** An issued token and its metadata. */
 export interface Issued<T = RefreshToken> {
-  /** The token. It is nowhere else: lose it, and it is lost. */
+  /** The token. The cluster stores only its digest, so you can't read the token later. */
   readonly token: T;
+  /** The family's id, in hexadecimal. */
   readonly familyId: string;
-  /** Its place in the chain: 0 for the first. */
+  /** The number of rotations before this token: 0 for the first. */
   readonly generation: bigint;
-  /** Where it was issued: for reads that must see it, and for the claim `jpos` of access tokens. */
+  /** The log position of the write. Use it for `atLeast` in reads, and for the `jpos` claim of access tokens. */
   readonly position: bigint;
-  /** The absolute end of the family. */
+  /** The absolute expiry of the family. */
   readonly expiresAt: Date;
-  /** When it ends if it isn't rotated before. */
+  /** When the family expires unless it is refreshed. */
   readonly idleExpiresAt: Date;
 }
 
-/** A family that was made, with its first token. */
+/** A new family and its first token. */
 export interface FamilyIssued<T = RefreshToken> extends Issued<T> {
   readonly outcome: "issued";
-  /** Families that the cap revoked to make room, oldest first. */
+  /** The families that were revoked to stay within the cap, oldest first. */
   readonly evictedFamilyIds: readonly string[];
-  /** The tenant keeps more rows of families than its soft quota. */
+  /** Whether the tenant's stored families exceed its soft quota. */
   readonly overSoftQuota: boolean;
 }
 
-/** Makes a family, and issues its first token. `drawn` is its secret, which tests give. */
+/** Returns a step that creates a family and issues its first token. Tests may pass a fixed secret. */
 export function issue(
   family: NewFamily,
-  drawn?: Uint8Array,
+  preset?: Uint8Array,
 ): Step<FamilyIssued | Refused, "createFamily"> {
-  const draw = drawing(() => ({
+  const generate = memoizeByRequestId(() => ({
     id: randomBytes(FAMILY_BYTES),
-    secret: drawn ?? randomBytes(SECRET_BYTES),
+    secret: preset ?? randomBytes(SECRET_BYTES),
   }));
   return {
     plan: (tenant, requestId) => {
-      const { id, secret } = draw(requestId);
-      const request = creation(family, id, firstHalf(secret), false);
+      const { id, secret } = generate(requestId);
+      const request = createFamilyRequest(family, id, truncatedSha256(secret), false);
       return {
         kind: "createFamily",
         request,
         roots: sessionOf(family),
         answer: (response) =>
-          created(response, (issued) => nativeToken(tenant, request.familyId, 0n, secret, issued)),
+          decodeCreateResponse(response, (issued) =>
+            nativeToken(tenant, request.familyId, 0n, secret, issued),
+          ),
       };
     },
   };
 }
 
-/** The same with opaque tokens: `first` is its first. `drawn` is its id, unless it names one. */
+/** Returns a step that creates a family with the opaque token `first`. The last argument is its default id. */
 export function issueOpaque(
   family: NewFamily,
   first: OpaqueToken,
-  drawn?: Uint8Array,
+  preset?: Uint8Array,
 ): Step<FamilyIssued<OpaqueToken> | Refused, "createFamily"> {
-  const draw = drawing(() => drawn ?? randomBytes(FAMILY_BYTES));
+  const generate = memoizeByRequestId(() => preset ?? randomBytes(FAMILY_BYTES));
   return {
     plan: (_, requestId) => ({
       kind: "createFamily",
-      request: creation(family, draw(requestId), first.digest(), true),
+      request: createFamilyRequest(family, generate(requestId), first.digest(), true),
       roots: sessionOf(family),
-      answer: (response) => created(response, () => first),
+      answer: (response) => decodeCreateResponse(response, () => first),
     }),
   };
 }
 
-/** A family whose session is named without a value would outlast the logout. */
+/** Flags a `session` field without a value, because the family would then survive the session's logout. */
 function sessionOf(family: NewFamily): object {
   return "session" in family && !family.session ? { session: undefined } : {};
 }
 
-function created<T>(
+function decodeCreateResponse<T>(
   response: CreateFamilyResponse,
   token: (issued: IssuedToken) => T,
 ): FamilyIssued<T> | Refused {
-  return decided(response, (issued) => ({
+  return decodeOutcome(response, (issued) => ({
     outcome: "issued",
     ...issuedOf(token(issued), issued, response.position),
     evictedFamilyIds: response.evictedFamilyIds.map(hex),
@@ -93,7 +96,7 @@ function created<T>(
   }));
 }
 
-/** Combines a token with the cluster's answer about it. */
+/** Combines a token with the cluster's response about it. */
 export function issuedOf<T>(token: T, issued: IssuedToken, position: bigint): Issued<T> {
   return {
     token,
@@ -105,7 +108,7 @@ export function issuedOf<T>(token: T, issued: IssuedToken, position: bigint): Is
   };
 }
 
-/** A secret, and what the cluster adds to it, as the token of this family and generation. */
+/** Assembles a native token from its secret and the cluster's key id and MAC. */
 export function nativeToken(
   tenant: string,
   family: Uint8Array,

@@ -1,8 +1,8 @@
-/** What the groups of a tenant's operations have in common. */
+/** The base class of the operation groups. */
 
 import type { Scope } from "./step.js";
 
-/** Some of a tenant's operations. */
+/** A group of related operations of one tenant. */
 export abstract class Operations {
   readonly #scope: Scope;
 

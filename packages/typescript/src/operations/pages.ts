@@ -1,25 +1,26 @@
-/** Listings, page by page and one by one. */
+/** Pagination of listings. */
 
 import { accepted, type Refused } from "../refusal.js";
 import type { ReadAt } from "./step.js";
 
-/** A part of a listing. It may be short, or empty, although more follows. */
+/** One page of a listing. A page may be short or empty even if more pages follow. */
 export interface Page<T> extends ReadAt {
   readonly outcome: "page";
+  /** The items of this page. */
   readonly items: readonly T[];
-  /** For the next page. Missing: that was all. */
+  /** The token of the next page, or `undefined` on the last page. */
   readonly nextPageToken: string | undefined;
 }
 
-/** Which page of a listing, and how long. */
+/** Pagination options. */
 export interface PageOptions {
-  /** As the previous page named it. Default: the first page. */
+  /** The `nextPageToken` of the previous page. Default: the first page. */
   readonly pageToken?: string | undefined;
-  /** At most so many: 1 to 1,000. Default 100. */
+  /** The maximum number of items: 1 to 1,000. Default 100. */
   readonly pageSize?: number | undefined;
 }
 
-/** All of a listing. */
+/** Iterates over the items of all pages. */
 export async function* pages<T>(
   page: (pageToken: string | undefined) => Promise<Page<T> | Refused>,
 ): AsyncGenerator<T, void, undefined> {

@@ -3,19 +3,33 @@
  * consents. Keys reach the cluster as digests only: see {@link Key}.
  */
 
-import { fieldsOf, isMissing, usable } from "../arguments.js";
+import { fieldsOf, isMissing, validated } from "../arguments.js";
 import type { Record as WireRecord, RecordRoots } from "../generated/jeton/v1/record.js";
 import { refused, type Refused } from "../refusal.js";
 import { recordContext, sealValue, valueOpener, type OpenValue } from "../sealing/envelope.js";
 import { Digest, digestOf, type Key, type Opener } from "../tokens/digest.js";
-import { bytesOf, dateOf, familyBytes, filled, hexOf, NO_BYTES, unixMs, whole } from "../values.js";
-import { consumption, preconditions, type Consumption, type Preconditions } from "./consumption.js";
+import {
+  bytesOf,
+  dateOf,
+  familyBytes,
+  omitEmpty,
+  hexOf,
+  NO_BYTES,
+  unixMs,
+  toUnsigned,
+} from "../values.js";
+import {
+  encodeConsumption,
+  encodePreconditions,
+  type Consumption,
+  type Preconditions,
+} from "./consumption.js";
 import { Operations } from "./operations.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import {
-  decided,
+  decodeOutcome,
   stepOf,
-  type Asked,
+  type RequestBody,
   type ChangeOptions,
   type Done,
   type ReadAt,
@@ -23,143 +37,170 @@ import {
   type Step,
 } from "./step.js";
 
-/** The roots of a record: if one of them was revoked, the record reads as gone. */
+/** The owners of a record. Revoking any of them makes the record unreadable. */
 export interface Roots {
+  /** The user (`sub`). */
   readonly subject?: string | undefined;
+  /** The OAuth client's id. */
   readonly client?: string | undefined;
+  /** The session id (`sid`). */
   readonly session?: string | undefined;
+  /** The device's id. */
   readonly device?: string | undefined;
+  /** The family's id, in hexadecimal. */
   readonly familyId?: string | undefined;
-  /** A name that needs nothing else to exist: `revocations.revoke({ where: { grant } })` ends all on it. */
+  /** A grant name, which needs no registration. `revocations.revoke({ where: { grant } })` ends all its records. */
   readonly grant?: string | undefined;
 }
 
-/** A record to be put. */
+/** The properties of a record to store. */
 export interface NewRecord {
-  /** Kinds never share keys. */
+  /** The record's kind. Each kind has its own key space. */
   readonly kind: string;
+  /** The record's key. */
   readonly key: Key;
-  /** At most 256 KiB. Text is taken as UTF-8. To hide it from the store, see {@link Records.seal}. */
+  /** The value: at most 256 KiB. A string is encoded as UTF-8. To encrypt it, see {@link Records.seal}. */
   readonly value?: string | Uint8Array | undefined;
   /** The expected state: `"absent"`, or a version. Default: any record is replaced, except consumed ones. */
   readonly when?: "absent" | bigint | undefined;
-  /** Only the record that was created there (`createdPosition`): one made later under its key is another one. */
+  /** The expected `createdPosition`. Prevents overwriting a record that was recreated under the same key. */
   readonly created?: bigint | undefined;
   /** The lifetime: at most 400 days. Default: unlimited, which is only allowed for records without roots. */
   readonly lifetimeMs?: number | undefined;
-  /** When it ends, instead of `lifetimeMs`. */
+  /** The expiry time, as an alternative to `lifetimeMs`. */
   readonly expiresAt?: Date | undefined;
-  /** It ends earlier if it is neither read by its key nor updated for so long, and at most a quarter more. */
+  /** The idle timeout, which updates and reads by key reset. The record may expire up to 25 % later. */
   readonly idleMs?: number | undefined;
-  /** Under which keys it is found besides: at most 8. */
+  /** Up to 8 secondary keys for finding the record. */
   readonly indexKeys?: readonly Key[] | undefined;
+  /** The owners whose revocation ends the record. */
   readonly roots?: Roots | undefined;
-  /** The family that it is about. */
+  /** The family that the record refers to. */
   readonly familyId?: string | undefined;
-  /** What a caller must present to consume the record: at most 8. */
+  /** Up to 8 values that a caller must present to consume the record. */
   readonly preconditions?: Preconditions | undefined;
-  /** Position read when the user's credentials were checked: revocations since then apply. */
+  /** The result of `tenant.position()` from before the user's credentials were checked. Later revocations apply. */
   readonly authenticatedAt?: bigint | undefined;
   /**
-   * The record that this one is made from, consumed or not. Revocations since the creation of that one also apply
-   * to this one, which also inherits its grant, unless it names one.
+   * The source record, which may be consumed. Revocations since the source's creation also apply to the new
+   * record. The new record inherits the source's grant unless it has its own.
    */
   readonly madeFrom?: { readonly kind: string; readonly key: Key } | undefined;
 }
 
-/** A change to a record. What is missing stays. */
+/** An update of a record. Omitted fields are unchanged. */
 export interface RecordChange extends Pick<NewRecord, "created" | "value" | "expiresAt"> {
-  /** Only if it is still at this version. */
+  /** The expected version. If the record has another version, the update is refused. */
   readonly version?: bigint | undefined;
   /** The lifetime from now on. */
   readonly lifetimeMs?: number | undefined;
-  /** Replace all of them. */
+  /** New index keys, which replace all existing index keys. */
   readonly indexKeys?: readonly Key[] | undefined;
 }
 
-/** A record as it is shown. */
+/** A record, as reads return it. */
 export interface StoredRecord {
+  /** The record kind. */
   readonly kind: string;
+  /** The digest of the record's key. */
   readonly key: Digest;
-  /** Empty once it was consumed, unless that kept it. */
+  /** The value. Empty after consumption, unless `keepValue` was set. */
   readonly value: Uint8Array;
-  /** For the next change. */
+  /** The version to pass to a conditional write. */
   readonly version: bigint;
+  /** The log position of the creation. */
   readonly createdPosition: bigint;
+  /** The creation time. */
   readonly createdAt: Date;
+  /** The position that revocations are compared with: later revocations apply. */
   readonly originPosition: bigint;
-  /** Missing: never. */
+  /** The expiry time, or `undefined` if the record has none. */
   readonly expiresAt: Date | undefined;
-  /** Only kinds that keep what has expired show such records. */
+  /** Whether the record has expired. Only kinds that retain expired records return them. */
   readonly expired: boolean;
-  /** Missing: not yet. */
+  /** When the record was consumed, or `undefined` if it wasn't. */
   readonly consumedAt: Date | undefined;
+  /** The digests of the secondary keys. */
   readonly indexKeys: readonly Digest[];
+  /** The owners whose revocation ends the record. */
   readonly roots: Roots;
-  /** The family that it is about, or that was made from it. */
+  /** The family that the record refers to, or that was created from it. */
   readonly familyId: string | undefined;
+  /** The idle timeout, if any. */
   readonly idleMs: number | undefined;
 }
 
-/** How records are read. */
+/** Options for reading records. */
 export interface RecordReadOptions extends ReadOptions {
-  /** Also returns what a suspension hides. Set it only to find what a logout must end, never to grant access. */
+  /** Also returns suspended records. Set it only to find records that a logout must end, never to grant access. */
   readonly includeSuspended?: boolean | undefined;
 }
 
-/** The answer to a read of one record. */
+/** The response to a read of one record. */
 export type RecordRead = ({ outcome: "found"; record: StoredRecord } & ReadAt) | Refused;
 
-/** A consumed record. Only this caller ever gets its value. */
+/** The result of consuming a record. Only one caller receives it. */
 export interface Consumed {
   readonly outcome: "first";
+  /** The record's value. */
   readonly value: Uint8Array;
+  /** The creation time. */
   readonly createdAt: Date;
+  /** The position that revocations are compared with: later revocations apply. */
   readonly originPosition: bigint;
+  /** The position at which the user's credentials were checked, if known. */
   readonly authenticatedAt: bigint | undefined;
+  /** The absolute expiry. */
   readonly expiresAt: Date | undefined;
+  /** The log position at which the operation took effect. */
   readonly position: bigint;
 }
 
-/** A proof of which only the first showing counts: a client assertion, a DPoP proof. */
+/** A single-use proof, such as a client assertion or a DPoP proof. */
 export interface Proof {
+  /** The record kind. */
   readonly kind: string;
-  /** Whose ids these are (`iss`). */
+  /** The issuer (`iss`). Ids are unique per issuer. */
   readonly issuer: string;
-  /** Its id (`jti`). */
+  /** The proof's id (`jti`). */
   readonly id: Key;
-  /** When it ends by itself (`exp`): at most 400 days from now. */
+  /** The proof's expiry (`exp`): at most 400 days from now. */
   readonly expiresAt: Date;
-  /** When it was issued (`iat`). Without it, a restored cluster can't tell a new proof from a used one. */
+  /** The issue time (`iat`). A restored cluster needs it to distinguish new proofs from used proofs. */
   readonly issuedAt?: Date | undefined;
 }
 
-/** A record that was put. */
+/** The result of storing a record. */
 export interface Put {
   readonly outcome: "put";
+  /** The version after the write. */
   readonly version: bigint;
+  /** The log position at which the operation took effect. */
   readonly position: bigint;
 }
 
-/** A record that was changed. */
+/** The result of updating a record. */
 export interface Updated {
   readonly outcome: "updated";
+  /** The version after the write. */
   readonly version: bigint;
+  /** The log position at which the operation took effect. */
   readonly position: bigint;
 }
 
-/** A record that is gone. */
+/** The result of deleting a record. */
 export interface Deleted {
   readonly outcome: "deleted";
-  /** Whether there was one. */
+  /** Whether the record existed. */
   readonly existed: boolean;
+  /** The log position at which the operation took effect. */
   readonly position: bigint;
 }
 
-/** Creates or replaces a record. */
+/** Returns a step that creates or replaces a record. */
 export function putRecord(put: NewRecord): Step<Put | Refused, "putRecord"> {
-  const { value = NO_BYTES, when } = usable(put, "record");
-  const request: Asked<"putRecord"> = {
+  const { value = NO_BYTES, when } = validated(put, "record");
+  const request: RequestBody<"putRecord"> = {
     kind: put.kind,
     key: digestOf(put.key),
     when:
@@ -169,14 +210,14 @@ export function putRecord(put: NewRecord): Step<Put | Refused, "putRecord"> {
           ? { $case: "absent", value: true }
           : { $case: "version", value: when },
     value: bytesOf(value, "value"),
-    lifetimeMs: whole(put.lifetimeMs, "lifetimeMs"),
+    lifetimeMs: toUnsigned(put.lifetimeMs, "lifetimeMs"),
     indexKeys: (put.indexKeys ?? []).map(digestOf),
-    roots: put.roots && roots(put.roots),
+    roots: put.roots && encodeRoots(put.roots),
     familyId: put.familyId === undefined ? NO_BYTES : familyBytes(put.familyId),
-    preconditions: preconditions(put.preconditions),
+    preconditions: encodePreconditions(put.preconditions),
     authenticatedAtPosition: put.authenticatedAt,
     expiresAtUnixMs: unixMs(put.expiresAt, "expiresAt"),
-    idleMs: whole(put.idleMs, "idleMs"),
+    idleMs: toUnsigned(put.idleMs, "idleMs"),
     madeFrom: put.madeFrom && { kind: put.madeFrom.kind, key: digestOf(put.madeFrom.key) },
     createdPosition: put.created,
   };
@@ -188,19 +229,19 @@ export function putRecord(put: NewRecord): Step<Put | Refused, "putRecord"> {
   );
 }
 
-/** Changes what it names of a record, and renews its idle lifetime. */
+/** Returns a step that updates the given fields of a record, and resets its idle timeout. */
 export function updateRecord(
   kind: string,
   key: Key,
   change: RecordChange = {},
 ): Step<Updated | Refused, "updateRecord"> {
-  const { value, indexKeys } = usable(change, "recordChange");
+  const { value, indexKeys } = validated(change, "recordChange");
   const request = {
     kind,
     key: digestOf(key),
     version: change.version,
     value: value === undefined ? undefined : bytesOf(value, "value"),
-    lifetimeMs: whole(change.lifetimeMs, "lifetimeMs"),
+    lifetimeMs: toUnsigned(change.lifetimeMs, "lifetimeMs"),
     expiresAtUnixMs: unixMs(change.expiresAt, "expiresAt"),
     indexKeys: indexKeys && { keys: indexKeys.map(digestOf) },
     createdPosition: change.created,
@@ -210,7 +251,7 @@ export function updateRecord(
   });
 }
 
-/** Deletes a record; only at `version`, and the one that was `created` there, if these are named. */
+/** Returns a step that deletes a record. If given, `version` and the creation position `created` must match. */
 export function deleteRecord(
   kind: string,
   key: Key,
@@ -223,22 +264,22 @@ export function deleteRecord(
   });
 }
 
-/** Deletes all records that have an index key now: at once, however many they are. */
+/** Returns a step that atomically deletes all records with an index key. */
 export function deleteRecords(kind: string, indexKey: Key): Step<Done<"deleted">, "deleteRecords"> {
   const request = { kind, indexKey: digestOf(indexKey) };
   return stepOf("deleteRecords", request, ({ position }) => ({ outcome: "deleted", position }));
 }
 
-/** Takes a record's value: exactly one caller in the world gets it. */
+/** Returns a step that consumes a record. Only one caller succeeds. */
 export function consume(
-  shown: Consumption & {
-    /** The family that will be made from it. Later attempts to consume the record return it. */
+  record: Consumption & {
+    /** The id of the family that will be created from the record. Later attempts to consume it return this id. */
     readonly familyId?: string | undefined;
   },
 ): Step<Consumed | Refused, "consume"> {
   const request = {
-    record: consumption(shown),
-    familyId: shown.familyId === undefined ? NO_BYTES : familyBytes(shown.familyId),
+    record: encodeConsumption(record),
+    familyId: record.familyId === undefined ? NO_BYTES : familyBytes(record.familyId),
   };
   return stepOf("consume", request, (first, position) => ({
     outcome: "first",
@@ -251,9 +292,9 @@ export function consume(
   }));
 }
 
-/** Says whether a proof is shown for the first time: else it is refused as `REPLAY`. */
+/** Returns a step that records a proof's first use. Later uses are refused with `REPLAY`. */
 export function seenOnce(proof: Proof): Step<Done<"fresh">, "seenOnce"> {
-  const { kind, issuer, id, expiresAt, issuedAt } = usable(proof, "proof");
+  const { kind, issuer, id, expiresAt, issuedAt } = validated(proof, "proof");
   const expiresAtUnixMs = unixMs(expiresAt, "expiresAt") ?? 0n;
   const issuedAtUnixMs = unixMs(issuedAt, "issuedAt");
   const request = { kind, issuer, key: digestOf(id), expiresAtUnixMs, issuedAtUnixMs };
@@ -262,12 +303,20 @@ export function seenOnce(proof: Proof): Step<Done<"fresh">, "seenOnce"> {
 
 /** Stores, reads and consumes records: small values under keys, such as authorization codes. */
 export class Records extends Operations {
-  /** Creates or replaces a record. */
+  /**
+   * Creates or replaces a record. Returns its version, or a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async put(put: NewRecord, options?: ChangeOptions): Promise<Put | Refused> {
     return await this.scope.change(putRecord(put), options);
   }
 
-  /** Changes what it names of a record, and renews its idle lifetime. */
+  /**
+   * Updates the given fields of a record, and resets its idle timeout. Returns the new version, or a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async update(
     kind: string,
     key: Key,
@@ -277,18 +326,26 @@ export class Records extends Operations {
     return await this.scope.change(updateRecord(kind, key, change), options);
   }
 
-  /** Shows a record. `NOT_FOUND`: there is none, or it is gone. */
+  /**
+   * Returns a record, or the refusal `NOT_FOUND` if it doesn't exist or has ended.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async get(kind: string, key: Key, options: RecordReadOptions = {}): Promise<RecordRead> {
     return await this.#get({ kind, key: digestOf(key), indexKey: NO_BYTES }, options);
   }
 
-  /** Shows the newest record that has an index key now, among at most 1,000. */
+  /**
+   * Returns the newest record with an index key, or a refusal. Examines at most 1,000 records.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async newest(kind: string, indexKey: Key, options: RecordReadOptions = {}): Promise<RecordRead> {
     return await this.#get({ kind, key: NO_BYTES, indexKey: digestOf(indexKey) }, options);
   }
 
   async #get(
-    which: Omit<Asked<"getRecord">, "includeSuspended">,
+    which: Omit<RequestBody<"getRecord">, "includeSuspended">,
     options: RecordReadOptions,
   ): Promise<RecordRead> {
     // The options are checked later, so they may still be `null`.
@@ -299,7 +356,7 @@ export class Records extends Operations {
   }
 
   /**
-   * The records that have an index key, in the order of their keys.
+   * Iterates over the records with an index key, in the order of their keys.
    *
    * @throws RefusedError if there is no such tenant.
    */
@@ -313,7 +370,11 @@ export class Records extends Operations {
     );
   }
 
-  /** One page of {@link Records.find}. */
+  /**
+   * Returns one page of {@link Records.find}, or a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async page(
     kind: string,
     indexKey: Key,
@@ -321,10 +382,16 @@ export class Records extends Operations {
   ): Promise<Page<StoredRecord> | Refused> {
     const includeSuspended = options.includeSuspended === true;
     const request = { kind, indexKey: digestOf(indexKey), includeSuspended };
-    return await this.scope.page("findRecords", request, options, (it) => it.records.map(recordOf));
+    return await this.scope.page("findRecords", request, options, (page) =>
+      page.records.map(recordOf),
+    );
   }
 
-  /** Shows a record of a kind that counts misses, by its key or an index key. */
+  /**
+   * Returns a record of a kind that limits guesses, by key or index key. A miss is counted and refused.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async lookUp(
     kind: string,
     by: { readonly key: Key } | { readonly indexKey: Key },
@@ -332,8 +399,8 @@ export class Records extends Operations {
     guesser: Key,
     options?: ChangeOptions,
   ): Promise<{ outcome: "found"; record: StoredRecord; position: bigint } | Refused> {
-    const { key, indexKey }: { key?: Key; indexKey?: Key } = usable(by, "lookUp");
-    this.scope.ignoring(key && indexKey ? "indexKey" : undefined);
+    const { key, indexKey }: { key?: Key; indexKey?: Key } = validated(by, "lookUp");
+    this.scope.reportIgnored(key && indexKey ? "indexKey" : undefined);
     const request = {
       kind,
       by:
@@ -344,12 +411,20 @@ export class Records extends Operations {
     };
     const response = await this.scope.send("lookUpRecord", request, options);
     const { position } = response;
-    return decided(response, (found) => ({ outcome: "found", record: recordOf(found), position }));
+    return decodeOutcome(response, (found) => ({
+      outcome: "found",
+      record: recordOf(found),
+      position,
+    }));
   }
 
   /**
-   * Deletes a record; only at `version`, if one is named. With `created` only the one that was created there:
-   * so who holds a lock that is a record gives back their own. That it was consumed is still known.
+   * Deletes a record, and returns whether it existed. A consumed key stays consumed.
+   *
+   * If given, `version` and `created` must match. With `created`, a caller that uses a record as a lock
+   * releases only its own lock.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
    */
   async delete(
     kind: string,
@@ -360,43 +435,66 @@ export class Records extends Operations {
     return await this.scope.change(deleteRecord(kind, key, version, created), options);
   }
 
-  /** Deletes all records that have an index key now: at once, however many they are. */
+  /**
+   * Atomically deletes all records with an index key, regardless of their number. Returns the position, or a
+   * refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async deleteAll(kind: string, indexKey: Key, options?: ChangeOptions): Promise<Done<"deleted">> {
     return await this.scope.change(deleteRecords(kind, indexKey), options);
   }
 
-  /** Deletes records that a kind kept after they had expired: at most 1,000 a call. */
+  /**
+   * Deletes up to 1,000 retained records that expired before `before`. Returns their count, and whether more
+   * remain.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async collectExpired(
     kind: string,
     before: Date,
     options?: ChangeOptions,
   ): Promise<{ outcome: "collected"; count: number; more: boolean; position: bigint } | Refused> {
     const request = { kind, beforeUnixMs: unixMs(before, "before") ?? 0n, recordsMax: 0 };
-    const answer = await this.scope.send("collectExpired", request, options);
-    const { position, refusal, count, more } = answer;
+    const response = await this.scope.send("collectExpired", request, options);
+    const { position, refusal, count, more } = response;
     return refusal ? refused(refusal, position) : { outcome: "collected", count, more, position };
   }
 
-  /** Takes a record's value: exactly one caller in the world gets it. */
+  /**
+   * Consumes a record and returns its value. Only one caller succeeds; later callers are refused with
+   * `ALREADY`.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async consume(
-    shown: Consumption & { readonly familyId?: string | undefined },
+    record: Consumption & { readonly familyId?: string | undefined },
     options?: ChangeOptions,
   ): Promise<Consumed | Refused> {
-    return await this.scope.change(consume(shown), options);
+    return await this.scope.change(consume(record), options);
   }
 
-  /** Says whether a proof is shown for the first time: else it is refused as `REPLAY`. */
+  /**
+   * Records the use of a proof. Returns `fresh` for the first use, and the refusal `REPLAY` afterwards.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async seenOnce(proof: Proof, options?: ChangeOptions): Promise<Done<"fresh">> {
     return await this.scope.change(seenOnce(proof), options);
   }
 
-  /** Seals a value for the record of this kind and key. Each of the `openers` can open it. */
+  /**
+   * Encrypts a value for the record with this kind and key. Each of the `openers` can decrypt the result.
+   *
+   * @throws JetonError `INVALID_REQUEST` unless there are 1 to 9 openers.
+   */
   seal(kind: string, key: Key, value: string | Uint8Array, openers: readonly Opener[]): Uint8Array {
     const context = recordContext(this.scope.tenant, kind, digestOf(key));
     return sealValue(context, bytesOf(value, "value"), openers);
   }
 
-  /** Opens what {@link Records.seal} sealed; nothing if this opener doesn't, or not in this place. */
+  /** Decrypts a result of {@link Records.seal}. Returns `undefined` if the opener, tenant, kind or key differs. */
   open(kind: string, key: Key, sealed: Uint8Array, opener: Opener): Uint8Array | undefined {
     return this.opening(kind, key, opener)(sealed);
   }
@@ -407,19 +505,19 @@ export class Records extends Operations {
   }
 }
 
-function roots(given: Roots): RecordRoots {
+function encodeRoots(input: Roots): RecordRoots {
   return {
-    subject: usable(given, "roots").subject ?? "",
-    client: given.client ?? "",
-    session: given.session ?? "",
-    device: given.device ?? "",
-    familyId: given.familyId === undefined ? NO_BYTES : familyBytes(given.familyId),
-    grant: given.grant ?? "",
+    subject: validated(input, "roots").subject ?? "",
+    client: input.client ?? "",
+    session: input.session ?? "",
+    device: input.device ?? "",
+    familyId: input.familyId === undefined ? NO_BYTES : familyBytes(input.familyId),
+    grant: input.grant ?? "",
   };
 }
 
 function rootsOf({ subject, client, session, device, familyId, grant }: RecordRoots): Roots {
-  return filled({ subject, client, session, device, familyId: hexOf(familyId), grant });
+  return omitEmpty({ subject, client, session, device, familyId: hexOf(familyId), grant });
 }
 
 function recordOf(wire: WireRecord): StoredRecord {

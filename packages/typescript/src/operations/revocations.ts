@@ -1,6 +1,6 @@
-/** Revocation: in force at the position of the answer, on every node, however much it hits. */
+/** Revocations and suspensions. Each takes effect atomically at its log position, however much it matches. */
 
-import { blank, isEmpty, UNIX_MS_MIN, usable } from "../arguments.js";
+import { blankFields, isEmpty, UNIX_MS_MIN, validated } from "../arguments.js";
 import { invalid, JetonError, malformed } from "../error.js";
 import type {
   MatchCount,
@@ -13,17 +13,17 @@ import { refused, type Refused } from "../refusal.js";
 import {
   dateOf,
   familyBytes,
-  filled,
+  omitEmpty,
   hex,
   mapOf,
   unixMs,
-  whole,
+  toUnsigned,
   type Attributes,
 } from "../values.js";
 import { Operations } from "./operations.js";
 import {
-  decided,
-  type Asked,
+  decodeOutcome,
+  type RequestBody,
   type ChangeOptions,
   type Done,
   type ReadAt,
@@ -39,45 +39,54 @@ const WAIT_FOR_ALL = "/jeton.v1.RevocationService/WaitForAll";
  * all users: leave it out.
  */
 export interface Criteria {
+  /** The user (`sub`). */
   readonly subject?: string;
+  /** The OAuth client's id. */
   readonly client?: string;
+  /** The device's id. */
   readonly device?: string;
-  /** The session itself, and what is bound to it. */
+  /** Matches the session and everything that is bound to it. */
   readonly session?: string;
   /** The attribute `region`. */
   readonly region?: string;
-  /** An address or a range of them, as `10.0.0.0/8`. */
+  /** An IP address or a CIDR range, such as `10.0.0.0/8`. */
   readonly ip?: string;
+  /** Matches objects whose attributes have these values. */
   readonly attributes?: Attributes;
+  /** Matches objects that were created before this time. */
   readonly createdBefore?: Date;
   /**
-   * Records and families of this grant, and what is made later from such records. Can't be combined with other
-   * criteria.
+   * Matches the grant's records and families, and anything created later from those records. Can't be
+   * combined with other criteria.
    */
   readonly grant?: string;
 }
 
-/** What is revoked, and what is left alone. */
+/** The criteria and exceptions of a revocation. */
 export interface RevokeWhere {
   /** What to revoke. `"whole tenant"` also destroys registered clients: `logOutAllUsers` ends only the logins. */
   readonly where: Criteria | "whole tenant";
-  /** Active families that stay active. Together with sessions at most 16. */
+  /** Active families to exempt. At most 16 families and sessions can be exempted in total. */
   readonly exceptFamilyIds?: readonly string[] | undefined;
-  /** Active sessions that stay active, with everything that is bound to them. */
+  /** Active sessions to exempt, with everything that is bound to them. */
   readonly exceptSessions?: readonly string[] | undefined;
   /** The reason, which refusals contain: at most 256 bytes. */
   readonly reason?: string | undefined;
 }
 
-/** How much matches by itself. */
+/** The numbers of objects that match the criteria directly. */
 export interface Matched {
+  /** The number of matching families. */
   readonly families: number;
+  /** The number of matching sessions. */
   readonly sessions: number;
-  /** Else families are an estimate, and sessions at least so many. */
+  /** If `false`, `families` is an estimate, and `sessions` is a lower bound. */
   readonly exact: boolean;
+  /** The number of matching records. */
   readonly records: number;
+  /** The number of matching Redis keys. */
   readonly redisKeys: number;
-  /** Else records and keys of the Redis protocol are at least so many. */
+  /** If `false`, `records` and `redisKeys` are lower bounds. */
   readonly othersExact: boolean;
 }
 
@@ -86,39 +95,50 @@ export interface RevokedWhere {
   readonly outcome: "revoked";
   /** Everything that matches and was made before this position is revoked. It also identifies the revocation. */
   readonly position: bigint;
-  /** Missing if counting took too long. */
+  /** The numbers of matches, or `undefined` if counting took too long. */
   readonly matched: Matched | undefined;
-  /** It goes by more than exact keys: a sweep marks what it hit. No answer waits for that. */
+  /**
+   * Whether the criteria go beyond exact keys, so that a background sweep marks the matches. The revocation
+   * is effective before the sweep finishes.
+   */
   readonly predicate: boolean;
+  /** The families that were exempted. */
   readonly keptFamilyIds: readonly string[];
+  /** The sessions that were exempted. */
   readonly keptSessions: readonly string[];
 }
 
-/** What became of a revocation. */
+/** A stored revocation and its progress. */
 export interface Revocation {
+  /** The log position at which the operation took effect. */
   readonly position: bigint;
+  /** The time of the revocation. */
   readonly at: Date;
+  /** The reason that was passed to the revocation. */
   readonly reason: string | undefined;
+  /** The revocation's criteria. */
   readonly where: Criteria | "whole tenant";
   /** `true` for a logout of all users, whose `where` has no criteria. */
   readonly allUsers?: boolean;
+  /** The families that were exempted. */
   readonly keptFamilyIds: readonly string[];
+  /** The sessions that were exempted. */
   readonly keptSessions: readonly string[];
-  /** How far its sweep is. Missing: it needs none. */
+  /** The progress of the background sweep, or `undefined` if no sweep is needed. */
   readonly sweep:
     | {
         readonly rowsLookedAt: number;
-        /** 0 if they were not counted. */
+        /** The estimated total of rows, or 0 if they were not counted. */
         readonly rowsEstimate: number;
         readonly familiesMarked: number;
         readonly sessionsMarked: number;
-        /** Missing: the sweep has not finished. */
+        /** When the sweep finished, or `undefined` while it runs. */
         readonly doneAt: Date | undefined;
       }
     | undefined;
 }
 
-/** What can be suspended. */
+/** The target of a suspension. */
 export type Suspendable =
   | { readonly subject: string }
   | { readonly client: string }
@@ -127,7 +147,12 @@ export type Suspendable =
 
 /** Revokes and suspends all that belongs to a user, a client or other criteria. */
 export class Revocations extends Operations {
-  /** Revokes all that matches, in one step. A reason in `what` has precedence over one in `options`. */
+  /**
+   * Atomically revokes everything that matches. `what.reason` takes precedence over `options.reason`.
+   *
+   * @returns The revocation's position and the numbers of matches, or a refusal.
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async revoke(what: RevokeWhere, options?: ReasonOptions): Promise<RevokedWhere | Refused> {
     return await this.#revoke(this.#request(what, false, options?.reason), options);
   }
@@ -154,27 +179,34 @@ export class Revocations extends Operations {
   }
 
   async #revoke(
-    request: Asked<"revokeWhere">,
+    request: RequestBody<"revokeWhere">,
     options?: ReasonOptions,
   ): Promise<RevokedWhere | Refused> {
-    const answer = await this.scope.send("revokeWhere", request, options);
-    return decided(answer, ({ position, matched, predicate, keptFamilyIds, keptSessions }) => ({
-      outcome: "revoked",
-      position,
-      matched: matched && matchedOf(matched),
-      predicate,
-      keptFamilyIds: keptFamilyIds.map(hex),
-      keptSessions,
-    }));
+    const response = await this.scope.send("revokeWhere", request, options);
+    return decodeOutcome(
+      response,
+      ({ position, matched, predicate, keptFamilyIds, keptSessions }) => ({
+        outcome: "revoked",
+        position,
+        matched: matched && matchedOf(matched),
+        predicate,
+        keptFamilyIds: keptFamilyIds.map(hex),
+        keptSessions,
+      }),
+    );
   }
 
-  /** How much {@link Revocations.revoke} would hit now. Changes nothing. */
+  /**
+   * Returns the numbers of objects that {@link Revocations.revoke} would match now, without revoking them.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async count(
     what: RevokeWhere,
     options?: CallOptions,
   ): Promise<({ outcome: "counted" } & Matched) | Refused> {
-    const answer = await this.scope.read("revokeWhere", this.#request(what, true), options);
-    return decided(answer, ({ matched }) => {
+    const response = await this.scope.read("revokeWhere", this.#request(what, true), options);
+    return decodeOutcome(response, ({ matched }) => {
       if (matched === undefined) {
         throw malformed("nothing was counted");
       }
@@ -182,7 +214,11 @@ export class Revocations extends Operations {
     });
   }
 
-  /** What became of a revocation, by the position that it was answered with. */
+  /**
+   * Returns the revocation at a position, with its progress, or a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async get(
     revocation: bigint,
     options: ReadOptions = {},
@@ -193,8 +229,11 @@ export class Revocations extends Operations {
   }
 
   /**
-   * Waits until every member has applied a position. Then no read returns older data, not even a bounded one.
-   * Returns the members that have not confirmed in time.
+   * Waits up to `waitMs` until every member has applied a position. Afterwards, not even a bounded-staleness
+   * read returns older data.
+   *
+   * @returns The members that have not confirmed in time.
+   * @throws JetonError if an argument is invalid or the call fails.
    */
   async waitForAll(
     position: bigint,
@@ -204,51 +243,66 @@ export class Revocations extends Operations {
     if (typeof position !== "bigint" || position < 0n) {
       throw invalid({ field: "position", problem: "is not a position" });
     }
-    const question = WaitForAllRequest.encode({ position, waitMs: whole(waitMs, "waitMs") ?? 0n });
+    const request = WaitForAllRequest.encode({
+      position,
+      waitMs: toUnsigned(waitMs, "waitMs") ?? 0n,
+    });
     const { caller } = this.scope;
     const { timeoutMs, attemptTimeoutMs } = caller.router.settings;
-    const answer = await caller.unary(WAIT_FOR_ALL, question.finish(), WaitForAllResponse, {
+    const response = await caller.unary(WAIT_FOR_ALL, request.finish(), WaitForAllResponse, {
       signal: this.scope.checked(options, "waitForAll").signal,
       timeoutMs: waitMs + (options.timeoutMs ?? timeoutMs),
-      paceMs: waitMs + attemptTimeoutMs,
+      firstAttemptTimeoutMs: waitMs + attemptTimeoutMs,
       repeat: "read",
     });
-    const { pending, boundedReadsSafeAfterMs } = answer;
+    const { pending, boundedReadsSafeAfterMs } = response;
     return {
       pending: pending.map(({ node, clientAddr }) => ({ node: Number(node), address: clientAddr })),
       safeAfterMs: Number(boundedReadsSafeAfterMs),
     };
   }
 
-  /** Kills what was made from an earlier authentication of a subject. */
+  /**
+   * Revokes everything that derives from a subject's earlier authentications. Returns the position, or a
+   * refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async requireReauthentication(
     subject: string,
     options: ReasonOptions = {},
   ): Promise<Done<"required">> {
     const request = { subject, reason: options.reason ?? "" };
-    const answer = await this.scope.send("requireReauthentication", request, options);
-    return decided(answer, ({ position }) => ({ outcome: "required", position }));
+    const response = await this.scope.send("requireReauthentication", request, options);
+    return decodeOutcome(response, ({ position }) => ({ outcome: "required", position }));
   }
 
   /**
-   * Suspends a subject, client, family or tenant, with everything that belongs to it. `already`: it was suspended
-   * before.
+   * Suspends a subject, client, family or tenant, with everything that belongs to it. In the result,
+   * `already` is `true` if the target was suspended before.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
    */
   async suspend(
     what: Suspendable,
     options: ReasonOptions = {},
   ): Promise<{ outcome: "suspended"; already: boolean; position: bigint } | Refused> {
-    const request = { what: suspendable(what), reason: options.reason ?? "" };
+    const request = { what: encodeSuspendable(what), reason: options.reason ?? "" };
     const { position, refusal, already } = await this.scope.send("suspend", request, options);
     return refusal ? refused(refusal, position) : { outcome: "suspended", already, position };
   }
 
-  /** Ends a suspension: what was not revoked otherwise is active again. `already`: it was not suspended. */
+  /**
+   * Ends a suspension. Revoked objects stay revoked. In the result, `already` is `true` if the target wasn't
+   * suspended.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async resume(
     what: Suspendable,
     options?: ChangeOptions,
   ): Promise<{ outcome: "resumed"; already: boolean; position: bigint } | Refused> {
-    const request = { what: suspendable(what) };
+    const request = { what: encodeSuspendable(what) };
     const { position, refusal, already } = await this.scope.send("resume", request, options);
     return refusal ? refused(refusal, position) : { outcome: "resumed", already, position };
   }
@@ -270,13 +324,14 @@ export class Revocations extends Operations {
     return refusal ? refused(refusal, position) : { outcome: "sent", position };
   }
 
-  #request(what: RevokeWhere, dryRun: boolean, reason?: string): Asked<"revokeWhere"> {
-    const { where } = usable(what, "revocation");
-    const criteria: Criteria = where === "whole tenant" ? {} : usable(where, "criteria", "where.");
-    this.scope.narrowing(criteria, blank(criteria, isEmpty, "where."));
+  #request(what: RevokeWhere, dryRun: boolean, reason?: string): RequestBody<"revokeWhere"> {
+    const { where } = validated(what, "revocation");
+    const criteria: Criteria =
+      where === "whole tenant" ? {} : validated(where, "criteria", "where.");
+    this.scope.checkCriteria(criteria, blankFields(criteria, isEmpty, "where."));
     if (Number(criteria.createdBefore) < UNIX_MS_MIN) {
       const problem = "is before 2001, and would match nothing: a Date takes milliseconds";
-      this.scope.mistake("time", invalid({ field: "where.createdBefore", problem }));
+      this.scope.reportMisuse("time", invalid({ field: "where.createdBefore", problem }));
     }
     return {
       subject: criteria.subject ?? "",
@@ -335,14 +390,24 @@ function criteriaOf(request: RevokeWhereRequest | undefined): Criteria | "whole 
   const { subject, client, device, session, region, ip, grant } = request;
   const createdBefore = dateOf(request.createdBeforeUnixMs);
   const attributes = request.attributes.size ? Object.fromEntries(request.attributes) : undefined;
-  return filled({ subject, client, device, session, region, ip, attributes, createdBefore, grant });
+  return omitEmpty({
+    subject,
+    client,
+    device,
+    session,
+    region,
+    ip,
+    attributes,
+    createdBefore,
+    grant,
+  });
 }
 
-function suspendable(what: Suspendable): WireSuspendable {
+function encodeSuspendable(what: Suspendable): WireSuspendable {
   if (what === "whole tenant") {
     return { root: { $case: "wholeTenant", value: true } };
   }
-  usable(what, "suspension");
+  validated(what, "suspension");
   if (["subject", "client", "familyId"].filter((name) => name in what).length !== 1) {
     throw invalid({ field: "what", problem: "must name one subject, client or family" });
   }

@@ -2,33 +2,40 @@
 
 import { timingSafeEqual } from "node:crypto";
 
-import { usable } from "../arguments.js";
+import { validated } from "../arguments.js";
 import { JetonError, malformed } from "../error.js";
 import { Losers, type IssuedToken, type RotateResponse } from "../generated/jeton/v1/token.js";
 import type { PresentedToken } from "../generated/jeton/v1/types.js";
 import { refused, type Refused } from "../refusal.js";
-import { nativePlace, opaquePlace, open, seal, type SealPlace } from "../sealing/seal.js";
+import {
+  nativeSealParams,
+  opaqueSealParams,
+  open,
+  seal,
+  type SealParams,
+} from "../sealing/seal.js";
 import { NONCE_BYTES } from "../sealing/xchacha20.js";
-import { firstHalf } from "../tokens/digest.js";
+import { truncatedSha256 } from "../tokens/digest.js";
 import { OpaqueToken } from "../tokens/opaque-token.js";
 import { SECRET_BYTES, type RefreshToken } from "../tokens/refresh-token.js";
-import { drawing, randomBytes } from "../random.js";
-import { binding, type Binding } from "./family.js";
+import { memoizeByRequestId, randomBytes } from "../random.js";
+import { encodeBinding, type Binding } from "./family.js";
 import { issuedOf, nativeToken, type Issued } from "./issuing.js";
-import type { Asked, Step } from "./step.js";
+import type { RequestBody, Step } from "./step.js";
 
-/** Who presents a token. */
+/** Describes the client that presents a refresh token. */
 export interface RefreshContext {
-  /** The client that presents it: another client's token is refused. */
+  /** The OAuth client's id. A token of another client is refused. */
   readonly client: string;
-  /** Keys that the client has proved. */
+  /** The keys that the client has proved possession of. */
   readonly binding?: Binding | undefined;
-  /** Where the request came from. For events; it never decides. */
+  /** The device that sent the request. It appears in events, and never affects the outcome. */
   readonly device?: string | undefined;
+  /** The IP address of the request. */
   readonly ip?: string | undefined;
 }
 
-/** The same for opaque tokens. */
+/** Describes the client that presents an opaque refresh token. */
 export interface OpaqueRefreshContext extends RefreshContext {
   /**
    * If another caller has rotated the token first, accept this caller's own successor as an alias of the other one.
@@ -40,23 +47,28 @@ export interface OpaqueRefreshContext extends RefreshContext {
 /** Another process of the client holds a newer token: use that one. Nothing is revoked. */
 export interface Superseded {
   readonly outcome: "superseded";
+  /** The generation of the family's newest token. */
   readonly headGeneration: bigint;
+  /** The log position at which the operation took effect. */
   readonly position: bigint;
 }
 
-/** What became of a token that was presented. */
+/** The result of a refresh. */
 export type Refreshed<T = RefreshToken> =
-  /** `rotated`: by this call. `replayed`: by another one; this is the identical successor. */
+  /**
+   * `rotated`: this call exchanged the token. `replayed`: another call did, and this is the identical
+   * successor.
+   */
   ({ readonly outcome: "rotated" | "replayed" } & Issued<T>) | Superseded | Refused;
 
-/** The same for opaque tokens. */
+/** The result of refreshing an opaque token. */
 export type OpaqueRefreshed =
   | Refreshed<OpaqueToken>
-  /** Another call has rotated, and the successor of this one is as good as its own. */
+  /** Another call rotated the token first, and this call's successor was accepted as an alias. */
   | ({ readonly outcome: "adopted" } & Issued<OpaqueToken>);
 
-/** What is drawn at random for a rotation. Tests give it. */
-export interface Drawn {
+/** The random values of a rotation. Tests pass fixed values. */
+export interface RotationRandomness {
   readonly secret: Uint8Array;
   readonly nonce: Uint8Array;
 }
@@ -65,24 +77,24 @@ export interface Drawn {
 export function refresh(
   token: RefreshToken,
   context: RefreshContext,
-  drawn?: Drawn,
+  preset?: RotationRandomness,
 ): Step<Refreshed, "rotate"> {
-  const { adopt }: OpaqueRefreshContext = usable(context, "presenter");
-  const draw = drawing(
-    () => drawn ?? { secret: randomBytes(SECRET_BYTES), nonce: randomBytes(NONCE_BYTES) },
+  const { adopt }: OpaqueRefreshContext = validated(context, "presenter");
+  const generate = memoizeByRequestId(
+    () => preset ?? { secret: randomBytes(SECRET_BYTES), nonce: randomBytes(NONCE_BYTES) },
   );
   return {
     plan: (tenant, requestId) => {
-      const { secret, nonce } = draw(requestId);
+      const { secret, nonce } = generate(requestId);
       const { family, generation } = token;
-      const place = nativePlace(tenant, family, generation, context.client, token.secret);
+      const sealParams = nativeSealParams(tenant, family, generation, context.client, token.secret);
       const tokenOf = (content: Uint8Array, details: IssuedToken): RefreshToken =>
         nativeToken(tenant, family, generation + 1n, content, details);
       return {
         kind: "rotate",
         ignored: adopt === true ? "adopt" : undefined,
-        request: rotation(token.presented(), context, secret, seal(place, secret, nonce)),
-        answer: (response) => refreshed(response, place, secret, tokenOf),
+        request: rotateRequest(token.presented(), context, secret, seal(sealParams, secret, nonce)),
+        answer: (response) => decodeRotateResponse(response, sealParams, secret, tokenOf),
       };
     },
   };
@@ -95,57 +107,57 @@ export function refreshOpaque(
   context: OpaqueRefreshContext,
   nonce?: Uint8Array,
 ): Step<OpaqueRefreshed, "rotate"> {
-  usable(context, "presenter");
-  const draw = drawing(() => nonce ?? randomBytes(NONCE_BYTES));
+  validated(context, "presenter");
+  const generate = memoizeByRequestId(() => nonce ?? randomBytes(NONCE_BYTES));
   return {
     plan: (tenant, requestId) => {
-      const place = opaquePlace(tenant, token.digest(), context.client, token.expose());
+      const sealParams = opaqueSealParams(tenant, token.digest(), context.client, token.expose());
       const text = Buffer.from(successor.expose());
-      const sealed = seal(place, text, draw(requestId));
+      const sealed = seal(sealParams, text, generate(requestId));
       const tokenOf = (content: Uint8Array): OpaqueToken => {
         const opened = OpaqueToken.parse(Buffer.from(content).toString());
         if (typeof opened === "string") {
-          throw malformed("the successor that the store keeps is no opaque token");
+          throw malformed("the successor that the cluster stores is not an opaque token");
         }
         return opened.equals(successor) ? successor : opened;
       };
       const adopt = context.adopt ?? false;
       return {
         kind: "rotate",
-        request: rotation(token.presented(), context, successor.expose(), sealed, adopt),
+        request: rotateRequest(token.presented(), context, successor.expose(), sealed, adopt),
         answer: (response) => {
           const { position, outcome } = response;
           return outcome?.$case === "adopted" && adopt
             ? { outcome: "adopted", ...issuedOf(successor, outcome.value, position) }
-            : refreshed(response, place, text, tokenOf);
+            : decodeRotateResponse(response, sealParams, text, tokenOf);
         },
       };
     },
   };
 }
 
-/** The request. A successor's *content* is the secret of a native token, or the text of an opaque one. */
-function rotation(
+/** Builds a rotation request. `content` is the secret of a native successor, or the text of an opaque one. */
+function rotateRequest(
   token: PresentedToken,
   { client, binding: keys, device = "", ip = "" }: RefreshContext,
   content: string | Uint8Array,
   sealed: Uint8Array,
   adopt = false,
-): Asked<"rotate"> {
+): RequestBody<"rotate"> {
   return {
     token,
-    successor: { secretDigest: firstHalf(content), seal: sealed },
+    successor: { secretDigest: truncatedSha256(content), seal: sealed },
     client,
-    binding: binding(keys),
+    binding: encodeBinding(keys),
     origin: device === "" && ip === "" ? undefined : { device, ip },
     losers: adopt ? Losers.ADOPT : Losers.UNSPECIFIED,
   };
 }
 
-/** Reads the response to a request with the content `own`. `tokenOf` makes a token of that, or of the winner's. */
-function refreshed<T>(
+/** Decodes a rotation response. `tokenOf` builds the token from this call's content `own`, or from the winner's. */
+function decodeRotateResponse<T>(
   { position, outcome }: RotateResponse,
-  place: SealPlace,
+  sealParams: SealParams,
   own: Uint8Array,
   tokenOf: (content: Uint8Array, details: IssuedToken) => T,
 ): Refreshed<T> {
@@ -156,7 +168,8 @@ function refreshed<T>(
         ...issuedOf(tokenOf(own, outcome.value), outcome.value, position),
       };
     case "replayed": {
-      const [opened, details] = [open(place, outcome.value.seal), outcome.value.token];
+      const opened = open(sealParams, outcome.value.seal);
+      const details = outcome.value.token;
       if (opened === undefined) {
         const message =
           "the token is spent, and its successor can't be opened: another client sealed it, or a newer release";
@@ -165,7 +178,7 @@ function refreshed<T>(
       if (details === undefined) {
         throw malformed("a replay names no token");
       }
-      // What an earlier attempt of this very call did is this call's own rotation.
+      // A replay of this call's own earlier attempt counts as `rotated`.
       const isOwn = opened.length === own.length && timingSafeEqual(opened, own);
       const issued = issuedOf(tokenOf(opened, details), details, position);
       return { outcome: isOwn ? "rotated" : "replayed", ...issued };

@@ -1,10 +1,10 @@
 /** Single sign-on sessions (`sid`), which families of refresh tokens may be bound to. */
 
-import { fieldsOf, usable } from "../arguments.js";
+import { fieldsOf, validated } from "../arguments.js";
 import type { Proof, Session as WireSession } from "../generated/jeton/v1/session.js";
 import { refusalOf, type Refusal, type Refused } from "../refusal.js";
-import { dateOf, mapOf, NO_BYTES, unixMs, whole, type Attributes } from "../values.js";
-import { revoked, type Revoked } from "./families.js";
+import { dateOf, mapOf, NO_BYTES, unixMs, toUnsigned, type Attributes } from "../values.js";
+import { decodeRevocationResult, type Revoked } from "./families.js";
 import type { NewFamily } from "./family.js";
 import { Operations } from "./operations.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
@@ -19,103 +19,129 @@ import {
 
 /** How the user has signed in, for services that require a stronger login. */
 export interface SignIn {
-  /** `amr` (RFC 8176), as `pwd` or `otp`: at most 16. */
+  /** Up to 16 authentication methods (`amr`, RFC 8176), such as `pwd` or `otp`. */
   readonly methods?: readonly string[] | undefined;
-  /** `acr`. */
+  /** The authentication context class (`acr`). */
   readonly context?: string | undefined;
-  /** `auth_time`. Default: now. */
+  /** The authentication time (`auth_time`). Default: now. */
   readonly at?: Date | undefined;
 }
 
-/** A session to be made. */
+/** The properties of a new session. */
 export interface NewSession extends Pick<
   NewFamily,
   "device" | "attributes" | "payload" | "lifetimeMs"
 > {
-  /** Its name (`sid`), chosen by you: not guessable. */
+  /** The session id (`sid`). Choose an unguessable value. */
   readonly session: string;
-  /** Who signed in (`sub`). */
+  /** The user who signed in (`sub`). */
   readonly subject: string;
-  /** When it ends if it isn't touched. Default: the tenant's. */
+  /** The idle timeout: the session expires if it isn't touched for this long. Default: the tenant's setting. */
   readonly idleMs?: number | undefined;
-  /** Position read when the user's credentials were checked. Default: that of its creation. */
+  /**
+   * The result of `tenant.position()` from before the user's credentials were checked. Default: the creation
+   * position.
+   */
   readonly authenticatedAt?: bigint | undefined;
+  /** How the user authenticated. */
   readonly signIn?: SignIn | undefined;
 }
 
-/** A session. */
+/** The state of a single sign-on session. */
 export interface Session {
+  /** The session id (`sid`). */
   readonly session: string;
+  /** The user (`sub`). */
   readonly subject: string;
+  /** The device's id. */
   readonly device: string | undefined;
+  /** The application-defined attributes. */
   readonly attributes: Attributes;
-  /** Left out of listings. */
+  /** The application's data. Empty in listings. */
   readonly payload: Uint8Array;
-  /** For {@link Sessions.touch}. */
+  /** The version to pass to {@link Sessions.touch}. */
   readonly version: bigint;
-  /** Distinct clients that families were bound for, or that were noted. */
+  /** The number of distinct clients that joined the session, through a family or through `touch`. */
   readonly clients: number;
+  /** The log position of the creation. */
   readonly createdPosition: bigint;
+  /** The creation time. */
   readonly createdAt: Date;
-  /** When the user's credentials were checked: what revocations are compared with. */
+  /** The position at which the user's credentials were checked. Later revocations apply to the session. */
   readonly authenticatedAt: bigint;
+  /** When the session was last used. */
   readonly touchedAt: Date;
+  /** The absolute expiry. */
   readonly expiresAt: Date;
+  /** When the idle timeout expires without further use. */
   readonly idleExpiresAt: Date;
   /** How the user has signed in, if that is known. */
   readonly signIn: SignIn | undefined;
-  /** Why it has ended. Missing while it is active. */
+  /** Why the session is inactive, or `undefined` while it is active. */
   readonly dead: Refusal | undefined;
 }
 
-/** A change to a session. What is missing stays. */
+/** An update of a session. Omitted fields are unchanged. */
 export interface SessionChange {
-  /** As it was read: if it has changed since, the answer is `VERSION_MISMATCH`. Needed for the next two. */
+  /**
+   * The expected version, required with `attributes` or `payload`. A mismatch is refused with
+   * `VERSION_MISMATCH`.
+   */
   readonly version?: bigint | undefined;
+  /** New attributes, which replace all existing attributes. */
   readonly attributes?: Attributes | undefined;
+  /** New application data: at most 64 KiB. */
   readonly payload?: Uint8Array | undefined;
-  /** A client that the user signed in to, and that got no refresh token: the end of the session names it. */
+  /** Adds a client that received no refresh token, so that `end` lists it among the clients to notify. */
   readonly client?: string | undefined;
-  /** How the user has signed in now. */
+  /** The details of the user's latest authentication. */
   readonly signIn?: SignIn | undefined;
 }
 
-/** A session that was made. */
+/** The result of creating a session. */
 export interface SessionCreated {
   readonly outcome: "created";
+  /** The absolute expiry. */
   readonly expiresAt: Date;
+  /** When the idle timeout expires without further use. */
   readonly idleExpiresAt: Date;
+  /** The log position at which the operation took effect. */
   readonly position: bigint;
 }
 
-/** A session that was used. */
+/** The result of touching a session. */
 export interface SessionTouched {
   readonly outcome: "touched";
+  /** The version after the write. */
   readonly version: bigint;
+  /** When the idle timeout expires without further use. */
   readonly idleExpiresAt: Date;
+  /** The log position at which the operation took effect. */
   readonly position: bigint;
 }
 
 /** The result of ending a session, and the clients to notify (OpenID Connect Back-Channel Logout). */
 export interface SessionEnded extends Revoked {
-  /** At most 128 clients. */
+  /** The first 128 clients to notify. */
   readonly clients: readonly string[];
-  /** Where {@link Sessions.clientsPage} continues with more clients. */
+  /** The page token for {@link Sessions.clientsPage}, if there are more clients. */
   readonly nextPageToken: string | undefined;
 }
 
-/** Makes a session. */
-export function createSession(made: NewSession): Step<SessionCreated | Refused, "createSession"> {
+/** Returns a step that creates a session. */
+export function createSession(
+  session: NewSession,
+): Step<SessionCreated | Refused, "createSession"> {
   const request = {
-    session: usable(made, "session").session,
-    subject: made.subject,
-    device: made.device ?? "",
-    attributes: mapOf(made.attributes),
-    payload: made.payload ?? NO_BYTES,
-    lifetimeMs: whole(made.lifetimeMs, "lifetimeMs"),
-    idleMs: whole(made.idleMs, "idleMs"),
-    authenticatedAtPosition: made.authenticatedAt,
-    proof: made.signIn && proof(made.signIn),
+    session: validated(session, "session").session,
+    subject: session.subject,
+    device: session.device ?? "",
+    attributes: mapOf(session.attributes),
+    payload: session.payload ?? NO_BYTES,
+    lifetimeMs: toUnsigned(session.lifetimeMs, "lifetimeMs"),
+    idleMs: toUnsigned(session.idleMs, "idleMs"),
+    authenticatedAtPosition: session.authenticatedAt,
+    proof: session.signIn && encodeSignIn(session.signIn),
   };
   return stepOf("createSession", request, ({ expiresAtUnixMs, idleExpiresAtUnixMs }, position) => ({
     outcome: "created",
@@ -125,18 +151,18 @@ export function createSession(made: NewSession): Step<SessionCreated | Refused, 
   }));
 }
 
-/** Says that a session was used, and may change what it carries. */
+/** Returns a step that resets a session's idle timeout, and optionally updates the session. */
 export function touchSession(
   session: string,
   change?: SessionChange,
 ): Step<SessionTouched | Refused, "touchSession"> {
   const request = {
     session,
-    version: usable(change ?? {}, "sessionChange").version,
+    version: validated(change ?? {}, "sessionChange").version,
     attributes: change?.attributes && { values: mapOf(change.attributes) },
     payload: change?.payload,
     client: change?.client ?? "",
-    proof: change?.signIn && proof(change.signIn),
+    proof: change?.signIn && encodeSignIn(change.signIn),
   };
   return stepOf("touchSession", request, ({ version, idleExpiresAtUnixMs }, position) => {
     const idleExpiresAt = new Date(Number(idleExpiresAtUnixMs));
@@ -144,13 +170,13 @@ export function touchSession(
   });
 }
 
-/** Ends a session, and all that is bound to it. */
+/** Returns a step that ends a session and everything that is bound to it. */
 export function endSession(
   session: string,
   reason?: string,
 ): Step<SessionEnded | Refused, "endSession"> {
   return stepOf("endSession", { session, reason: reason ?? "" }, (ended, position) => ({
-    ...revoked(ended.result, position),
+    ...decodeRevocationResult(ended.result, position),
     clients: ended.clients,
     nextPageToken: ended.nextPageToken || undefined,
   }));
@@ -158,12 +184,21 @@ export function endSession(
 
 /** Creates, reads and ends single sign-on sessions. */
 export class Sessions extends Operations {
-  /** Makes a session. */
-  async create(made: NewSession, options?: ChangeOptions): Promise<SessionCreated | Refused> {
-    return await this.scope.change(createSession(made), options);
+  /**
+   * Creates a session. Returns its expiry times, or a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
+  async create(session: NewSession, options?: ChangeOptions): Promise<SessionCreated | Refused> {
+    return await this.scope.change(createSession(session), options);
   }
 
-  /** Says that a session was used, so that it doesn't end idle, and may change what it carries. */
+  /**
+   * Resets a session's idle timeout, and applies `options.change`. Returns its version and idle expiry, or a
+   * refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async touch(
     session: string,
     options: ChangeOptions & { readonly change?: SessionChange | undefined } = {},
@@ -171,12 +206,20 @@ export class Sessions extends Operations {
     return await this.scope.change(touchSession(session, options.change), options);
   }
 
-  /** Ends a session, and all that is bound to it; names the clients to notify. */
+  /**
+   * Ends a session and everything that is bound to it. Returns the clients to notify, or a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async end(session: string, options: ReasonOptions = {}): Promise<SessionEnded | Refused> {
     return await this.scope.change(endSession(session, options.reason), options);
   }
 
-  /** Returns a session, also if it has ended. */
+  /**
+   * Returns a session, even if it has ended, or a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async get(
     session: string,
     options: ReadOptions = {},
@@ -200,19 +243,23 @@ export class Sessions extends Operations {
     );
   }
 
-  /** One page of {@link Sessions.list}. */
+  /**
+   * Returns one page of {@link Sessions.list}, or a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async page(
     subject: string,
     options: ReadOptions & PageOptions & { readonly includeEnded?: boolean | undefined } = {},
   ): Promise<Page<Session> | Refused> {
     const request = { subject, includeEnded: options.includeEnded ?? false };
-    return await this.scope.page("listSessions", request, options, (it) =>
-      it.sessions.map(sessionOf),
+    return await this.scope.page("listSessions", request, options, (page) =>
+      page.sessions.map(sessionOf),
     );
   }
 
   /**
-   * The clients that families of a session were ever bound for, each once.
+   * Iterates over the distinct clients that have joined a session.
    *
    * @throws RefusedError if there is no such session or tenant.
    */
@@ -222,17 +269,26 @@ export class Sessions extends Operations {
     );
   }
 
-  /** One page of {@link Sessions.clients}. */
+  /**
+   * Returns one page of {@link Sessions.clients}, or a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async clientsPage(
     session: string,
     options: ReadOptions & PageOptions = {},
   ): Promise<Page<string> | Refused> {
-    return await this.scope.page("listSessionClients", { session }, options, (it) => it.clients);
+    return await this.scope.page(
+      "listSessionClients",
+      { session },
+      options,
+      (page) => page.clients,
+    );
   }
 }
 
-function proof(signIn: SignIn): Proof {
-  const { methods = [], context = "", at } = usable(signIn, "signIn");
+function encodeSignIn(signIn: SignIn): Proof {
+  const { methods = [], context = "", at } = validated(signIn, "signIn");
   return { methods: [...methods], context, atUnixMs: unixMs(at, "signIn.at") };
 }
 

@@ -1,31 +1,35 @@
-/**
- * An operation, described once: its request, and how to read its answer. It can be a call of its own, or a step of
- * a transaction.
- */
+/** A step describes an operation's request and how to decode its response. It runs alone or in a transaction. */
 
-import { blank, fieldsOf, isMissing, misplaced, overlooked, usable } from "../arguments.js";
+import {
+  blankFields,
+  fieldsOf,
+  isMissing,
+  findMisplacedOption,
+  blankInheritedFields,
+  validated,
+} from "../arguments.js";
 import { invalid, JetonError, malformed } from "../error.js";
 import type { ReadMark } from "../generated/jeton/v1/token.js";
 import type { TransactOperation } from "../generated/jeton/v1/transaction.js";
 import type { Consistency, Refusal } from "../generated/jeton/v1/types.js";
 import { refusalOf, refused, type Refused } from "../refusal.js";
 import type { CallOptions } from "../transport/call-options.js";
-import type { Caller, Way } from "../transport/caller.js";
+import type { Caller, AttemptOptions } from "../transport/caller.js";
 import type { Kind, RequestOf, ResponseOf } from "../transport/operation.js";
 import { randomBytes } from "../random.js";
 import type { Page, PageOptions } from "./pages.js";
 
-/** Bytes of a request's name. */
-const NAME_BYTES = 16;
+/** The length of a request id. */
+const REQUEST_ID_BYTES = 16;
 
-/** Refusals that are the fault of the calling server, and say nothing about its user. */
-const OWN_FAULTS = ["TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST"];
+/** Refusals that indicate a fault of the calling server, not of its user. */
+const CALLER_FAULT_CODES = ["TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST"];
 
-/** The mistakes that this process has warned of. */
+/** The categories of misuse that this process has already logged. */
 const warned = new Set<string>();
 
 /** A request without the fields that {@link Scope} fills in. @internal */
-export type Asked<K extends Kind> = Omit<RequestOf<K>, "tenant" | "request" | "consistency">;
+export type RequestBody<K extends Kind> = Omit<RequestOf<K>, "tenant" | "request" | "consistency">;
 
 /** The fields in which a response may carry its decision. */
 interface Decision {
@@ -35,32 +39,32 @@ interface Decision {
   readonly refusal?: Refusal | undefined;
 }
 
-/** The value of a response's outcome, if that is no refusal. A response without outcomes is that value itself. */
-type Granted<R> = "outcome" extends keyof R
+/** The value of a successful outcome. For a response without an `outcome` field, this is the response itself. */
+type SuccessValue<R> = "outcome" extends keyof R
   ? Extract<Exclude<R["outcome"], { $case: "refusal" }>, { value: unknown }>["value"]
   : R;
 
-/** The request, and how to read the answer. @internal */
-export interface Planned<K extends Kind, A> {
+/** A prepared request and the decoder of its response. @internal */
+export interface PreparedRequest<K extends Kind, A> {
   readonly kind: K;
-  readonly request: Asked<K>;
-  /** The roots that the caller has named, for {@link Scope.narrowing}. */
+  readonly request: RequestBody<K>;
+  /** The roots that the caller passed, for {@link Scope.checkCriteria}. */
   readonly roots?: object | undefined;
   /** A field that the caller has given, and that has no effect. */
   readonly ignored?: string | undefined;
-  /** A method, so that steps of all kinds fit into one list. */
+  /** Decodes the response. Declared as a method, whose bivariance lets steps of all kinds share a list. */
   answer(response: ResponseOf<K>): A;
 }
 
 /** Operations that may be steps of a transaction. */
 export type StepKind = NonNullable<TransactOperation["operation"]>["$case"];
 
-/** One operation of a transaction. The functions of `step` make them. */
+/** One operation of a transaction. Create it with a function of `step`. */
 export interface Step<A, K extends StepKind = StepKind> {
-  /** What it answers: for types, never there. */
+  /** Carries the step's result type. Never set at run time. */
   readonly answered?: A;
-  /** Mints and seals what it needs, for a tenant: the same again for the same `requestId`. @internal */
-  readonly plan: (tenant: string, requestId?: Uint8Array) => Planned<K, A>;
+  /** Builds the request for a tenant. The same `requestId` yields the same secrets and seals. @internal */
+  readonly plan: (tenant: string, requestId?: Uint8Array) => PreparedRequest<K, A>;
 }
 
 /** A step of any kind. */
@@ -70,37 +74,38 @@ export interface AnyStep {
   readonly plan: (tenant: string, requestId?: Uint8Array) => object;
 }
 
-/** What holds for a call that changes something. */
+/** Options for writes. */
 export interface ChangeOptions extends CallOptions {
   /**
-   * The name of this change: 16 random bytes. Default: drawn for the call, kept for its own
-   * retries. A caller that sets it can repeat the call after an unknown outcome without doing it
-   * twice.
+   * The idempotency key: 16 random bytes. Set it to repeat a call after an unknown outcome without applying
+   * the write twice. By default, each call generates an id, and uses it for its own retries.
    */
   readonly requestId?: Uint8Array | undefined;
 }
 
-/** What holds for a call that revokes or suspends something. Later refusals contain the reason. */
+/** Options for revocations and suspensions. Later refusals contain `reason` (at most 256 bytes). */
 export type ReasonOptions = ChangeOptions & { readonly reason?: string | undefined };
 
-/** The answer to a change that has no result but its position. */
+/** The result of a write that returns only its position. */
 export type Done<Outcome extends string> = { outcome: Outcome; position: bigint } | Refused;
 
-/** How fresh a read must be. */
+/** Options for reads, including their consistency. */
 export interface ReadOptions extends CallOptions {
-  /** Sees at least this position: read your own writes. Default: all that was acknowledged before. */
+  /** The minimum position that the read must reflect, for read-your-writes. Default: a linearizable read. */
   readonly atLeast?: bigint | undefined;
-  /** May be this old, at most 60,000 ms: then any node answers by itself. */
+  /** The tolerated staleness, at most 60,000 ms. It lets any node respond from its local state. */
   readonly maxAgeMs?: number | undefined;
 }
 
-/** Where an answer was read, and how old it may be by monotonic clocks. */
+/** The position that a read reflects, and an upper bound of its staleness. */
 export interface ReadAt {
+  /** The log position that the read reflects. */
   readonly position: bigint;
+  /** An upper bound of the read's staleness, if the node reports one. */
   readonly ageMs: number | undefined;
 }
 
-/** Calls operations in the name of one tenant. All their options and responses pass here. @internal */
+/** Sends the operations of one tenant, and validates their options and responses. @internal */
 export class Scope {
   readonly caller: Caller;
   readonly tenant: string;
@@ -112,150 +117,168 @@ export class Scope {
     this.isStrict = isStrict;
   }
 
-  /** Throws the error of a mistake if the tenant is strict. Otherwise warns once of this sort of mistake. */
-  mistake(sort: "refusal" | "criterion" | "secret" | "option" | "time", error: JetonError): void {
+  /** Throws `error` on a strict tenant. Otherwise logs a warning, once for each category. */
+  reportMisuse(
+    category: "refusal" | "criterion" | "secret" | "option" | "time",
+    error: JetonError,
+  ): void {
     if (this.isStrict) {
       throw error;
     }
-    if (!warned.has(sort)) {
-      warned.add(sort);
+    if (!warned.has(category)) {
+      warned.add(category);
       this.caller.router.log(
         `${error.message}. Call client.tenant(name).strict() to make this an error`,
       );
     }
   }
 
-  /** Checks that each criterion, filter or root that is named has a value. `empty` fails on every tenant. */
-  narrowing(named: object, empty = blank(named, (it) => it === "")): void {
+  /**
+   * Checks that each given criterion, filter or root has a value. Violations in `empty` throw even on a
+   * non-strict tenant.
+   */
+  checkCriteria(criteria: object, empty = blankFields(criteria, (value) => value === "")): void {
     if (empty.length > 0) {
       throw invalid(...empty);
     }
-    const missing = [...blank(named, isMissing), ...overlooked(named)];
+    const missing = [...blankFields(criteria, isMissing), ...blankInheritedFields(criteria)];
     if (missing.length > 0) {
-      this.mistake("criterion", invalid(...missing));
+      this.reportMisuse("criterion", invalid(...missing));
     }
   }
 
   /** Reports a field that has no effect, if there is one. */
-  ignoring(field: string | undefined): void {
+  reportIgnored(field: string | undefined): void {
     if (field !== undefined) {
-      this.mistake("option", invalid({ field, problem: "has no effect in this place" }));
+      this.reportMisuse("option", invalid({ field, problem: "has no effect in this call" }));
     }
   }
 
   /** Returns the options of a call, after checking that they are usable, and that none belongs to another call. */
   checked<T extends CallOptions>(options: T, call: string): T {
-    this.ignoring(misplaced(usable(options, "options"), call));
+    this.reportIgnored(findMisplacedOption(validated(options, "options"), call));
     return options;
   }
 
-  /** Checks the options of a call that begins now and names its own requests. Returns when it has to be over. */
+  /** Validates the options of a call that generates its own request ids, and returns the call's deadline. */
   deadlineOf(options: ChangeOptions, call: string): number {
-    this.ignoring(this.checked(options, call).requestId ? "requestId" : undefined);
+    this.reportIgnored(this.checked(options, call).requestId ? "requestId" : undefined);
     return this.caller.deadlineOf(options);
   }
 
-  /** Calls one that changes something. */
+  /** Runs a step as a single write. */
   async change<A, K extends StepKind>(
     step: Step<A, K>,
     options?: ChangeOptions,
-    way?: Partial<Way>,
+    attemptOptions?: Partial<AttemptOptions>,
   ): Promise<A> {
     const planned = step.plan(this.tenant, options?.requestId);
-    this.narrowing(planned.roots ?? {});
-    this.ignoring(planned.ignored);
-    return planned.answer(await this.send(planned.kind, planned.request, options, way));
+    this.checkCriteria(planned.roots ?? {});
+    this.reportIgnored(planned.ignored);
+    return planned.answer(await this.send(planned.kind, planned.request, options, attemptOptions));
   }
 
-  /** Gives a request its name, and sends it until it is answered. */
+  /** Assigns a request id to a write, and sends it with retries. */
   async send<K extends Kind>(
     kind: K,
-    request: Asked<K>,
+    request: RequestBody<K>,
     options: ChangeOptions = {},
-    way?: Partial<Way>,
+    attemptOptions?: Partial<AttemptOptions>,
   ): Promise<ResponseOf<K>> {
-    const id = this.checked(options, kind).requestId ?? randomBytes(NAME_BYTES);
-    if (id.length !== NAME_BYTES) {
-      const problem = `has ${String(id.length)} bytes instead of ${String(NAME_BYTES)}`;
+    const id = this.checked(options, kind).requestId ?? randomBytes(REQUEST_ID_BYTES);
+    if (id.length !== REQUEST_ID_BYTES) {
+      const problem = `has ${String(id.length)} bytes instead of ${String(REQUEST_ID_BYTES)}`;
       throw invalid({ field: "requestId", problem });
     }
     Object.assign(request, { request: { id, ageMs: 0n } });
-    return await this.#call(kind, request, { ...fieldsOf(options), ...way, repeat: "named" });
+    return await this.#call(kind, request, {
+      ...fieldsOf(options),
+      ...attemptOptions,
+      repeat: "named",
+    });
   }
 
-  /** Sends a read until it is answered. */
+  /** Sends a read, with retries. */
   async read<K extends Kind>(
     kind: K,
-    request: Asked<K>,
+    request: RequestBody<K>,
     options: ReadOptions = {},
-    way?: Partial<Way>,
+    attemptOptions?: Partial<AttemptOptions>,
   ): Promise<ResponseOf<K>> {
     Object.assign(request, { consistency: consistency(this.checked(options, kind)) });
-    return await this.#call(kind, request, { ...fieldsOf(options), ...way, repeat: "read" });
+    return await this.#call(kind, request, {
+      ...fieldsOf(options),
+      ...attemptOptions,
+      repeat: "read",
+    });
   }
 
-  /** Reads one thing, and returns what `found` makes of it, or the refusal. */
+  /** Reads one object and converts it with `found`, or returns the refusal. */
   async find<K extends Kind, const A>(
     kind: K,
-    request: Asked<K>,
+    request: RequestBody<K>,
     options: ReadOptions,
-    found: (value: Granted<ResponseOf<K>>) => A,
+    found: (value: SuccessValue<ResponseOf<K>>) => A,
   ): Promise<(A & ReadAt) | Refused> {
     const { read, outcome }: Decision = await this.read(kind, request, options);
     const at = readAt(read);
-    return decided({ position: at.position, outcome }, (value) => {
-      return { ...found(value as Granted<ResponseOf<K>>), ...at };
+    return decodeOutcome({ position: at.position, outcome }, (value) => {
+      return { ...found(value as SuccessValue<ResponseOf<K>>), ...at };
     });
   }
 
   /** Reads one page of a listing. */
   async page<K extends Kind, T>(
     kind: K,
-    request: Omit<Asked<K>, keyof PageOptions>,
+    request: Omit<RequestBody<K>, keyof PageOptions>,
     options: ReadOptions & PageOptions,
-    items: (page: Granted<ResponseOf<K>>) => readonly T[],
+    items: (page: SuccessValue<ResponseOf<K>>) => readonly T[],
   ): Promise<Page<T> | Refused> {
     const { pageSize, pageToken } = options;
-    const whole: object = { ...request, pageSize: pageSize ?? 0, pageToken: pageToken ?? "" };
-    return await this.find(kind, whole as Asked<K>, options, (page) => {
+    const fullRequest: object = { ...request, pageSize: pageSize ?? 0, pageToken: pageToken ?? "" };
+    return await this.find(kind, fullRequest as RequestBody<K>, options, (page) => {
       const { nextPageToken } = page as { nextPageToken: string };
       return { outcome: "page", items: items(page), nextPageToken: nextPageToken || undefined };
     });
   }
 
-  async #call<K extends Kind>(kind: K, request: object, way: Way): Promise<ResponseOf<K>> {
-    const whole = Object.assign(request, { tenant: this.tenant }) as RequestOf<K>;
-    const response = await this.caller.call(kind, whole, way);
+  async #call<K extends Kind>(
+    kind: K,
+    request: object,
+    attemptOptions: AttemptOptions,
+  ): Promise<ResponseOf<K>> {
+    const fullRequest = Object.assign(request, { tenant: this.tenant }) as RequestOf<K>;
+    const response = await this.caller.call(kind, fullRequest, attemptOptions);
     const refusal = refusalIn(response);
     if (refusal === undefined && !isDecided(response)) {
       throw malformed("it has neither a result nor a refusal");
     }
     const { code = "", message = "" } = refusal === undefined ? {} : refusalOf(refusal);
-    if (OWN_FAULTS.includes(code)) {
+    if (CALLER_FAULT_CODES.includes(code)) {
       // The cluster no longer knows whether it has performed a request that is stale.
       const outcomeKnown = code !== "STALE_REQUEST";
-      const words = `a call of the tenant ${this.tenant} was refused: ${message}`;
-      this.mistake("refusal", new JetonError(code, words, { outcomeKnown }));
+      const description = `a call of the tenant ${this.tenant} was refused: ${message}`;
+      this.reportMisuse("refusal", new JetonError(code, description, { outcomeKnown }));
     }
     return response;
   }
 }
 
-/** Makes a step that draws nothing at random. It answers what `granted` makes of the outcome, or the refusal. @internal */
+/** Creates a step that needs no random values. `granted` converts a successful outcome. @internal */
 export function stepOf<K extends StepKind, const A>(
   kind: K,
-  request: Asked<K>,
-  granted: (value: Granted<ResponseOf<K>>, position: bigint) => A,
+  request: RequestBody<K>,
+  granted: (value: SuccessValue<ResponseOf<K>>, position: bigint) => A,
   roots?: object,
 ): Step<A | Refused, K> {
-  const answer = (response: ResponseOf<K>): A | Refused => decided(response, granted);
-  return { plan: () => ({ kind, request, roots, answer }) };
+  const result = (response: ResponseOf<K>): A | Refused => decodeOutcome(response, granted);
+  return { plan: () => ({ kind, request, roots, answer: result }) };
 }
 
-/** Returns what `granted` makes of a response's outcome, or the refusal. @internal */
-export function decided<R extends Decision & { readonly position: bigint }, const A>(
+/** Converts a successful outcome with `granted`, or returns the refusal. @internal */
+export function decodeOutcome<R extends Decision & { readonly position: bigint }, const A>(
   response: R,
-  granted: (value: Granted<R>, position: bigint) => A,
+  granted: (value: SuccessValue<R>, position: bigint) => A,
 ): A | Refused {
   const refusal = refusalIn(response);
   if (refusal !== undefined) {
@@ -265,10 +288,10 @@ export function decided<R extends Decision & { readonly position: bigint }, cons
   if (value === undefined) {
     throw malformed("it has neither a result nor a refusal");
   }
-  return granted(value as Granted<R>, response.position);
+  return granted(value as SuccessValue<R>, response.position);
 }
 
-/** A response without outcomes shows by its position that the cluster has decided. */
+/** Returns whether a response has an outcome, or a position if its type has no `outcome` field. */
 function isDecided(response: Decision): boolean {
   const { outcome, read, position = read?.position } = response;
   return Boolean("outcome" in response ? outcome : position);
@@ -278,7 +301,7 @@ function refusalIn({ outcome, refusal }: Decision): Refusal | undefined {
   return outcome?.$case === "refusal" ? (outcome.value as Refusal) : refusal;
 }
 
-/** How fresh a read must be, as protobuf has it. That has room for one bound, and its default satisfies both. */
+/** Converts read options to protobuf, which allows one bound. With both bounds, the read is linearizable. */
 export function consistency({ atLeast, maxAgeMs }: ReadOptions): Consistency | undefined {
   if (atLeast !== undefined && maxAgeMs === undefined) {
     return { level: { $case: "atLeastPosition", value: atLeast } };
@@ -289,7 +312,7 @@ export function consistency({ atLeast, maxAgeMs }: ReadOptions): Consistency | u
   return undefined;
 }
 
-/** Where an answer was read. */
+/** Converts a read's position and staleness from protobuf. */
 export function readAt(read: ReadMark | undefined): ReadAt {
   const { position = 0n, ageMs } = read ?? {};
   return { position, ageMs: ageMs === undefined ? undefined : Number(ageMs) };

@@ -7,8 +7,8 @@ import { PresentedToken } from "../generated/jeton/v1/types.js";
 import type { Refused } from "../refusal.js";
 import { OpaqueToken } from "../tokens/opaque-token.js";
 import { RefreshToken } from "../tokens/refresh-token.js";
-import { revoked, type Revoked } from "./families.js";
-import { binding, familyOf, type Binding, type Family, type NewFamily } from "./family.js";
+import { decodeRevocationResult, type Revoked } from "./families.js";
+import { encodeBinding, familyOf, type Binding, type Family, type NewFamily } from "./family.js";
 import { issue, issueOpaque, type FamilyIssued } from "./issuing.js";
 import { Operations } from "./operations.js";
 import {
@@ -19,9 +19,9 @@ import {
   type RefreshContext,
   type Refreshed,
 } from "./rotation.js";
-import { Sharing } from "./sharing.js";
+import { RequestCoalescer } from "./request-coalescer.js";
 import {
-  decided,
+  decodeOutcome,
   stepOf,
   type ChangeOptions,
   type Done,
@@ -30,37 +30,41 @@ import {
   type Step,
 } from "./step.js";
 
-/** A token of either kind, or its text: texts that begin with `jrt_` are native. */
+/** A parsed token or its string. A string that starts with `jrt_` is a native token; any other is opaque. */
 export type AnyToken = string | RefreshToken | OpaqueToken;
 
-/** Confirms that a token arrived at its client: soon its predecessor is no more answered with it. */
+/** Returns a step that confirms the delivery of a token, which shortens its predecessor's grace period. */
 export function touch(token: AnyToken): Step<Done<"confirmed">, "touch"> {
-  const request = { token: shown(token) ?? FORGED };
+  const request = { token: encodeToken(token) ?? FORGED };
   return stepOf("touch", request, (_, position) => ({ outcome: "confirmed", position }));
 }
 
-/** The refreshes under way, by client: its tenant objects come and go. */
-const refreshes = new WeakMap<object, Sharing<Refreshed>>();
+/** The refreshes in flight. They are keyed by client, because tenant objects may be short-lived. */
+const refreshes = new WeakMap<object, RequestCoalescer<Refreshed>>();
 
 /** Issues, exchanges, checks and revokes refresh tokens. */
 export class Tokens extends Operations {
   /**
-   * Makes a family, and issues its first token.
+   * Creates a family, and issues its first token.
    *
-   * After an unknown outcome, call it again. It takes no `requestId`, and makes another family:
-   * only the first call knew the first one's token.
+   * Each call creates a new family, and `requestId` is not supported. To repeat a timed-out login as the same
+   * request, pass the same `step.issue(family)` object and the same `requestId` to `tenant.transact`.
+   *
+   * @returns The token and its metadata, or a refusal.
+   * @throws JetonError if an argument is invalid or the call fails.
    */
   async issue(family: NewFamily, options?: ChangeOptions): Promise<FamilyIssued | Refused> {
-    this.scope.ignoring(options?.requestId ? "requestId" : undefined);
+    this.scope.reportIgnored(options?.requestId ? "requestId" : undefined);
     return await this.scope.change(issue(family), { ...fieldsOf(options), requestId: undefined });
   }
 
   /**
-   * Exchanges a token for its successor. However many callers present the same token at once, in
-   * however many processes, one rotation happens, and all of them get the identical successor.
+   * Exchanges a token for its successor. Concurrent calls with the same token, in any process, cause one
+   * rotation, and all get the identical successor.
    *
-   * A text that is no token at all is refused as `NOT_FOUND`, as a forged one is. So is a cookie that
-   * isn't there.
+   * @returns The successor, `superseded`, or a refusal. A missing, malformed or forged token is refused with
+   * `NOT_FOUND`.
+   * @throws JetonError if an argument is invalid or the call fails.
    */
   async refresh(
     token: string | RefreshToken,
@@ -80,37 +84,43 @@ export class Tokens extends Operations {
     }
     const { client, binding: keys, device, ip, adopt = false }: OpaqueRefreshContext = context;
     const key = [presented.expose(), client, keys?.jkt, keys?.x5tS256, device, ip, adopt];
-    const [firstAt, until] = [now(), this.scope.deadlineOf(options, "rotate")];
+    const firstAt = now();
+    const until = this.scope.deadlineOf(options, "rotate");
     const { caller, tenant, isStrict } = this.scope;
-    const sharing = refreshes.get(caller) ?? new Sharing<Refreshed>({ stops: true });
-    refreshes.set(caller, sharing);
-    const { answer, first } = await sharing.ask(
+    const coalescer = refreshes.get(caller) ?? new RequestCoalescer<Refreshed>({ stops: true });
+    refreshes.set(caller, coalescer);
+    const { answer, first } = await coalescer.request(
       JSON.stringify([tenant, isStrict, ...key]),
       until,
       options.signal,
       async (deadline, signal) => await this.scope.change(step, { signal }, { deadline }),
     );
-    const alone = async (): Promise<Refreshed> =>
+    const refreshUnshared = async (): Promise<Refreshed> =>
       await this.scope.change(step, options, { deadline: () => until, firstAt });
     if (!first && answer.outcome === "refused" && answer.refusal.code === "REVOKED") {
-      // It may be from a suspension that ended before this call.
-      return await alone();
+      // The shared refusal may stem from a suspension that ended before this call.
+      return await refreshUnshared();
     }
     if (first || !("token" in answer)) {
       return answer;
     }
-    // The shared answer may be older than a logout or rotation that came before this call.
-    const left = { signal: options.signal, timeoutMs: Math.max(1, until - now()) };
-    const state = await this.validate(answer.token, left).catch((error: unknown) => {
+    // The shared response may be older than a logout or rotation that came before this call.
+    const remaining = { signal: options.signal, timeoutMs: Math.max(1, until - now()) };
+    const state = await this.validate(answer.token, remaining).catch((error: unknown) => {
       throw error instanceof JetonError ? Object.assign(error, { outcomeKnown: false }) : error;
     });
     if (state.outcome === "refused") {
-      return state.refusal.code === "SPENT" ? await alone() : state;
+      return state.refusal.code === "SPENT" ? await refreshUnshared() : state;
     }
     return { ...answer, outcome: "replayed" };
   }
 
-  /** Checks whether a token is the newest one of an active family. Never detects reuse. */
+  /**
+   * Returns a token's family if the token is the newest of an active family, and a refusal otherwise. Never
+   * triggers reuse detection.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async validate(
     token: AnyToken,
     options: ReadOptions & {
@@ -119,42 +129,60 @@ export class Tokens extends Operations {
       readonly binding?: Binding | undefined;
     } = {},
   ): Promise<({ outcome: "active"; family: Family } & ReadAt) | Refused> {
-    const presented = shown(token);
+    const presented = encodeToken(token);
     if (presented === undefined) {
       return NO_TOKEN;
     }
     const request = {
       token: presented,
       client: options.client ?? "",
-      binding: binding(options.binding),
+      binding: encodeBinding(options.binding),
     };
     return await this.scope.find("validate", request, options, (family) => {
       return { outcome: "active", family: familyOf(family) };
     });
   }
 
-  /** Confirms that a token arrived at its client: see {@link touch}. */
+  /**
+   * Confirms the delivery of a token, which shortens its predecessor's grace period. Returns the position, or
+   * a refusal.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async touch(token: AnyToken, options?: ChangeOptions): Promise<Done<"confirmed">> {
-    return shown(token) === undefined ? NO_TOKEN : await this.scope.change(touch(token), options);
+    return encodeToken(token) === undefined
+      ? NO_TOKEN
+      : await this.scope.change(touch(token), options);
   }
 
-  /** Revokes the family of a token (RFC 7009): any genuine one, the newest or an old one. */
+  /**
+   * Revokes the family of a current or spent token (RFC 7009). The outcome is `unknown` for a malformed
+   * token.
+   *
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async revoke(
     token: AnyToken,
     client: string,
     options?: ChangeOptions,
   ): Promise<Revoked | Refused> {
-    const presented = shown(token);
+    const presented = encodeToken(token);
     if (presented === undefined) {
       return { outcome: "unknown", position: 0n };
     }
     const request = { token: presented, client };
-    return decided(await this.scope.send("revokeToken", request, options), revoked);
+    return decodeOutcome(
+      await this.scope.send("revokeToken", request, options),
+      decodeRevocationResult,
+    );
   }
 
   /**
-   * Makes a family of opaque tokens, which your server mints; `first` is its first. Its id is the `requestId`, if
-   * there is one and the family names none.
+   * Creates a family of opaque tokens, which your server generates, starting with `first`. The family's id
+   * defaults to `requestId`, if that is set.
+   *
+   * @returns The token and its metadata, or a refusal.
+   * @throws JetonError if an argument is invalid or the call fails.
    */
   async issueOpaque(
     family: NewFamily,
@@ -164,7 +192,13 @@ export class Tokens extends Operations {
     return await this.scope.change(issueOpaque(family, first, options?.requestId), options);
   }
 
-  /** Exchanges an opaque token for `successor`, which your server has minted. */
+  /**
+   * Exchanges an opaque token for `successor`, which your server has generated.
+   *
+   * @returns The token to send to the client, which may be another caller's successor; `superseded`; or a
+   * refusal.
+   * @throws JetonError if an argument is invalid or the call fails.
+   */
   async refreshOpaque(
     token: OpaqueToken,
     successor: OpaqueToken,
@@ -175,19 +209,19 @@ export class Tokens extends Operations {
   }
 }
 
-/** The answer for a text that is no token, without a call. */
+/** The local refusal of a malformed token. */
 const NO_TOKEN: Refused = {
   outcome: "refused",
-  refusal: { code: "NOT_FOUND", message: "the text is no token" },
+  refusal: { code: "NOT_FOUND", message: "the token is missing or malformed" },
   position: 0n,
 };
 
-/** Stands for a text that is no token where the cluster has to judge it. */
+/** Replaces a malformed token in a transaction, so that the cluster refuses the step. */
 const FORGED = { ...PresentedToken.decode(new Uint8Array()), opaqueDigest: new Uint8Array(16) };
 
 const WRONG_TYPE = { field: "token", problem: "is neither a text nor a token of this kind" };
 
-function shown(token: AnyToken): PresentedToken | undefined {
+function encodeToken(token: AnyToken): PresentedToken | undefined {
   if (isMissing(token)) {
     return undefined;
   }

@@ -1,6 +1,6 @@
 /** Several operations in one entry of the log: all of them take effect at one position, or none. */
 
-import { listed, usable } from "../arguments.js";
+import { requireArray, validated } from "../arguments.js";
 import { invalid, malformed } from "../error.js";
 import type {
   Comparison,
@@ -32,19 +32,19 @@ import {
   type Superseded,
 } from "./rotation.js";
 import { createSession, endSession, touchSession } from "./sessions.js";
-import type { AnyStep, ChangeOptions, Planned, Scope, StepKind } from "./step.js";
+import type { AnyStep, ChangeOptions, PreparedRequest, Scope, StepKind } from "./step.js";
 import { touch } from "./tokens.js";
 
 /**
- * The operations that a transaction may have. They take what the calls of their names take. To repeat a transaction
- * under its `requestId`, pass the same steps again: new ones would draw other tokens.
+ * Creates the steps of a transaction. Each function takes the arguments of the corresponding call. To repeat
+ * a transaction with its `requestId`, pass the same step objects: new steps would generate other tokens.
  */
 export const step = {
   issue: (family: NewFamily) => issue(family),
   issueOpaque: (family: NewFamily, first: OpaqueToken) => issueOpaque(family, first),
-  /** At most once for each family. */
+  /** Returns a step that refreshes a native token. A transaction can refresh each family only once. */
   refresh: (token: RefreshToken, context: RefreshContext) => refresh(token, context),
-  /** At most once for each family. */
+  /** Returns a step that refreshes an opaque token. A transaction can refresh each family only once. */
   refreshOpaque: (token: OpaqueToken, successor: OpaqueToken, context: OpaqueRefreshContext) =>
     refreshOpaque(token, successor, context),
   touch,
@@ -53,7 +53,7 @@ export const step = {
   putRecord,
   updateRecord,
   deleteRecord,
-  /** Before what puts a record that has the index key. */
+  /** Returns a step that deletes all records with an index key. It must precede steps that store that index key. */
   deleteRecords,
   consume,
   seenOnce,
@@ -62,15 +62,15 @@ export const step = {
   endSession,
 } as const;
 
-/** Something that must hold. The functions of `when` make it. */
+/** A condition of a transaction. Create it with a function of `when`. */
 export interface Condition {
   /** @internal */
   readonly comparison: Comparison;
 }
 
-/** What a transaction may depend on. Not records of kinds that count misses. */
+/** Creates the conditions of a transaction. Conditions can't refer to record kinds that limit guesses. */
 export const when = {
-  /** A read shows the record, at this version; with `created` the one that was created there. */
+  /** Requires a readable record with this version and, if given, the creation position `created`. */
   recordVersion: (kind: string, key: Key, version: bigint, created?: bigint): Condition => ({
     comparison: {
       holds: {
@@ -79,19 +79,19 @@ export const when = {
       },
     },
   }),
-  /** A read shows the record: a consumed one, too. */
+  /** Requires that the record is readable. A consumed record counts. */
   recordExists: (kind: string, key: Key): Condition => ({
     comparison: { holds: { $case: "recordExists", value: { kind, key: digestOf(key) } } },
   }),
-  /** A read doesn't show the record. */
+  /** Requires that a read doesn't find the record. */
   recordAbsent: (kind: string, key: Key): Condition => ({
     comparison: { holds: { $case: "recordAbsent", value: { kind, key: digestOf(key) } } },
   }),
-  /** The family is neither revoked, nor suspended, nor expired. */
+  /** Requires that the family is not revoked, suspended or expired. */
   familyAlive: (familyId: string): Condition => ({
     comparison: { holds: { $case: "familyAlive", value: familyBytes(familyId) } },
   }),
-  /** This very grant of the lock is held: a holder that has lost it changes nothing any more. */
+  /** Requires that this lease still holds its lock, so that a former holder can't write. */
   held: ({ lock, fence }: Pick<Lease, "lock" | "fence">): Condition => ({
     comparison: { holds: { $case: "lockHeld", value: { lock, fence } } },
   }),
@@ -100,22 +100,22 @@ export const when = {
 /** Steps of any kind. */
 export type Steps = readonly AnyStep[];
 
-/** What each step answers when all of them took effect. */
+/** The results of a committed transaction's steps, in order. */
 export type Answers<S extends Steps> = {
-  readonly [Place in keyof S]: Exclude<S[Place]["answered"], Refused | Superseded | undefined>;
+  readonly [Index in keyof S]: Exclude<S[Index]["answered"], Refused | Superseded | undefined>;
 };
 
-/** A transaction. */
+/** The conditions and steps of a transaction. */
 export interface Transaction<S extends Steps, O extends Steps> {
-  /** Judged in order before anything is changed. */
+  /** The conditions, which are evaluated in order before any write. */
   readonly when?: readonly Condition[] | undefined;
-  /** Performed in order if all conditions hold. */
+  /** The steps to run, in order, if all conditions hold. */
   readonly steps: S;
-  /** Performed in order if one of them doesn't. */
+  /** The steps to run, in order, if a condition fails. */
   readonly otherwise?: O | undefined;
 }
 
-/** What became of a transaction. */
+/** The result of a transaction. */
 export type Transacted<S extends Steps, O extends Steps> =
   /** All steps took effect. */
   | {
@@ -126,15 +126,15 @@ export type Transacted<S extends Steps, O extends Steps> =
   /** A condition did not hold, and all steps of `otherwise` took effect. */
   | {
       readonly outcome: "otherwise";
-      /** The first condition that did not hold. */
+      /** The index of the first failed condition. */
       readonly unmet: number;
       readonly answers: Answers<O>;
       readonly position: bigint;
     }
-  /** A step was refused, or its token superseded: none took effect, but what the refusal itself does. */
+  /** A step was refused or superseded. No step took effect, apart from side effects of the refusal itself. */
   | {
       readonly outcome: "stopped";
-      /** The first condition that did not hold: the step is one of `otherwise`. */
+      /** The index of the first failed condition. If set, `step` is an index into `otherwise`. */
       readonly unmet: number | undefined;
       readonly step: number;
       readonly answer: Refused | Superseded;
@@ -149,19 +149,19 @@ export async function transact<const S extends Steps, const O extends Steps = []
   options?: ChangeOptions,
 ): Promise<Transacted<S, O>> {
   const plan = (steps: Steps): Plan[] =>
-    listed(steps, "steps").map((step: Partial<AnyStep> | undefined) => {
+    requireArray(steps, "steps").map((step: Partial<AnyStep> | undefined) => {
       const planned = step?.plan?.(scope.tenant, options?.requestId) as Plan | undefined;
       if (planned === undefined) {
-        throw invalid({ field: "steps", problem: "has something that is no step" });
+        throw invalid({ field: "steps", problem: "contains a value that is not a step" });
       }
-      scope.narrowing(planned.roots ?? {});
-      scope.ignoring(planned.ignored);
+      scope.checkCriteria(planned.roots ?? {});
+      scope.reportIgnored(planned.ignored);
       return planned;
     });
-  const steps = plan(usable(transaction, "transaction").steps);
+  const steps = plan(validated(transaction, "transaction").steps);
   const others = plan(transaction.otherwise ?? []);
   const request = {
-    compare: listed(transaction.when ?? [], "when").map(({ comparison }) => comparison),
+    compare: requireArray(transaction.when ?? [], "when").map(({ comparison }) => comparison),
     then: steps.map(operation),
     otherwise: others.map(operation),
   };
@@ -171,16 +171,16 @@ export async function transact<const S extends Steps, const O extends Steps = []
     case "refusal":
       return refused(outcome.value, position);
     case "stopped": {
-      const { operation: place, answer } = outcome.value;
-      const stopper = answerOf(branch[place], answer, position) as Refused | Superseded;
-      return { outcome: "stopped", unmet, step: place, answer: stopper, position };
+      const { operation: index, answer } = outcome.value;
+      const stopper = answerOf(branch[index], answer, position) as Refused | Superseded;
+      return { outcome: "stopped", unmet, step: index, answer: stopper, position };
     }
     case "done": {
       const results = outcome.value.answers;
       if (results.length !== branch.length) {
         throw malformed("not every step of a transaction was answered");
       }
-      const answers = branch.map((planned, place) => answerOf(planned, results[place], position));
+      const answers = branch.map((planned, index) => answerOf(planned, results[index], position));
       return unmet === undefined
         ? { outcome: "done", answers: answers as Answers<S>, position }
         : { outcome: "otherwise", unmet, answers: answers as Answers<O>, position };
@@ -190,10 +190,10 @@ export async function transact<const S extends Steps, const O extends Steps = []
   }
 }
 
-type Plan = Planned<StepKind, { readonly outcome: string }>;
+type Plan = PreparedRequest<StepKind, { readonly outcome: string }>;
 
 function operation({ kind, request }: Plan): TransactOperation {
-  // Those of the transaction are its own.
+  // A step inherits the transaction's tenant and request id.
   const value = { ...request, tenant: "", request: undefined };
   return { operation: { $case: kind, value } as NonNullable<TransactOperation["operation"]> };
 }
@@ -207,6 +207,6 @@ function answerOf(
     throw malformed("a step of a transaction has the answer of another one");
   }
   const response = result.answer.value;
-  // What a step did, it did at the position of all.
+  // A step takes effect at the transaction's position.
   return planned.answer({ ...response, position: response.position || position });
 }

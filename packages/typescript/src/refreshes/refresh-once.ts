@@ -1,129 +1,134 @@
 /**
- * Refreshes that a server answers once, and repeats safely.
+ * Runs each refresh once, and replays its response to retries.
  *
  * ```text
- * the client is authenticated ─▶ was this token exchanged just now? ─▶ yes: the same answer
- *                                  └ no: one request in the world asks the server, the others wait for it
+ * the client is authenticated ─▶ was this token exchanged just now? ─▶ yes: the same response
+ *                                  └ no: one request runs the exchange, the others wait for it
  * ```
  *
- * The answer is sealed under the token that was presented, and kept on the cluster: no process has to remember it,
+ * The response is sealed under the token that was presented, and kept on the cluster: no process has to remember it,
  * and the cluster can't read it. After its grace the server itself sees a used token. Clients in other languages
- * keep the same: `conformance/vectors/refresh-answers.json`.
+ * use the same format: `conformance/vectors/refresh-answers.json`.
  */
 
 import { invalid } from "../error.js";
-import { LASTING } from "../locks/locks.js";
+import { MUST_FINISH } from "../locks/locks.js";
 import type { Tenant } from "../tenant.js";
-import { firstHalf } from "../tokens/digest.js";
+import { truncatedSha256 } from "../tokens/digest.js";
 import type { CallOptions } from "../transport/call-options.js";
 import { checkResultMs, hex } from "../values.js";
 
-/** Who presents a refresh token, as far as the server has verified it for this request. */
+/** The verified identity of the client that presents a refresh token. */
 export interface Presenter {
-  /** The client that was authenticated; a public client that was identified. */
+  /** The id of the authenticated client, or of an identified public client. */
   readonly client: string;
   /** The thumbprint of the key that the request has proved: of DPoP (`jkt`) or mutual TLS (`x5t#S256`). */
   readonly key?: string | undefined;
 }
 
-/** A refresh token, and who presents it. */
+/** A refresh token and the client that presents it. */
 export interface Presented extends Presenter {
+  /** The refresh token. */
   readonly refreshToken: string;
-  /** The parameters of the request. Its answer is only repeated for the same `scope` and `resource`. */
+  /** The parameters of the request. Its response is only repeated for the same `scope` and `resource`. */
   readonly form?: { readonly scope?: unknown; readonly resource?: unknown } | undefined;
 }
 
-/** How answers are repeated. */
+/** Options for replaying refresh responses. */
 export interface RepeatOptions extends CallOptions {
-  /** For how long the same token gets the same answer: at most 1 h. Default 30 s. */
+  /** How long the same token gets the same response: at most 1 h. Default 30 s. */
   readonly graceMs?: number | undefined;
 }
 
-/** How long a request may wait for another one, and for the cluster: longer than any failover. */
-const TIMEOUT_MS = 30_000;
+/** The default timeout for waiting on another request and on the cluster. It exceeds a failover. */
+const DEFAULT_REFRESH_TIMEOUT_MS = 30_000;
 
-/** What seals the answer. Anybody can present a token that is too short for a single flight. */
+/** Returns the secret that seals the response: the token, padded to the minimum length for a single flight. */
 function secretOf(refreshToken: string): string {
   return refreshToken.padEnd(16, "\0");
 }
 
-/** The lock of a refresh token, which has its answer. */
+/** Returns the name of the lock that holds the response for a refresh token. */
 export function lockOf(refreshToken: string): string {
-  return `refresh/${hex(firstHalf(secretOf(refreshToken)))}`;
+  return `refresh/${hex(truncatedSha256(secretOf(refreshToken)))}`;
 }
 
-type Asking = Omit<Presented, "refreshToken">;
+type RefreshRequest = Omit<Presented, "refreshToken">;
 
-/** The scopes and resources that a form asks for, as one text in which order is no matter. */
-function askedIn(form: NonNullable<Presented["form"]>): string {
+/** Returns the requested scopes and resources as a canonical, sorted string. */
+function canonicalScope(form: NonNullable<Presented["form"]>): string {
   const wordsOf = (name: "resource" | "scope"): string[] =>
     ([form[name]].flat().join(" ").match(/\S+/gu) ?? []).map((word) => `${name}=${word}`);
   return [...wordsOf("resource"), ...wordsOf("scope")].sort().join(" ");
 }
 
-/** An answer as it is kept. */
-export function textOf({ client, key, form }: Asking, answer: object): string {
-  return JSON.stringify({ client, key, asked: form && askedIn(form), answer });
+/** Serializes a response with the identity and parameters of its request. */
+export function textOf({ client, key, form }: RefreshRequest, response: object): string {
+  return JSON.stringify({ client, key, asked: form && canonicalScope(form), answer: response });
 }
 
-/** Returns the answer for a request like the one that received it first, and nothing for others. */
-export function answerFor({ client, key, form }: Asking, text: Uint8Array): object | undefined {
-  type Kept = Presenter & { asked?: string; answer: object };
-  const kept = JSON.parse(Buffer.from(text).toString()) as Kept;
-  const asksSame = form === undefined || kept.asked === undefined || kept.asked === askedIn(form);
-  return kept.client === client && kept.key === key && asksSame ? kept.answer : undefined;
+/** Returns the stored response if the request matches the original request, and `undefined` otherwise. */
+export function responseFor(
+  { client, key, form }: RefreshRequest,
+  text: Uint8Array,
+): object | undefined {
+  type StoredResponse = Presenter & { asked?: string; answer: object };
+  const stored = JSON.parse(Buffer.from(text).toString()) as StoredResponse;
+  const isSameScope =
+    form === undefined || stored.asked === undefined || stored.asked === canonicalScope(form);
+  return stored.client === client && stored.key === key && isSameScope ? stored.answer : undefined;
 }
 
 /**
- * Exchanges a refresh token once, however often it is presented. `refresh` is the server's own exchange: it returns
- * the token endpoint's answer, or nothing if it refuses.
+ * Exchanges a refresh token once, however often it is presented. Call it only for authenticated clients.
  *
- * Call it only for clients that the server has authenticated.
- *
- * @returns The answer. Nothing: the server refuses, or the answer was for another client, key, scope or resource.
- * @throws what `refresh` throws.
+ * @param refresh The server's own exchange. It returns the token response, or `undefined` to refuse.
+ * @returns The response, or `undefined` if the server refused, or if the token was exchanged for another
+ * client, key, scope or resource.
+ * @throws The error of `refresh`.
+ * @throws JetonError if an argument is invalid or the call fails.
  */
 export async function refreshOnce<T extends object>(
   tenant: Tenant,
   presented: Presented,
   refresh: () => Promise<T | undefined>,
-  { graceMs: resultTtlMs, timeoutMs = TIMEOUT_MS, signal }: RepeatOptions = {},
+  { graceMs: resultTtlMs, timeoutMs = DEFAULT_REFRESH_TIMEOUT_MS, signal }: RepeatOptions = {},
 ): Promise<T | undefined> {
   checkResultMs(resultTtlMs, "graceMs");
   const { refreshToken, client } = presented;
   for (const [field, text] of Object.entries({ refreshToken, client })) {
-    // JavaScript callers may pass anything: all of them would be the same client.
+    // Without this check, all callers that omit the client would count as the same client.
     if (typeof (text as unknown) !== "string" || text === "") {
       throw invalid({ field, problem: "is missing" });
     }
   }
-  let own: Promise<T | undefined> | undefined;
+  let ownRefresh: Promise<T | undefined> | undefined;
   const flight = {
     secret: secretOf(refreshToken),
     resultTtlMs,
     timeoutMs,
     signal,
-    [LASTING]: true,
+    [MUST_FINISH]: true,
   };
   try {
     const { result, shared } = await tenant
       .strict()
       .locks.singleFlight(lockOf(refreshToken), flight, async () => {
-        own = (async () => await refresh())();
-        const answer = await own;
-        if (answer === undefined) {
+        ownRefresh = (async () => await refresh())();
+        const response = await ownRefresh;
+        if (response === undefined) {
           throw new Error("the server refused: the next caller asks it again");
         }
-        return textOf(presented, answer);
+        return textOf(presented, response);
       });
     if (shared) {
-      return answerFor(presented, result) as T | undefined;
+      return responseFor(presented, result) as T | undefined;
     }
   } catch (error) {
-    if (own === undefined) {
+    if (ownRefresh === undefined) {
       throw error;
     }
   }
-  // Even if it can't be shared: the server has exchanged the token, and only this call has its answer.
-  return await own;
+  // Return the response even if publishing failed: the token is spent, and only this call has its successor.
+  return await ownRefresh;
 }

@@ -1,14 +1,15 @@
-/** What middleware of all frameworks does for a token endpoint whose answers it only sees pass by. */
+/** The framework-independent part of the `refreshOnce` middleware. */
 
 import type { Tenant } from "../tenant.js";
 import { checkResultMs } from "../values.js";
 import { refreshOnce, type Presented, type Presenter, type RepeatOptions } from "./refresh-once.js";
 
-/** How a token endpoint repeats its answers. */
+/** Options for the `refreshOnce` middleware. */
 export interface RefreshOptions<Request> extends RepeatOptions {
+  /** The tenant to use. */
   readonly tenant: Tenant;
   /**
-   * Authenticates the client of a request, and verifies its DPoP proof if it has one. If this returns nothing, the
+   * Authenticates the client of a request, and verifies its DPoP proof if it has one. If this returns `undefined`, the
    * endpoint itself gets the request, and refuses it.
    */
   readonly authenticate: (
@@ -16,17 +17,17 @@ export interface RefreshOptions<Request> extends RepeatOptions {
   ) => Presenter | undefined | Promise<Presenter | undefined>;
 }
 
-/** Takes the endpoint's response. The endpoint may send it once this has returned. */
-export type Answered = (status: number, body: unknown) => Promise<void>;
+/** Stores the endpoint's response. The endpoint may send it once the promise resolves. */
+export type ResponseHandler = (status: number, body: unknown) => Promise<void>;
 
-/** What becomes of a request. */
-export type Turn =
+/** Whether the middleware or the endpoint responds to a request. */
+export type RefreshDecision =
   /** The middleware sends this response, since the token was exchanged already. */
   | { readonly status: 200 | 400; readonly body: object }
-  /** The endpoint responds. `answered` is missing if that is no refresh, or its client isn't authenticated. */
-  | { readonly answered?: Answered };
+  /** The endpoint responds. The callback is unset if the request is not an authenticated refresh. */
+  | { readonly answered?: ResponseHandler };
 
-/** What is answered if the token was exchanged for another request. */
+/** The error response for a token that was exchanged by a different request. */
 export const REFUSED = {
   error: "invalid_grant",
   error_description:
@@ -35,13 +36,13 @@ export const REFUSED = {
 
 const UNCOMPRESSED = { "accept-encoding": "identity" };
 
-/** How long an endpoint may take: then another request may try. */
-const ANSWER_MS = 60_000;
+/** Timeout for the endpoint's response. Afterwards, another request may try the exchange. */
+const ENDPOINT_TIMEOUT_MS = 60_000;
 
-/** Returns a function that waits until it is known who responds to a request with this form. */
-export function turns<Request>(
+/** Returns a function that decides whether a request gets a stored response or reaches the endpoint. */
+export function createRefreshDecider<Request>(
   options: RefreshOptions<Request>,
-): (request: Request, body: unknown) => Promise<Turn> {
+): (request: Request, body: unknown) => Promise<RefreshDecision> {
   checkResultMs(options.graceMs, "graceMs");
   return async (request, body) => {
     const form = (body ?? {}) as Record<string, unknown>;
@@ -52,36 +53,40 @@ export function turns<Request>(
     const presenter = await options.authenticate(request);
     // A compressed response couldn't be stored.
     Object.assign((request as { headers?: object }).headers ?? {}, UNCOMPRESSED);
-    return presenter ? await turnOf({ ...presenter, refreshToken, form }, options) : {};
+    return presenter ? await decideRefresh({ ...presenter, refreshToken, form }, options) : {};
   };
 }
 
-async function turnOf(presented: Presented, options: RefreshOptions<never>): Promise<Turn> {
+async function decideRefresh(
+  presented: Presented,
+  options: RefreshOptions<never>,
+): Promise<RefreshDecision> {
   return await new Promise((resolve, reject) => {
-    const askEndpoint = async (): Promise<object | undefined> =>
-      await new Promise((answer) => {
-        const timer = setTimeout(answer, ANSWER_MS, undefined).unref();
-        const answered: Answered = async (status, body) => {
+    const runEndpoint = async (): Promise<object | undefined> =>
+      await new Promise((response) => {
+        const timer = setTimeout(response, ENDPOINT_TIMEOUT_MS, undefined).unref();
+        const answered: ResponseHandler = async (status, body) => {
           clearTimeout(timer);
-          answer(status === 200 ? tokensIn(body) : undefined);
-          await answering.catch(() => undefined);
+          response(status === 200 ? tokensIn(body) : undefined);
+          await exchange.catch(() => undefined);
         };
         resolve({ answered });
       });
-    const answering = refreshOnce(options.tenant, presented, askEndpoint, options);
-    answering.then((body) => {
+    const exchange = refreshOnce(options.tenant, presented, runEndpoint, options);
+    exchange.then((body) => {
       resolve(body === undefined ? { status: 400, body: REFUSED } : { status: 200, body });
     }, reject);
   });
 }
 
-/** The tokens in the body of a response, which is JSON or still an object. */
+/** Parses a response body, given as JSON or as an object. Returns `undefined` if it has no access token. */
 function tokensIn(body: unknown): object | undefined {
   try {
     const isJson = typeof body === "string" || body instanceof Uint8Array;
-    const answer: unknown = isJson ? JSON.parse(Buffer.from(body as string).toString()) : body;
-    const isTokens = typeof answer === "object" && answer !== null && "access_token" in answer;
-    return isTokens ? answer : undefined;
+    const response: unknown = isJson ? JSON.parse(Buffer.from(body as string).toString()) : body;
+    const isTokens =
+      typeof response === "object" && response !== null && "access_token" in response;
+    return isTokens ? response : undefined;
   } catch {
     return undefined;
   }

@@ -1,10 +1,10 @@
-/** Bytes that stand between tenants, clients and locks, so that no two places share theirs. */
+/** Key derivation, and unambiguous encodings for its context. */
 
 import { createHmac } from "node:crypto";
 
 import { bytesOf } from "../values.js";
 
-/** A text behind its length in two bytes. */
+/** Encodes a string with a two-byte length prefix. */
 export function withLength(text: string): Buffer {
   const bytes = bytesOf(text, "a tenant, client, kind or lock");
   const length = Buffer.allocUnsafe(2);
@@ -12,7 +12,7 @@ export function withLength(text: string): Buffer {
   return Buffer.concat([length, bytes]);
 }
 
-/** A number in eight bytes, the highest first. */
+/** Encodes an unsigned 64-bit integer in big-endian order. */
 export function u64(number: bigint): Buffer {
   const bytes = Buffer.allocUnsafe(8);
   bytes.writeBigUInt64BE(number);

@@ -1,5 +1,5 @@
 /**
- * How a record's value is kept by a store that can't read it.
+ * Envelope encryption of record values, which the cluster can't read.
  *
  * ```text
  * context = u16 length │ tenant │ u16 length │ kind │ key digest (16)
@@ -20,10 +20,10 @@ const VERSION = 1;
 const PURPOSE = "jeton/record/1";
 const KEY_BYTES = 32;
 const WRAP_BYTES = NONCE_BYTES + KEY_BYTES + TAG_BYTES;
-/** A record's own key and its index keys. */
+/** The maximum number of openers: a record's key and its 8 index keys. */
 const OPENERS_MAX = 9;
 
-/** Where a value is kept: it opens in no other place. */
+/** Returns the context that binds a sealed value to its tenant, kind and key. */
 export function recordContext(tenant: string, kind: string, key: Uint8Array): Buffer {
   return Buffer.concat([withLength(tenant), withLength(kind), key]);
 }
@@ -47,10 +47,10 @@ export function sealValue(
   return Buffer.concat([head, ...wraps, encrypt(dataKey, random(NONCE_BYTES), context, value)]);
 }
 
-/** Opens a value; nothing if its opener doesn't, or not in this place. */
+/** Decrypts a value. Returns `undefined` if the opener or the context is wrong. */
 export type OpenValue = (sealed: Uint8Array) => Buffer | undefined;
 
-/** Derives the key that opens what {@link sealValue} sealed: that can be done before the value is there. */
+/** Returns a function that decrypts results of {@link sealValue}. The key is derived in advance. */
 export function valueOpener(context: Uint8Array, opener: Opener): OpenValue {
   const key = derive(opener.expose(), context, PURPOSE);
   return (sealed) => {

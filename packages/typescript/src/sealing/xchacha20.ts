@@ -2,9 +2,9 @@
 
 import { xchacha20poly1305 } from "@noble/ciphers/chacha.js";
 
-/** Bytes of a nonce. */
+/** The length of a nonce. */
 export const NONCE_BYTES = 24;
-/** Bytes of the tag behind what is sealed. */
+/** The length of the authentication tag. */
 export const TAG_BYTES = 16;
 
 /** Returns the nonce, the encrypted content and its tag, one after the other. */
@@ -17,7 +17,7 @@ export function encrypt(
   return Buffer.concat([nonce, xchacha20poly1305(key, nonce, aad).encrypt(plain)]);
 }
 
-/** Opens what {@link encrypt} returned. Returns nothing if any bit of it, or of `aad`, has changed. */
+/** Decrypts a result of {@link encrypt}. Returns `undefined` if authentication fails. */
 export function decrypt(key: Uint8Array, aad: Uint8Array, sealed: Uint8Array): Buffer | undefined {
   try {
     const cipher = xchacha20poly1305(key, sealed.subarray(0, NONCE_BYTES), aad);

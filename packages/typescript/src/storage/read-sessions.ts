@@ -10,39 +10,42 @@
 import { now } from "../clock.js";
 import type { RecordReadOptions } from "../operations/records.js";
 import { acceptedOr, type Refused } from "../refusal.js";
-import type { Found, SealedRecords, Storing } from "./sealed-records.js";
+import type { StoredValue, SealedRecords, WriteOptions } from "./sealed-records.js";
 
-/** The storage that an adapter had before. */
+/** The storage that an adapter migrates from. */
 export interface PreviousStorage {
   get(key: string): unknown;
   delete(key: string): unknown;
 }
 
-/** What is there now. */
-export interface Current {
+/** The current value of a key. */
+export interface CurrentValue {
   readonly text: string | undefined;
-  /** Missing: nothing was stored here, at least not for long. */
-  readonly found?: Found | undefined;
+  /** The record in Jeton, or `undefined` if neither a value nor a tombstone exists. */
+  readonly found?: StoredValue | undefined;
 }
 
 /** The latest read of a session. */
 interface SessionRead {
   readonly origin: bigint;
-  /** The position at which its record was created. Missing: it was in the previous store. */
+  /** The record's creation position. Unset if the session was in the previous store. */
   readonly created?: bigint;
   readonly readAt: number;
 }
 
 /** The longest that a request may take from reading its session to saving it. */
 const REQUEST_MS_MAX = 300_000;
-/** Reads are remembered beyond that time, until the process has read so many other sessions. */
-const REMEMBERED = 50_000;
+/** Reads stay cached beyond `REQUEST_MS_MAX` until the process has read this many other sessions. */
+const CACHED_READS_MIN = 50_000;
 
 /** Remembers the origins of the sessions that this process has read, and saves each session with its origin. */
 export class ReadSessions {
   readonly #records: SealedRecords;
   readonly #previous: PreviousStorage | undefined;
-  /** By the session's id. When the newer map is full, it replaces the older one, once no request needs that. */
+  /**
+   * Two generations of reads, by session id. The older is dropped when the newer is full and no request needs
+   * it.
+   */
   #newer = new Map<string, SessionRead>();
   #older = new Map<string, SessionRead>();
   #replacedAt = now();
@@ -52,46 +55,46 @@ export class ReadSessions {
     this.#previous = previous;
   }
 
-  /** Reads a value here, or else in the previous store. If it is a session, this notes its origin. */
-  async read(key: string, isSession = true, options?: RecordReadOptions): Promise<Current> {
-    let answer = await this.#records.get(key, options);
-    if (this.#previous !== undefined && acceptedOr(answer, "NOT_FOUND") === undefined) {
+  /** Reads a value from Jeton, or else from the previous store. Records the origin of a session. */
+  async read(key: string, isSession = true, options?: RecordReadOptions): Promise<CurrentValue> {
+    let response = await this.#records.get(key, options);
+    if (this.#previous !== undefined && acceptedOr(response, "NOT_FOUND") === undefined) {
       const text = await this.#previous.get(key);
       if (typeof text === "string") {
         if (isSession) {
-          this.#note(key, { origin: (answer as Refused).position, readAt: now() });
+          this.#recordRead(key, { origin: (response as Refused).position, readAt: now() });
         }
         return { text };
       }
-      // Another request may have moved it between the two reads.
-      answer = await this.#records.get(key, options);
+      // A concurrent request may have migrated the value between the two reads.
+      response = await this.#records.get(key, options);
     }
-    const found = acceptedOr(answer, "NOT_FOUND");
+    const found = acceptedOr(response, "NOT_FOUND");
     if (isSession && found !== undefined) {
       const { originPosition: origin, createdPosition: created } = found.record;
-      this.#note(key, { origin, created, readAt: now() });
+      this.#recordRead(key, { origin, created, readAt: now() });
     }
     return { text: found?.text, found };
   }
 
-  #note(id: string, read: SessionRead): void {
+  #recordRead(id: string, read: SessionRead): void {
     this.#newer.set(id, read);
-    if (this.#newer.size >= REMEMBERED && read.readAt > this.#replacedAt + REQUEST_MS_MAX) {
+    if (this.#newer.size >= CACHED_READS_MIN && read.readAt > this.#replacedAt + REQUEST_MS_MAX) {
       this.#older = this.#newer;
       this.#newer = new Map();
       this.#replacedAt = read.readAt;
     }
   }
 
-  /** Stores a session, unless it has ended: that is no error. */
-  async save(id: string, text: string, storing: Storing): Promise<void> {
+  /** Stores a session. If the session has ended, the write is silently skipped. */
+  async save(id: string, text: string, writeOptions: WriteOptions): Promise<void> {
     const read = this.#newer.get(id) ?? this.#older.get(id);
-    // Later, an application may use the key of an expired value again.
+    // Ignore old reads, because an application may reuse the key of an expired value.
     const created = read && now() <= read.readAt + REQUEST_MS_MAX ? read.created : undefined;
     // A session that was read here could only be absent because it has ended.
-    if (created === undefined || storing.when !== "absent") {
+    if (created === undefined || writeOptions.when !== "absent") {
       const authenticatedAt = read?.origin;
-      const put = await this.#records.put(id, text, { ...storing, authenticatedAt, created });
+      const put = await this.#records.put(id, text, { ...writeOptions, authenticatedAt, created });
       acceptedOr(put, "ALREADY", "ALREADY_EXISTS", "NOT_FOUND", "REVOKED");
     }
     await this.#previous?.delete(id);

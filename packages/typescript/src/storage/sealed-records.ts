@@ -1,9 +1,9 @@
 /**
- * What other libraries store under keys of their own: keys reach the cluster as digests, and values sealed, both
- * with a secret that it never sees.
+ * Encrypted key-value storage for adapters. Keys are hashed and values are sealed with a secret that the
+ * cluster never sees.
  *
- * While a secret is being replaced, a value is stored under the new or the old one, never under both: storing it
- * again moves it. Its index keys are stored for all secrets, so one read finds it by them wherever it is.
+ * During a secret rotation, a value is stored under either the new or the old secret, and each write moves
+ * it. Its index keys are stored for all secrets, so one read by index key finds it.
  */
 
 import { JetonError } from "../error.js";
@@ -22,33 +22,33 @@ import type { Tenant } from "../tenant.js";
 import type { Digest, Pepper } from "../tokens/digest.js";
 import type { StorageSecrets } from "./secrets.js";
 
-/** How long the place of a value is taken that never was there: the cluster adds a day to it. */
-const ENDED_MS = 60_000;
+/** The lifetime of the tombstone for a missing value. The cluster retains it for one more day. */
+const TOMBSTONE_LIFETIME_MS = 60_000;
 
-/** A sealed value has at most so many other keys, and a record so many index keys. */
-const OTHERS_MAX = 8;
+/** The maximum number of a record's index keys, and of its additional openers. */
+const INDEX_KEYS_MAX = 8;
 /** How often a lookup begins again because its value has moved to another secret. */
 const LOOKUPS_MAX = 100;
 
-/** Where a record is. */
+/** The kind and key of a record. */
 export interface RecordKey {
   readonly kind: string;
   readonly key: Digest;
 }
 
 /** A stored value. */
-export interface Found {
+export interface StoredValue {
   readonly outcome: "found";
-  /** Missing: the record has no value (any more). */
+  /** The decrypted value, or `undefined` if the record is empty. */
   readonly text: string | undefined;
   readonly record: StoredRecord;
-  /** Of the secret that it is stored with. */
+  /** The pepper of the secret that sealed the value. */
   readonly pepper: Pepper;
 }
 
-/** How a value is stored. */
-export interface Storing extends Omit<NewRecord, "kind" | "key" | "value" | "indexKeys"> {
-  /** Other keys that find and open it. */
+/** Options for storing a value. */
+export interface WriteOptions extends Omit<NewRecord, "kind" | "key" | "value" | "indexKeys"> {
+  /** Secondary keys that can find and decrypt the value. */
   readonly others?: readonly string[] | undefined;
 }
 
@@ -64,89 +64,103 @@ export class SealedRecords {
     this.#secrets = secrets;
   }
 
-  /** What is stored under a key. */
-  async get(key: string, options?: RecordReadOptions): Promise<Found | Refused> {
-    return await this.#everywhere(key, async (pepper) => {
-      const place = pepper.digest(key);
-      const reading = this.#tenant.records.get(this.kind, place, options);
-      // The request leaves first. While the nodes work, the key of the value is derived.
+  /** Returns the value of a key, or a refusal. */
+  async get(key: string, options?: RecordReadOptions): Promise<StoredValue | Refused> {
+    return await this.#lookUpConsistently(key, async (pepper) => {
+      const keyDigest = pepper.digest(key);
+      const reading = this.#tenant.records.get(this.kind, keyDigest, options);
+      // Send the request first, and derive the decryption key while it is in flight.
       const opening = new Promise<OpenValue>((resolve) => {
         setImmediate(() => {
-          resolve(this.#opening(place, key, pepper));
+          resolve(this.#decryptor(keyDigest, key, pepper));
         });
       });
-      const [answer, open] = await Promise.all([reading, opening]);
-      return this.#found(answer, key, pepper, open);
+      const [response, open] = await Promise.all([reading, opening]);
+      return this.#decodeRead(response, key, pepper, open);
     });
   }
 
-  /** The same; nothing if there is none. */
-  async find(key: string): Promise<Found | undefined> {
+  /** Returns the value of a key, or `undefined` if it isn't found. Throws other refusals. */
+  async find(key: string): Promise<StoredValue | undefined> {
     return acceptedOr(await this.get(key), "NOT_FOUND");
   }
 
   /** Finds a value that a logout must end, even if a suspension hides it. It must never grant access. */
-  async findToEnd(key: string): Promise<Found | undefined> {
+  async findToEnd(key: string): Promise<StoredValue | undefined> {
     return acceptedOr(await this.get(key, { includeSuspended: true }), "NOT_FOUND");
   }
 
-  /** What was stored last under another key. */
-  async newest(other: string, options?: RecordReadOptions): Promise<Found | Refused> {
+  /** Returns the newest value with a secondary key. */
+  async newest(other: string, options?: RecordReadOptions): Promise<StoredValue | Refused> {
     const { records } = this.#tenant;
-    return await this.#inTurn(async (pepper) =>
-      this.#found(await records.newest(this.kind, pepper.digest(other), options), other, pepper),
+    return await this.#tryEachSecret(async (pepper) =>
+      this.#decodeRead(
+        await records.newest(this.kind, pepper.digest(other), options),
+        other,
+        pepper,
+      ),
     );
   }
 
-  /** Stores a value; without one, that there is none. With `created`, only in place of a value that still exists. */
-  async put(key: string, text: string | undefined, storing?: Storing): Promise<Put | Refused> {
+  /** Stores a value, or a tombstone if `text` is undefined. With `created`, the record must still exist. */
+  async put(
+    key: string,
+    text: string | undefined,
+    writeOptions?: WriteOptions,
+  ): Promise<Put | Refused> {
     await this.#secrets.check();
-    const put = this.record(key, text, storing);
+    const put = this.record(key, text, writeOptions);
     const [, ...older] = this.#secrets.peppers.map((pepper) => pepper.digest(key));
     if (older.length === 0) {
       return await this.#tenant.records.put(put);
     }
-    if (storing?.created !== undefined) {
+    if (writeOptions?.created !== undefined) {
       // Each move to another secret creates the record anew, so only a read shows whether it still exists.
       const current = await this.get(key, { includeSuspended: true });
       return current.outcome === "refused"
         ? current
         : await this.#move({ ...put, created: undefined }, older);
     }
-    return storing?.when === "absent"
-      ? await this.#move(put, [], ...older.map((place) => holds.recordAbsent(this.kind, place)))
+    return writeOptions?.when === "absent"
+      ? await this.#move(
+          put,
+          [],
+          ...older.map((keyDigest) => holds.recordAbsent(this.kind, keyDigest)),
+        )
       : await this.#move(put, older);
   }
 
-  /** Replaces what was found, unless that has changed since. */
+  /** Replaces a record if it is unchanged since it was read. */
   async replace(
     key: string,
     text: string | undefined,
-    { record, pepper }: Found,
-    storing?: Storing,
+    { record, pepper }: StoredValue,
+    writeOptions?: WriteOptions,
   ): Promise<Put | Refused> {
-    const { key: place, version, createdPosition } = record;
+    const { key: keyDigest, version, createdPosition } = record;
     if (pepper === this.#secrets.peppers[0]) {
-      return await this.#tenant.records.put(this.record(key, text, { ...storing, when: version }));
+      return await this.#tenant.records.put(
+        this.record(key, text, { ...writeOptions, when: version }),
+      );
     }
-    const unchanged = holds.recordVersion(this.kind, place, version, createdPosition);
-    return await this.#move(this.record(key, text, storing), [place], unchanged);
+    const unchanged = holds.recordVersion(this.kind, keyDigest, version, createdPosition);
+    return await this.#move(this.record(key, text, writeOptions), [keyDigest], unchanged);
   }
 
-  /** Stores with the first secret what was found with an older one: it may outlast that. */
-  async renew(key: string, found: Found, storing?: Storing): Promise<void> {
+  /** Reseals a value of an older secret with the first secret, so that the older secret can be retired. */
+  async renew(key: string, found: StoredValue, writeOptions?: WriteOptions): Promise<void> {
     if (found.text !== undefined && found.pepper !== this.#secrets.peppers[0]) {
-      await this.replace(key, found.text, found, storing);
+      await this.replace(key, found.text, found, writeOptions);
     }
   }
 
-  /** Stores a record in place of others, if the conditions hold. */
+  /** Atomically stores a record and deletes its copies under other secrets, if the conditions hold. */
   async #move(
     put: NewRecord,
-    places: readonly Digest[],
+    oldKeys: readonly Digest[],
     ...conditions: readonly Condition[]
   ): Promise<Put | Refused> {
-    const removals = places.map((place) => step.deleteRecord(this.kind, place));
+    const removals = oldKeys.map((keyDigest) => step.deleteRecord(this.kind, keyDigest));
     const steps = [step.putRecord(put), ...removals] as const;
     const done = await this.#tenant.transact({ when: conditions, steps });
     switch (done.outcome) {
@@ -163,31 +177,34 @@ export class SealedRecords {
     }
   }
 
-  /** Takes a value: one caller in the world gets it. */
+  /** Consumes a value. Only one caller succeeds, across all processes. */
   async consume(key: string): Promise<(Consumed & { record: RecordKey; text: string }) | Refused> {
-    return await this.#everywhere(key, async (pepper) => {
+    return await this.#lookUpConsistently(key, async (pepper) => {
       const record = { kind: this.kind, key: pepper.digest(key) };
-      const answer = await this.#tenant.records.consume({ ...record, keepValue: true });
-      if (answer.outcome === "refused") {
-        return answer;
+      const response = await this.#tenant.records.consume({ ...record, keepValue: true });
+      if (response.outcome === "refused") {
+        return response;
       }
-      const text = this.#textOf(answer.value, this.#opening(record.key, key, pepper));
-      return { ...answer, record, text };
+      const text = this.#textOf(response.value, this.#decryptor(record.key, key, pepper));
+      return { ...response, record, text };
     });
   }
 
-  /** Removes a value for good: nothing is stored under its key any more, however late. */
+  /** Deletes a value and marks its key as consumed, so that a late write can't restore it. */
   async end(key: string): Promise<void> {
     await this.#secrets.check();
     for (const pepper of this.#secrets.peppers) {
       const record = { kind: this.kind, key: pepper.digest(key) };
-      const answer = await this.#tenant.records.consume(record);
-      if (answer.outcome === "refused" && ["NOT_FOUND", "EXPIRED"].includes(answer.refusal.code)) {
-        // It may be under way, or stored with another secret: so its place is taken. If a suspension
-        // hides it, only a deletion frees that place.
+      const response = await this.#tenant.records.consume(record);
+      if (
+        response.outcome === "refused" &&
+        ["NOT_FOUND", "EXPIRED"].includes(response.refusal.code)
+      ) {
+        // A write may be in flight, or use another secret, so block the key with a consumed tombstone. Delete
+        // first, because a suspended record may occupy the key.
         const steps = [
           step.deleteRecord(this.kind, record.key),
-          step.putRecord({ ...record, lifetimeMs: ENDED_MS }),
+          step.putRecord({ ...record, lifetimeMs: TOMBSTONE_LIFETIME_MS }),
           step.consume(record),
         ];
         // In release 0.3.0, a suspended tenant accepts only the deletion.
@@ -195,32 +212,36 @@ export class SealedRecords {
           await this.delete(key);
         }
       } else {
-        acceptedOr(answer, "ALREADY");
+        acceptedOr(response, "ALREADY");
       }
     }
   }
 
-  /** Removes a value. That it was taken is still known. */
+  /** Deletes a value. A consumed key stays consumed. */
   async delete(key: string): Promise<void> {
-    // In one step: another process may move it from one place to the other.
-    const steps = this.#secrets.peppers.map((it) => step.deleteRecord(this.kind, it.digest(key)));
+    // Use one transaction, because another process may move the value between secrets.
+    const steps = this.#secrets.peppers.map((pepper) =>
+      step.deleteRecord(this.kind, pepper.digest(key)),
+    );
     accepted(await this.#tenant.transact({ steps }));
   }
 
-  /** The record that {@link SealedRecords.put} puts: for transactions. */
+  /** Builds the record that {@link SealedRecords.put} would store, for use in transactions. */
   record(
     key: string,
     text: string | undefined,
-    { others = [], ...storing }: Storing = {},
+    { others = [], ...writeOptions }: WriteOptions = {},
   ): NewRecord {
     const { kind } = this;
     const { peppers } = this.#secrets;
     const digest = peppers[0].digest(key);
     const ofOthers = <T>(make: (pepper: Pepper, other: string) => T): T[] =>
-      peppers.flatMap((pepper) => others.map((other) => make(pepper, other))).slice(0, OTHERS_MAX);
+      peppers
+        .flatMap((pepper) => others.map((other) => make(pepper, other)))
+        .slice(0, INDEX_KEYS_MAX);
     const openers = [peppers[0].opener(key), ...ofOthers((pepper, other) => pepper.opener(other))];
     return {
-      ...storing,
+      ...writeOptions,
       kind,
       key: digest,
       value: text === undefined ? "" : this.#tenant.records.seal(kind, digest, text, openers),
@@ -228,8 +249,8 @@ export class SealedRecords {
     };
   }
 
-  #opening(place: Digest, key: string, pepper: Pepper): OpenValue {
-    return this.#tenant.records.opening(this.kind, place, pepper.opener(key));
+  #decryptor(keyDigest: Digest, key: string, pepper: Pepper): OpenValue {
+    return this.#tenant.records.opening(this.kind, keyDigest, pepper.opener(key));
   }
 
   #textOf(sealed: Uint8Array, open: OpenValue): string {
@@ -240,40 +261,51 @@ export class SealedRecords {
     return text.toString();
   }
 
-  #found(answer: RecordRead, key: string, pepper: Pepper, open?: OpenValue): Found | Refused {
-    if (answer.outcome === "refused") {
-      return answer;
+  #decodeRead(
+    response: RecordRead,
+    key: string,
+    pepper: Pepper,
+    open?: OpenValue,
+  ): StoredValue | Refused {
+    if (response.outcome === "refused") {
+      return response;
     }
-    const { record } = answer;
-    open ??= this.#opening(record.key, key, pepper);
+    const { record } = response;
+    open ??= this.#decryptor(record.key, key, pepper);
     const text = record.value.length === 0 ? undefined : this.#textOf(record.value, open);
     return { outcome: "found", text, record, pepper };
   }
 
-  /** Asks with one secret after the other, until something is found. */
-  async #inTurn<T extends Answer>(ask: Ask<T>): Promise<T | Refused> {
+  /** Runs a lookup with each secret in turn, until one finds the value. */
+  async #tryEachSecret<T extends LookupResult>(lookup: Lookup<T>): Promise<T | Refused> {
     await this.#secrets.check();
     const [first, ...older] = this.#secrets.peppers;
-    let answer = await ask(first);
+    let response = await lookup(first);
     for (const pepper of older) {
-      answer = isMiss(answer) ? await ask(pepper) : answer;
+      response = isMiss(response) ? await lookup(pepper) : response;
     }
-    return answer;
+    return response;
   }
 
-  /** The same, and confirms a miss: processes with different first secrets may move the record back and forth. */
-  async #everywhere<T extends Answer>(key: string, ask: Ask<T>): Promise<T | Refused> {
+  /**
+   * Tries each secret, and confirms a miss: processes with different first secrets may move the record back
+   * and forth.
+   */
+  async #lookUpConsistently<T extends LookupResult>(
+    key: string,
+    lookup: Lookup<T>,
+  ): Promise<T | Refused> {
     const { peppers } = this.#secrets;
     for (let lookups = 0; lookups < LOOKUPS_MAX; lookups++) {
-      const answer = await this.#inTurn(ask);
-      if (!isMiss(answer) || peppers.length === 1) {
-        return answer;
+      const response = await this.#tryEachSecret(lookup);
+      if (!isMiss(response) || peppers.length === 1) {
+        return response;
       }
-      // A transaction sees all places at once. It needs a step, and no record has this key.
+      // A transaction checks all keys atomically. It needs a step, so it deletes a key that never exists.
       const when = peppers.map((pepper) => holds.recordAbsent(this.kind, pepper.digest(key)));
       const steps = [step.deleteRecord(this.kind, "nothing")];
       if (accepted(await this.#tenant.transact({ when, steps })).outcome !== "otherwise") {
-        return answer;
+        return response;
       }
     }
     const message = `a value of ${this.kind} keeps moving between secrets: give all processes the same first one`;
@@ -281,9 +313,9 @@ export class SealedRecords {
   }
 }
 
-type Answer = Readonly<Record<"outcome", string>>;
-type Ask<T> = (pepper: Pepper) => Promise<T | Refused>;
+type LookupResult = Readonly<Record<"outcome", string>>;
+type Lookup<T> = (pepper: Pepper) => Promise<T | Refused>;
 
-function isMiss(answer: Answer): boolean {
-  return answer.outcome === "refused" && (answer as Refused).refusal.code === "NOT_FOUND";
+function isMiss(response: LookupResult): boolean {
+  return response.outcome === "refused" && (response as Refused).refusal.code === "NOT_FOUND";
 }

@@ -10,34 +10,39 @@ import { acceptedOr } from "../refusal.js";
 import type { Tenant } from "../tenant.js";
 import { digest, Pepper, type Opener, type Secret } from "../tokens/digest.js";
 
-/** One secret, or the new one and those that it replaces. */
+/** One secret, or a list during a rotation. The first secret is used for writes, and all are used for reads. */
 export type Secrets = Secret | readonly Secret[];
 
 /** The option that every adapter with sealed data has. */
 export interface SecretOptions {
   /**
-   * The secret that digests keys and seals values: at least 16 random bytes, or a text as random, as
-   * `openssl rand -base64 32` prints it. The same for all servers. The cluster never sees it, and without it the
-   * stored data is unreadable. To replace it, follow docs/develop/storage-secrets.md.
+   * The secret that hashes keys and encrypts values: at least 16 random bytes, or a string such as the output
+   * of `openssl rand -base64 32`. All servers need the same secret. The cluster never sees it, and the data
+   * is unreadable without it. To rotate it, follow docs/develop/storage-secrets.md.
    */
   readonly secret: Secrets | undefined;
 }
 
 /** The refusals which mean that another process has changed a record since it was read: read it again. */
-export const OVERTAKEN = ["VERSION_MISMATCH", "NOT_FOUND", "ALREADY_EXISTS", "EXPIRED"] as const;
+export const WRITE_CONFLICT_CODES = [
+  "VERSION_MISMATCH",
+  "NOT_FOUND",
+  "ALREADY_EXISTS",
+  "EXPIRED",
+] as const;
 
-/** What the record is called that shows which secrets are right. */
-const NAME = "the secrets of this kind";
+/** The key of the record that verifies the secrets. */
+const VERIFIER_KEY = "the secrets of this kind";
 
 /** Holds the secrets of one kind of data, and checks that the stored data was sealed with one of them. */
 export class StorageSecrets {
-  /** The first one stores. */
+  /** One pepper for each secret. The first is used for writes. */
   readonly peppers: readonly [Pepper, ...Pepper[]];
   readonly #tenant: Tenant;
   readonly #kind: string;
   #checked: Promise<void> | undefined;
 
-  /** @throws JetonError `INVALID_REQUEST` if there is none, or one is too short. */
+  /** @throws JetonError `INVALID_REQUEST` if a secret is missing or too short. */
   constructor(tenant: Tenant, kind: string, secrets: Secrets | undefined) {
     const all = [secrets].flat() as readonly (Secret | undefined)[];
     const [first, ...older] = all.filter((secret) => secret !== undefined);
@@ -51,7 +56,7 @@ export class StorageSecrets {
   }
 
   /**
-   * Asks the cluster once whether stored data can be read.
+   * Verifies once that the secrets can decrypt the stored data.
    *
    * @throws JetonError `SEAL_UNREADABLE` if it was stored with another secret.
    */
@@ -65,27 +70,28 @@ export class StorageSecrets {
 
   async #compare(): Promise<void> {
     const { records } = this.#tenant;
-    const [kind, key] = [this.#kind, digest(NAME)];
-    const openers = this.peppers.map((pepper) => pepper.opener(NAME));
+    const kind = this.#kind;
+    const key = digest(VERIFIER_KEY);
+    const openers = this.peppers.map((pepper) => pepper.opener(VERIFIER_KEY));
     const opens = (value: Uint8Array, openers: readonly Opener[]): boolean =>
       openers.some((opener) => records.open(kind, key, value, opener) !== undefined);
     for (;;) {
       // A process that starts while the tenant is suspended must be able to log users out.
       const read = await records.get(kind, key, { includeSuspended: true });
-      const known = acceptedOr(read, "NOT_FOUND")?.record;
-      if (known !== undefined && opens(known.value, openers.slice(0, 1))) {
+      const verifier = acceptedOr(read, "NOT_FOUND")?.record;
+      if (verifier !== undefined && opens(verifier.value, openers.slice(0, 1))) {
         return;
       }
-      if (known !== undefined && !opens(known.value, openers)) {
+      if (verifier !== undefined && !opens(verifier.value, openers)) {
         const message =
           `the data of ${kind} was stored with another secret: give all processes the same one. ` +
           "To replace it, give [old, new] everywhere, and then [new, old]";
         throw new JetonError("SEAL_UNREADABLE", message);
       }
-      // The first process of all, or the first one with a new secret.
+      // This is the first process to use this kind, or to use a new secret.
       const value = records.seal(kind, key, "", openers);
-      const put = await records.put({ kind, key, value, when: known?.version ?? "absent" });
-      acceptedOr(put, ...OVERTAKEN);
+      const put = await records.put({ kind, key, value, when: verifier?.version ?? "absent" });
+      acceptedOr(put, ...WRITE_CONFLICT_CODES);
     }
   }
 }

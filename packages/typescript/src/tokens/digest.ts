@@ -9,14 +9,18 @@ import { invalid } from "../error.js";
 import { bytesOf } from "../values.js";
 import { Hidden } from "./hidden.js";
 
-/** Bytes of a digest. */
+/** The length of a digest. */
 export const DIGEST_BYTES = 16;
 
-/** A key as the cluster knows it. */
+/** The 16-byte digest that identifies a key in the cluster. */
 export class Digest extends Hidden {
   readonly #bytes: Uint8Array;
 
-  /** Wraps 16 bytes. To make them of a key, see {@link digest} and {@link Pepper}. */
+  /**
+   * Wraps an existing digest. To hash a key, use {@link digest} or {@link Pepper}.
+   *
+   * @throws JetonError `INVALID_REQUEST` unless `bytes` has 16 bytes.
+   */
   constructor(bytes: Uint8Array) {
     super("Digest");
     if (bytes.length !== DIGEST_BYTES) {
@@ -26,12 +30,12 @@ export class Digest extends Hidden {
     this.#bytes = Uint8Array.from(bytes);
   }
 
-  /** The bytes. */
+  /** Returns the digest's bytes. */
   expose(): Uint8Array {
     return this.#bytes;
   }
 
-  /** Whether it is the digest of the same key. */
+  /** Returns whether both digests are equal. */
   equals(other: Digest): boolean {
     return Buffer.compare(this.#bytes, other.#bytes) === 0;
   }
@@ -42,54 +46,58 @@ export type Key = string | Uint8Array | Digest;
 
 /** Returns the first 16 bytes of the SHA-256 of a random key. */
 export function digest(key: string | Uint8Array): Digest {
-  return new Digest(firstHalf(key));
+  return new Digest(truncatedSha256(key));
 }
 
-/** The same as bare bytes. */
-export function firstHalf(key: string | Uint8Array): Uint8Array {
+/** Returns the first 16 bytes of a key's SHA-256, as raw bytes. */
+export function truncatedSha256(key: string | Uint8Array): Uint8Array {
   return createHash("sha256").update(keyBytes(key)).digest().subarray(0, DIGEST_BYTES);
 }
 
-/** UTF-8 replaces half a surrogate pair, so that different keys would get one digest. */
+/** Encodes a key. Lone surrogates are rejected: UTF-8 replaces them, so different keys would collide. */
 function keyBytes(key: string | Uint8Array): Uint8Array {
   if (typeof key === "string" && /\p{Cs}/u.test(key)) {
-    throw invalid({ field: "key", problem: "has half of a surrogate pair: it is no Unicode" });
+    throw invalid({
+      field: "key",
+      problem: "has half of a surrogate pair: it is not valid Unicode",
+    });
   }
   return bytesOf(key, "key");
 }
 
 /** The bytes of a key's digest. */
 export function digestOf(key: Key): Uint8Array {
-  return key instanceof Digest ? key.expose() : firstHalf(key);
+  return key instanceof Digest ? key.expose() : truncatedSha256(key);
 }
 
-/** What opens a sealed value: see `records.seal`. */
+/** Key material that decrypts a sealed value: see `records.seal`. */
 export class Opener extends Hidden {
   readonly #bytes: Uint8Array;
 
-  /** A random key: 128 bits or more. For guessable ones, use {@link Pepper.opener}. */
+  /** Wraps a key with at least 128 random bits. For guessable keys, use {@link Pepper.opener}. */
   constructor(key: string | Uint8Array) {
     super("Opener");
     this.#bytes = Uint8Array.from(keyBytes(key));
   }
 
-  /** The bytes that keys are derived from. */
+  /** Returns the key material. */
   expose(): Uint8Array {
     return this.#bytes;
   }
 }
 
-/** 16 random bytes or more, a text that has as much in it, or a pepper made of either. */
+/** At least 16 random bytes, a string with as much entropy, or a {@link Pepper}. */
 export type Secret = string | Uint8Array | Pepper;
 
-/**
- * A secret of the authorization servers that the cluster never sees. Digests of what could be guessed
- * are made with it, so that a dump of the store can't be searched for them.
- */
+/** A secret for hashing guessable keys. The cluster never sees it, so a dump of the store can't be brute-forced. */
 export class Pepper extends Hidden {
   readonly #secret: Uint8Array;
 
-  /** At least 16 random bytes; all servers of a tenant use the same. */
+  /**
+   * Wraps a random secret, which all servers of a tenant must share.
+   *
+   * @throws JetonError `INVALID_REQUEST` if the secret has fewer than 16 bytes.
+   */
   constructor(secret: Uint8Array) {
     super("Pepper");
     // JavaScript callers may pass anything: an unset variable, for example.
@@ -101,7 +109,11 @@ export class Pepper extends Hidden {
     this.#secret = Uint8Array.from(secret);
   }
 
-  /** Takes a secret in any form: a text must have as much in it, as `openssl rand -base64 32` prints it. */
+  /**
+   * Converts a secret, such as the output of `openssl rand -base64 32`, to a pepper.
+   *
+   * @throws JetonError `INVALID_REQUEST` if the secret has fewer than 16 bytes.
+   */
   static of(secret: Secret): Pepper {
     if (secret instanceof Pepper) {
       return secret;
@@ -109,14 +121,14 @@ export class Pepper extends Hidden {
     return new Pepper(typeof secret === "string" ? Buffer.from(secret) : secret);
   }
 
-  /** The digest of a key that could be guessed, like the `user_code` of a device. */
+  /** Returns the keyed digest of a guessable key, such as a device's `user_code`. */
   digest(key: string | Uint8Array): Digest {
     return new Digest(this.#mac(key).subarray(0, DIGEST_BYTES));
   }
 
-  /** What opens a value that is sealed for such a key. */
+  /** Returns the opener for values that are sealed under a guessable key. */
   opener(key: string): Opener {
-    // Not the digest's own bytes, half of which the cluster holds.
+    // The prefix separates the opener from the digest's MAC, half of which the cluster stores.
     return new Opener(this.#mac(`open:${key}`));
   }
 

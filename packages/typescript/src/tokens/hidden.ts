@@ -2,7 +2,7 @@
 
 import { inspect } from "node:util";
 
-/** Shows its name and nothing else, however it is printed. */
+/** The base class of secrets. Printing or serializing one reveals only its type name. */
 export abstract class Hidden {
   readonly #name: string;
 
@@ -10,17 +10,17 @@ export abstract class Hidden {
     this.#name = name;
   }
 
-  /** Its name, never its content. */
+  /** Returns a redacted placeholder. */
   toString(): string {
     return `${this.#name}(…)`;
   }
 
-  /** The same in JSON. */
+  /** Returns a redacted placeholder for `JSON.stringify`. */
   toJSON(): string {
     return this.toString();
   }
 
-  /** The same in `console.log`. @internal */
+  /** Returns a redacted placeholder for `console.log`. @internal */
   [inspect.custom](): string {
     return this.toString();
   }

@@ -2,18 +2,18 @@
 
 import { PresentedToken } from "../generated/jeton/v1/types.js";
 import { NO_BYTES } from "../values.js";
-import { firstHalf } from "./digest.js";
+import { truncatedSha256 } from "./digest.js";
 import { Hidden } from "./hidden.js";
 import { PREFIX } from "./refresh-token.js";
 
-/** 128 bits in base64url. */
+/** The minimum token length: 128 bits in base64url. */
 const BYTES_MIN = 22;
 const BYTES_MAX = 4_096;
 
-/** What is wrong with a text that can't be an opaque token. */
+/** Why a string is not a valid opaque token. */
 export type OpaqueFault = "short" | "long" | "native";
 
-/** Any text with at least 128 random bits. It doesn't print itself. */
+/** A refresh token in your own format, with at least 128 random bits. It is redacted when printed. */
 export class OpaqueToken extends Hidden {
   readonly #text: string;
 
@@ -22,7 +22,7 @@ export class OpaqueToken extends Hidden {
     this.#text = text;
   }
 
-  /** Wraps a text. Its randomness can't be checked. */
+  /** Wraps a string of 22 to 4,096 bytes, or returns why it is invalid. Its entropy is not checked. */
   static parse(text: string): OpaqueToken | OpaqueFault {
     if (text.startsWith(PREFIX)) {
       return "native";
@@ -34,19 +34,19 @@ export class OpaqueToken extends Hidden {
     return bytes > BYTES_MAX ? "long" : new OpaqueToken(text);
   }
 
-  /** Its text. Hand it to the client that it is for, and keep it nowhere else. */
+  /** Returns the token's string. Send it only to its client, and don't store or log it. */
   expose(): string {
     return this.#text;
   }
 
-  /** Whether it is the same token. */
+  /** Returns whether both tokens are equal. */
   equals(other: OpaqueToken): boolean {
     return Buffer.compare(this.digest(), other.digest()) === 0;
   }
 
-  /** What the cluster knows it by. @internal */
+  /** Returns the digest that identifies the token in the cluster. @internal */
   digest(): Uint8Array {
-    return firstHalf(this.#text);
+    return truncatedSha256(this.#text);
   }
 
   /** @internal */

@@ -6,28 +6,28 @@
  *                    1       2       4          16         8          32      16   = 79 bytes
  * ```
  *
- * The cluster never sees the text: it is taken apart here, and the digest of its secret is sent.
+ * The cluster never sees the text: the client parses it, and the digest of its secret is sent.
  */
 
 import { createHash, timingSafeEqual } from "node:crypto";
 
 import type { PresentedToken } from "../generated/jeton/v1/types.js";
-import { firstHalf } from "./digest.js";
+import { truncatedSha256 } from "./digest.js";
 import { Hidden } from "./hidden.js";
 
-/** What every native token begins with: secret scanners can know it. */
+/** The prefix of every native token, which secret scanners can match. */
 export const PREFIX = "jrt_";
-/** Bytes of a secret. */
+/** The length of a token's secret. */
 export const SECRET_BYTES = 32;
 
 const VERSION = 1;
 const TOKEN_BYTES = 79;
 const TEXT_CHARS = 110;
 
-/** What is wrong with a text that is no native token. */
+/** Why a string is not a valid native token. */
 export type TokenFault = "prefix" | "length" | "encoding" | "version";
 
-/** What the cluster adds to a secret to make a token. */
+/** The components of a native token. */
 export interface TokenParts {
   readonly tenant: string;
   readonly kid: number;
@@ -46,7 +46,7 @@ export class RefreshToken extends Hidden {
     this.#bytes = bytes;
   }
 
-  /** Takes a token apart. Only its form is checked here: the cluster judges the rest. */
+  /** Parses a token, or returns why it is malformed. Only the cluster can verify that it is authentic. */
   static parse(text: string): RefreshToken | TokenFault {
     if (!text.startsWith(PREFIX)) {
       return "prefix";
@@ -55,7 +55,7 @@ export class RefreshToken extends Hidden {
       return "length";
     }
     const bytes = Buffer.from(text.slice(PREFIX.length), "base64url");
-    // There is one spelling of it, and no other is known to the cluster's other clients.
+    // Accept only the canonical encoding, as the other client libraries do.
     if (bytes.length !== TOKEN_BYTES || textOf(bytes) !== text) {
       return "encoding";
     }
@@ -75,22 +75,22 @@ export class RefreshToken extends Hidden {
     return new RefreshToken(bytes);
   }
 
-  /** Its text. Hand it to the client that it is for, and keep it nowhere else. */
+  /** Returns the token's string. Send it only to its client, and don't store or log it. */
   expose(): string {
     return textOf(this.#bytes);
   }
 
-  /** The family that it belongs to, in hexadecimal digits. */
+  /** The id of the token's family, in hexadecimal. */
   get familyId(): string {
     return this.family.toString("hex");
   }
 
-  /** Its place in the chain of its family: 0 for the first. */
+  /** The number of rotations before this token: 0 for the first. */
   get generation(): bigint {
     return this.#bytes.readBigUInt64BE(23);
   }
 
-  /** Returns whether it is the same token, in constant time. */
+  /** Returns whether both tokens are equal, in constant time. */
   equals(other: RefreshToken): boolean {
     return timingSafeEqual(this.#bytes, other.#bytes);
   }
@@ -105,13 +105,13 @@ export class RefreshToken extends Hidden {
     return this.#bytes.subarray(31, 63);
   }
 
-  /** What the cluster is shown: everything but the secret. @internal */
+  /** Returns the protobuf form, which has a digest instead of the secret. @internal */
   presented(): PresentedToken {
     return {
       kid: this.#bytes.readUInt16BE(1),
       familyId: this.family,
       generation: this.generation,
-      secretDigest: firstHalf(this.secret),
+      secretDigest: truncatedSha256(this.secret),
       mac: this.#bytes.subarray(63),
       opaqueDigest: new Uint8Array(),
       text: "",

@@ -1,10 +1,10 @@
 import { setMaxListeners } from "node:events";
 
-/** What holds for one call. */
+/** Options that every call accepts. */
 export interface CallOptions {
-  /** How long it may take, retries included: at most 10 min. Default: as the client was set up. */
+  /** The call's timeout, including retries: at most 10 min. Default: the client's `timeoutMs`. */
   readonly timeoutMs?: number | undefined;
-  /** Stops waiting when it is aborted. What had left may still happen. */
+  /** Aborts the call. A write that was already sent may still take effect. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -12,13 +12,13 @@ export interface CallOptions {
  * Lets any number of calls, views and watches listen to one signal: Node 20 reports more than ten listeners as a
  * leak of memory.
  */
-export function unlimited(signal: AbortSignal | undefined): void {
+export function removeListenerLimit(signal: AbortSignal | undefined): void {
   if (signal === undefined) {
     return;
   }
   try {
     setMaxListeners(Infinity, signal);
   } catch {
-    // It is of another library, and has no limit.
+    // A signal from a polyfill has no listener limit.
   }
 }

@@ -10,23 +10,23 @@ import * as net from "node:net";
 import { unescape } from "node:querystring";
 import * as tls from "node:tls";
 
-import { now, patiently, within, type SleepOptions } from "../clock.js";
+import { now, setStallTolerantTimeout, within, type SleepOptions } from "../clock.js";
 import { authorization, isLocal, secureContext } from "../credentials.js";
 import type { Settings } from "../settings.js";
-import { ofStatus, type NodeFailure } from "./failure.js";
-import { FrameReader, framed } from "./frames.js";
+import { failureFromStatus, type NodeFailure } from "./failure.js";
+import { FrameReader, encodeFrame } from "./frames.js";
 
-/** What a node may send before it has to wait: more than its largest message. */
+/** The HTTP/2 flow control window, which exceeds a node's largest message. */
 const WINDOW_BYTES = 4 * 1024 * 1024;
-/** A timer may be early by a little. */
-const TIMER_PART = 0.95;
+/** The fraction of a timeout that counts as elapsed, because timers may fire slightly early. */
+const TIMER_TOLERANCE = 0.95;
 
-/** HTTP/2's error 12, as streams and connections have it. */
+/** Matches the HTTP/2 error `INADEQUATE_SECURITY` (12), on a stream or a connection. */
 const TLS_ONLY = /closed with error code (NGHTTP2_INADEQUATE_SECURITY|12)$/u;
 
-/** How a stream ended. It is thrown where more was expected. */
+/** Why a stream ended. Thrown if the stream ends unexpectedly. */
 export class StreamEnd extends Error {
-  /** Missing: the node named none. */
+  /** The failure that the node reported, if any. */
   readonly failure: NodeFailure | undefined;
 
   constructor(why: string, failure?: NodeFailure) {
@@ -35,31 +35,31 @@ export class StreamEnd extends Error {
   }
 }
 
-/** The end of a stream that the node has ended properly. */
+/** The normal end of a stream, with status OK. */
 const DONE = new StreamEnd("the node ended the stream");
 /** The end of a stream whose caller has stopped waiting. */
-export const LATE = new StreamEnd("no answer in time");
+export const TIMED_OUT = new StreamEnd("no answer in time");
 
 /** Reads messages of one type, as the generated code does. */
 export interface Decoder<T> {
   decode(bytes: Uint8Array): T;
 }
 
-/** Who listens to a stream. */
+/** The callbacks of a stream. */
 export interface Listener {
-  /** The node has accepted it. */
+  /** Called when the node accepts the stream. */
   accepted?(): void;
-  /** One whole message. Keep no part of it: copy. If this throws, the stream ends with that error. */
+  /** Receives one message. Copy any bytes that you retain. An exception ends the stream. */
   message(bytes: Buffer): void;
-  /** Nothing more comes. Called once. */
+  /** Called once, when the stream ends. */
   end(end: StreamEnd): void;
 }
 
-/** A gRPC stream, both ways. */
+/** A bidirectional gRPC stream. */
 export interface Stream {
-  /** Sends what {@link framed} made. */
+  /** Sends a frame from {@link encodeFrame}. */
   send(frame: Buffer): void;
-  /** Says that no more messages will be sent. */
+  /** Half-closes the stream. */
   finish(): void;
   /** Ends the stream. Its listener gets no further calls. */
   cancel(): void;
@@ -69,27 +69,27 @@ export interface Stream {
 export class Connection {
   readonly origin: string;
   readonly #session: http2.ClientHttp2Session;
-  /** What shows who calls. */
+  /** The `Authorization` header, if an API key is configured. */
   readonly #authorization: string | undefined;
   /** The id of the cluster that the node must belong to. Empty: any. */
   #cluster = "";
-  /** Why it is of no more use, once so. */
-  #why: string | undefined;
+  /** Why the connection closed. Unset while it is open. */
+  #closeReason: string | undefined;
   #receivedAt = now();
 
-  private constructor(origin: string, session: http2.ClientHttp2Session, shown?: string) {
+  private constructor(origin: string, session: http2.ClientHttp2Session, authHeader?: string) {
     this.origin = origin;
     this.#session = session;
-    this.#authorization = shown;
-    session.on("error", (error) => (this.#why ??= wordsOf(error)));
-    session.on("goaway", () => (this.#why ??= "the node is closing the connection"));
-    session.on("close", () => (this.#why ??= "the connection was closed"));
+    this.#authorization = authHeader;
+    session.on("error", (error) => (this.#closeReason ??= describeError(error)));
+    session.on("goaway", () => (this.#closeReason ??= "the node is closing the connection"));
+    session.on("close", () => (this.#closeReason ??= "the connection was closed"));
   }
 
   /**
-   * Connects. In the `background`, it lets the process end meanwhile.
+   * Opens a connection. With `background`, connecting doesn't keep the process running.
    *
-   * @throws Error with the reason, if the node doesn't answer in time.
+   * @throws Error with the reason, if the node doesn't respond in time.
    */
   static async open(
     origin: string,
@@ -97,8 +97,8 @@ export class Connection {
     background = false,
     cluster = "",
   ): Promise<Connection> {
-    const shown = authorization(settings);
-    if (shown !== undefined && settings.tls === undefined && !isLocal(origin)) {
+    const authHeader = authorization(settings);
+    if (authHeader !== undefined && settings.tls === undefined && !isLocal(origin)) {
       throw new Error("the API key would be sent unencrypted: set tls, too");
     }
     const socket = dial(new URL(origin), settings).unref();
@@ -108,41 +108,41 @@ export class Connection {
       maxSessionMemory: 4_096,
       createConnection: () => socket,
     });
-    const connection = new Connection(origin, session, shown);
+    const connection = new Connection(origin, session, authHeader);
     connection.#cluster = cluster;
     const ms = settings.connectTimeoutMs;
     let stop = ignore;
     await new Promise<void>((resolve) => {
-      const late = (): void => {
+      const onTimeout = (): void => {
         connection.close(`no answer within ${String(ms)} ms`);
         resolve();
       };
-      stop = patiently(ms, late, background);
+      stop = setStallTolerantTimeout(ms, onTimeout, background);
       // Only an HTTP/2 server sends its settings.
       session.once("remoteSettings", resolve).once("error", resolve).once("close", resolve);
     });
     stop();
-    if (connection.why !== undefined) {
+    if (connection.closeReason !== undefined) {
       session.destroy();
       socket.destroy();
-      throw new Error(connection.why);
+      throw new Error(connection.closeReason);
     }
     session.setLocalWindowSize(WINDOW_BYTES);
     connection.#probe(settings.keepAliveMs);
     return connection;
   }
 
-  /** Why no more streams can begin. Missing while they can. */
-  get why(): string | undefined {
-    return this.#why;
+  /** Why the connection accepts no new streams, or `undefined` while it is open. */
+  get closeReason(): string | undefined {
+    return this.#closeReason;
   }
 
-  /** Whether it shows an API key that was replaced since. */
-  showsOldKey(settings: Settings): boolean {
+  /** Returns whether the API key has changed since the connection was opened. */
+  usesOutdatedKey(settings: Settings): boolean {
     try {
       return authorization(settings) !== this.#authorization;
     } catch {
-      // Nothing there that could be shown instead.
+      // No valid replacement key is available.
       return false;
     }
   }
@@ -169,44 +169,44 @@ export class Connection {
     }
     const frames = new FrameReader();
     let status: StreamEnd | undefined;
-    let listens = true;
-    const end = (how: StreamEnd): void => {
-      if (listens) {
-        listens = false;
-        listener.end(how);
+    let isListening = true;
+    const end = (streamEnd: StreamEnd): void => {
+      if (isListening) {
+        isListening = false;
+        listener.end(streamEnd);
       }
     };
     let request: http2.ClientHttp2Stream;
     try {
       request = this.#session.request(headers, { endStream: false });
     } catch (error) {
-      // Reported later, as everything else is.
-      process.nextTick(end, new StreamEnd(this.#why ?? wordsOf(error)));
-      return { send: ignore, finish: ignore, cancel: () => (listens = false) };
+      // Report the error asynchronously, like all other stream events.
+      process.nextTick(end, new StreamEnd(this.#closeReason ?? describeError(error)));
+      return { send: ignore, finish: ignore, cancel: () => (isListening = false) };
     }
-    const breakOff = (why: string): void => {
+    const abortStream = (why: string): void => {
       end(new StreamEnd(why));
       request.close(http2.constants.NGHTTP2_CANCEL);
     };
-    request.on("response", (answer) => {
+    request.on("response", (response) => {
       this.#receivedAt = now();
-      status = statusOf(answer);
-      if (answer[":status"] !== 200) {
-        breakOff(`HTTP status ${String(answer[":status"])}`);
-      } else if (status === undefined && listens) {
+      status = statusOf(response);
+      if (response[":status"] !== 200) {
+        abortStream(`HTTP status ${String(response[":status"])}`);
+      } else if (status === undefined && isListening) {
         listener.accepted?.();
       }
     });
-    request.on("data", (piece: Buffer) => {
+    request.on("data", (chunk: Buffer) => {
       this.#receivedAt = now();
       try {
-        for (const message of frames.take(piece)) {
-          if (listens) {
+        for (const message of frames.take(chunk)) {
+          if (isListening) {
             listener.message(message);
           }
         }
       } catch (error) {
-        breakOff(wordsOf(error));
+        abortStream(describeError(error));
       }
     });
     request.on("trailers", (trailers: http2.IncomingHttpHeaders) => {
@@ -220,9 +220,11 @@ export class Connection {
       request.end();
     });
     let broken: string | undefined;
-    request.on("error", (error) => (broken = wordsOf(error)));
+    request.on("error", (error) => (broken = describeError(error)));
     request.on("close", () => {
-      end(status ?? new StreamEnd(broken ?? this.#why ?? "the stream ended without a status"));
+      end(
+        status ?? new StreamEnd(broken ?? this.#closeReason ?? "the stream ended without a status"),
+      );
     });
     return {
       send: (frame) => {
@@ -232,71 +234,72 @@ export class Connection {
       },
       finish: () => request.end(),
       cancel: () => {
-        listens = false;
+        isListening = false;
         request.close(http2.constants.NGHTTP2_CANCEL);
       },
     };
   }
 
   /**
-   * Sends one question, and returns all messages of its answer.
+   * Sends one request, and returns all response messages.
    *
-   * @throws StreamEnd if the answer is empty, or not complete in time.
+   * @throws StreamEnd if the response is empty, or not complete in time.
    */
-  async ask<T>(
+  async request<T>(
     path: string,
-    question: Uint8Array,
+    request: Uint8Array,
     decoder: Decoder<T>,
     timeoutMs: number,
     options: SleepOptions,
   ): Promise<[T, ...T[]]> {
-    const answers: T[] = [];
+    const responses: T[] = [];
     let stream: Stream | undefined;
     const ended = new Promise<StreamEnd>((end) => {
       const message = (bytes: Buffer): number =>
-        answers.push(decoder.decode(Uint8Array.from(bytes)));
+        responses.push(decoder.decode(Uint8Array.from(bytes)));
       stream = this.stream(path, { message, end }, timeoutMs);
-      stream.send(framed(question));
+      stream.send(encodeFrame(request));
       stream.finish();
     });
     const end = (await within(ended, timeoutMs, options))?.value;
-    if (end !== DONE || answers.length === 0) {
+    if (end !== DONE || responses.length === 0) {
       stream?.cancel();
-      throw end ?? LATE;
+      throw end ?? TIMED_OUT;
     }
-    return answers as [T, ...T[]];
+    return responses as [T, ...T[]];
   }
 
-  /** Ends it, and all its streams. */
+  /** Closes the connection and all its streams. */
   close(why: string): void {
-    this.#why ??= why;
+    this.#closeReason ??= why;
     this.#session.destroy();
   }
 
-  /** Asks for a sign of life as long as the connection stands. */
-  #probe(everyMs: number): void {
-    let askedAt: number | undefined;
+  /** Sends keep-alive pings, and closes the connection if a ping times out. */
+  #probe(intervalMs: number): void {
+    let pingSentAt: number | undefined;
     const timer = setInterval(() => {
       if (this.#session.destroyed) {
         return;
       }
-      if (askedAt === undefined) {
-        askedAt = now();
+      if (pingSentAt === undefined) {
+        pingSentAt = now();
         this.#session.ping((error) => {
-          askedAt = undefined;
+          pingSentAt = undefined;
           this.#receivedAt = error === null ? now() : this.#receivedAt;
         });
         return;
       }
-      // A process that was busy finds its timers before what has arrived meanwhile.
+      // After a stall of the event loop, timers fire before pending I/O. Process the I/O first.
       setImmediate(() => {
-        // What came after the question, and before its answer, only puts the end off.
-        const quietMs = askedAt === undefined ? 0 : now() - Math.max(askedAt, this.#receivedAt);
-        if (quietMs >= everyMs * TIMER_PART) {
-          this.close(`no sign of life for ${String(everyMs)} ms`);
+        // Data that arrives while a ping is pending only postpones the timeout.
+        const quietMs =
+          pingSentAt === undefined ? 0 : now() - Math.max(pingSentAt, this.#receivedAt);
+        if (quietMs >= intervalMs * TIMER_TOLERANCE) {
+          this.close(`no sign of life for ${String(intervalMs)} ms`);
         }
       });
-    }, everyMs);
+    }, intervalMs);
     timer.unref();
     this.#session.once("close", () => {
       clearInterval(timer);
@@ -334,27 +337,31 @@ function statusOf(headers: http2.IncomingHttpHeaders): StreamEnd | undefined {
   if (code === "0") {
     return DONE;
   }
-  // Unlike `decodeURIComponent`, this also takes what is encoded badly.
+  // Unlike `decodeURIComponent`, `unescape` tolerates malformed input.
   const message = unescape(String(headers["grpc-message"] ?? ""));
-  const failure = ofStatus(Number(code), message, String(headers["grpc-status-details-bin"] ?? ""));
+  const failure = failureFromStatus(
+    Number(code),
+    message,
+    String(headers["grpc-status-details-bin"] ?? ""),
+  );
   return new StreamEnd(`${DONE.message}: ${message}`, failure);
 }
 
-/** The node's failure, if that is what was thrown. */
+/** Returns the node failure that an error carries, if any. */
 export function failureIn(error: unknown): NodeFailure | undefined {
   return error instanceof StreamEnd ? error.failure : undefined;
 }
 
-/** An error in one line. */
-export function wordsOf(error: unknown): string {
+/** Formats an error as one line. */
+export function describeError(error: unknown): string {
   if (error instanceof AggregateError && error.errors.length > 0) {
-    return error.errors.map(wordsOf).join("; ");
+    return error.errors.map(describeError).join("; ");
   }
-  const words = error instanceof Error ? error.message || error.name : String(error);
-  // The message of a node that requires TLS, to a client without it.
-  return TLS_ONLY.test(words) ? "it speaks TLS only: set tls, too" : words;
+  const message = error instanceof Error ? error.message || error.name : String(error);
+  // A node that requires TLS sends this error to plaintext clients.
+  return TLS_ONLY.test(message) ? "it speaks TLS only: set tls, too" : message;
 }
 
 function ignore(): void {
-  // Nobody is there to take it.
+  // Intentionally empty.
 }

@@ -1,7 +1,8 @@
 /**
- * Measures how far the endpoints are, and chooses among them.
+ * Measures the round-trip time (distance) to each endpoint, and chooses an endpoint.
  *
- * A measurement has a connection of its own. No call waits for it, it logs nothing, and it lets the process end.
+ * Each measurement uses its own connection. It blocks no call, logs nothing, and doesn't keep the process
+ * running.
  */
 
 import { now } from "../clock.js";
@@ -11,17 +12,18 @@ import { NO_BYTES } from "../values.js";
 import { Connection } from "./connection.js";
 
 const STATUS = "/jeton.admin.v1.ClusterService/GetStatus";
-/** The distance is the least time of so many calls in a row. */
-const CALLS = 3;
+/** The number of sequential calls per measurement. The fastest call counts. */
+const CALLS_PER_MEASUREMENT = 3;
 /** An endpoint is near if it is at most this much further than the nearest one. */
-const NEAR_MS = 5;
-/** When an endpoint is measured again: without a distance, and with one. */
-const [RETRY_MS, REPEAT_MS] = [2_000, 60_000];
+const NEAR_TOLERANCE_MS = 5;
+/** The interval between measurements of an unavailable endpoint. */
+const MEASUREMENT_RETRY_DELAY_MS = 2_000;
+const MEASUREMENT_INTERVAL_MS = 60_000;
 
 interface Distance {
-  /** `Infinity`: the node has none, since it isn't ready, doesn't answer, or was left. */
+  /** The round-trip time. `Infinity` if the node isn't ready, is unreachable, or has just failed. */
   readonly ms: number;
-  /** When it is measured again. `Infinity`: that is under way. */
+  /** When the next measurement is due. `Infinity` while a measurement runs. */
   readonly dueAt: number;
 }
 
@@ -29,49 +31,56 @@ interface Distance {
 export class Distances {
   readonly #settings: Settings;
   readonly #closed: AbortSignal;
-  readonly #known: Map<string, Distance>;
+  readonly #distances: Map<string, Distance>;
 
   constructor(settings: Settings, closed: AbortSignal) {
     this.#settings = settings;
     this.#closed = closed;
-    this.#known = new Map(settings.endpoints.map((origin) => [origin, { ms: Infinity, dueAt: 0 }]));
+    this.#distances = new Map(
+      settings.endpoints.map((origin) => [origin, { ms: Infinity, dueAt: 0 }]),
+    );
   }
 
   /** Begins the measurements that are due, unless the client is at its only endpoint. */
   measure(current: string): void {
-    for (const [origin, { ms, dueAt }] of this.#known) {
-      if (dueAt <= now() && (this.#known.size > 1 || origin !== current)) {
+    for (const [origin, { ms, dueAt }] of this.#distances) {
+      if (dueAt <= now() && (this.#distances.size > 1 || origin !== current)) {
         void this.#measure(origin, { ms, dueAt: Infinity });
       }
     }
   }
 
-  /** Forgets the distance of a node that was left, and the result of a measurement that is under way. */
+  /** Discards a failed node's distance, including the result of a running measurement. */
   forget(origin: string): void {
-    if (this.#known.has(origin)) {
-      this.#known.set(origin, { ms: Infinity, dueAt: now() + RETRY_MS });
+    if (this.#distances.has(origin)) {
+      this.#distances.set(origin, { ms: Infinity, dueAt: now() + MEASUREMENT_RETRY_DELAY_MS });
     }
   }
 
   /** Returns the leader if it is near, else the current node if that is near, else the nearest endpoint. */
   choose(current: string, leader: string): string {
-    const own = this.#known.get(current);
+    const own = this.#distances.get(current);
     if (own?.ms === Infinity && own.dueAt === Infinity) {
-      // The others may only have been measured sooner.
+      // Wait for the current node's first measurement, because it may still be the nearest.
       return current;
     }
-    const measured = [...this.#known].filter(([, { ms }]) => ms < Infinity);
+    const measured = [...this.#distances].filter(([, { ms }]) => ms < Infinity);
     const least = Math.min(...measured.map(([, { ms }]) => ms));
-    const near = measured.filter(([, { ms }]) => ms <= least + NEAR_MS).map(([origin]) => origin);
+    const near = measured
+      .filter(([, { ms }]) => ms <= least + NEAR_TOLERANCE_MS)
+      .map(([origin]) => origin);
     const nearest = measured.find(([, { ms }]) => ms === least)?.[0];
-    return [leader, current].find((it) => near.includes(it)) ?? nearest ?? current;
+    return [leader, current].find((candidate) => near.includes(candidate)) ?? nearest ?? current;
   }
 
-  async #measure(origin: string, meanwhile: Distance): Promise<void> {
-    this.#known.set(origin, meanwhile);
+  async #measure(origin: string, pending: Distance): Promise<void> {
+    this.#distances.set(origin, pending);
     const ms = await this.#roundTripMs(origin).catch(() => Infinity);
-    if (this.#known.get(origin) === meanwhile) {
-      this.#known.set(origin, { ms, dueAt: now() + (ms === Infinity ? RETRY_MS : REPEAT_MS) });
+    if (this.#distances.get(origin) === pending) {
+      this.#distances.set(origin, {
+        ms,
+        dueAt: now() + (ms === Infinity ? MEASUREMENT_RETRY_DELAY_MS : MEASUREMENT_INTERVAL_MS),
+      });
     }
   }
 
@@ -79,9 +88,9 @@ export class Distances {
     const connection = await Connection.open(origin, this.#settings, true);
     try {
       const times: number[] = [];
-      while (times.length < CALLS) {
+      while (times.length < CALLS_PER_MEASUREMENT) {
         const sentAt = now();
-        if (!(await askStatus(connection, this.#settings.connectTimeoutMs, this.#closed)).ready) {
+        if (!(await fetchStatus(connection, this.#settings.connectTimeoutMs, this.#closed)).ready) {
           return Infinity;
         }
         times.push(now() - sentAt);
@@ -93,13 +102,17 @@ export class Distances {
   }
 }
 
-/** Returns a node's status, and lets the process end meanwhile. @throws StreamEnd if there is none in time. */
-export async function askStatus(
+/**
+ * Fetches a node's status without keeping the process running.
+ *
+ * @throws StreamEnd if the call fails or times out.
+ */
+export async function fetchStatus(
   connection: Connection,
   ms: number,
   signal: AbortSignal,
 ): Promise<GetStatusResponse> {
   const options = { signal, background: true };
-  const [status] = await connection.ask(STATUS, NO_BYTES, GetStatusResponse, ms, options);
+  const [status] = await connection.request(STATUS, NO_BYTES, GetStatusResponse, ms, options);
   return status;
 }

@@ -1,4 +1,4 @@
-/** The one form of a node's failure: inside the answers of a pipeline, or as a gRPC status. */
+/** Converts pipeline failures and gRPC statuses to one type. */
 
 import { BadRequest, ErrorInfo, RetryInfo, Status } from "../generated/google/rpc/details.js";
 import type { Failure } from "../generated/jeton/v1/pipeline.js";
@@ -29,22 +29,22 @@ const CODES = [
 /** A gRPC code, by its name. */
 export type Code = (typeof CODES)[number];
 
-/** A node's failure, instead of an answer. */
+/** A node's failure, instead of a response. */
 export interface NodeFailure {
   readonly code: Code;
-  /** The cluster's own reason; `TRANSPORT` for a status that was made up on the way. */
+  /** The cluster's reason, or `TRANSPORT` for a status without one, such as a proxy's. */
   readonly reason: string;
   readonly message: string;
   readonly retryAfterMs: number | undefined;
-  /** It certainly did not happen. */
+  /** Whether the request certainly had no effect. */
   readonly notExecuted: boolean;
   readonly violations: readonly Violation[];
-  /** Client address of the node that leads, if this one knows it and is another. */
+  /** The leader's client address, if the node knows that another node leads. */
   readonly leader: string | undefined;
 }
 
-/** A failure inside a pipeline's answer. */
-export function ofOperation(failure: Failure): NodeFailure {
+/** Converts a failure in a pipeline response. */
+export function failureFromOperation(failure: Failure): NodeFailure {
   const { code, reason, message, retryAfterMs, notExecuted, violations, metadata } = failure;
   return {
     code: CODES[code] ?? "UNKNOWN",
@@ -57,13 +57,13 @@ export function ofOperation(failure: Failure): NodeFailure {
   };
 }
 
-/** A failure as the end of a stream: its code, its words and, if there are any, its details. */
-export function ofStatus(code: number, message: string, details: string): NodeFailure {
+/** Converts a gRPC status and its optional base64-encoded details. */
+export function failureFromStatus(code: number, message: string, details: string): NodeFailure {
   const detail = (name: string): Uint8Array =>
     detailsOf(details).find(({ typeUrl }) => typeUrl.endsWith(`/${name}`))?.value ?? NO_BYTES;
   const { reason, metadata } = ErrorInfo.decode(detail("google.rpc.ErrorInfo"));
   const delay = RetryInfo.decode(detail("google.rpc.RetryInfo")).retryDelay;
-  return ofOperation({
+  return failureFromOperation({
     code,
     reason: reason || "TRANSPORT",
     message,
@@ -78,7 +78,7 @@ function detailsOf(encoded: string): Status["details"] {
   try {
     return Status.decode(Buffer.from(encoded, "base64")).details;
   } catch {
-    // Whatever it is, the status itself still stands.
+    // The status is still usable without its malformed details.
     return [];
   }
 }

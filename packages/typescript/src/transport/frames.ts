@@ -6,65 +6,65 @@
  * ```
  */
 
-/** Largest message that is taken. Nodes send about one megabyte at most. */
+/** The maximum size of a received message. Nodes send about one megabyte at most. */
 const MESSAGE_BYTES_MAX = 8 * 1024 * 1024;
-/** Bytes before each message. */
-export const HEAD_BYTES = 5;
+/** The length of a frame header. */
+export const HEADER_BYTES = 5;
 
-/** One message as it goes onto a stream. */
-export function framed(message: Uint8Array): Buffer {
-  const frame = Buffer.allocUnsafe(HEAD_BYTES + message.length);
+/** Prefixes a message with its frame header. */
+export function encodeFrame(message: Uint8Array): Buffer {
+  const frame = Buffer.allocUnsafe(HEADER_BYTES + message.length);
   frame.writeUInt8(0, 0);
   frame.writeUInt32BE(message.length, 1);
-  frame.set(message, HEAD_BYTES);
+  frame.set(message, HEADER_BYTES);
   return frame;
 }
 
 /** Assembles messages from the pieces in which they arrive. */
 export class FrameReader {
-  #pieces: Buffer[] = [];
+  #chunks: Buffer[] = [];
   #length = 0;
 
   /**
-   * Takes what has arrived, and gives the messages that are complete.
+   * Appends a chunk, and returns the messages that are now complete.
    *
-   * @throws Error if this is no stream of messages.
+   * @throws Error if a frame is compressed or too large.
    */
-  take(piece: Buffer): Buffer[] {
-    this.#pieces.push(piece);
-    this.#length += piece.length;
-    if (this.#length < this.#needed()) {
+  take(chunk: Buffer): Buffer[] {
+    this.#chunks.push(chunk);
+    this.#length += chunk.length;
+    if (this.#length < this.#bytesNeeded()) {
       return [];
     }
-    const all = this.#pieces.length === 1 ? piece : Buffer.concat(this.#pieces, this.#length);
+    const all = this.#chunks.length === 1 ? chunk : Buffer.concat(this.#chunks, this.#length);
     const messages: Buffer[] = [];
-    let at = 0;
-    while (all.length - at >= HEAD_BYTES) {
-      const end = at + HEAD_BYTES + lengthOf(all, at);
+    let offset = 0;
+    while (all.length - offset >= HEADER_BYTES) {
+      const end = offset + HEADER_BYTES + lengthOf(all, offset);
       if (end > all.length) {
         break;
       }
-      messages.push(all.subarray(at + HEAD_BYTES, end));
-      at = end;
+      messages.push(all.subarray(offset + HEADER_BYTES, end));
+      offset = end;
     }
-    this.#pieces = at === all.length ? [] : [all.subarray(at)];
-    this.#length = all.length - at;
+    this.#chunks = offset === all.length ? [] : [all.subarray(offset)];
+    this.#length = all.length - offset;
     return messages;
   }
 
-  /** How many bytes there must be before anything is complete. */
-  #needed(): number {
-    const [first] = this.#pieces;
-    const known = first !== undefined && first.length >= HEAD_BYTES;
-    return known ? HEAD_BYTES + lengthOf(first, 0) : HEAD_BYTES;
+  /** Returns the number of buffered bytes that the next message or header requires. */
+  #bytesNeeded(): number {
+    const [first] = this.#chunks;
+    const known = first !== undefined && first.length >= HEADER_BYTES;
+    return known ? HEADER_BYTES + lengthOf(first, 0) : HEADER_BYTES;
   }
 }
 
-function lengthOf(bytes: Buffer, at: number): number {
-  if (bytes[at] !== 0) {
+function lengthOf(bytes: Buffer, offset: number): number {
+  if (bytes[offset] !== 0) {
     throw new Error("a message is compressed without a request for that");
   }
-  const length = bytes.readUInt32BE(at + 1);
+  const length = bytes.readUInt32BE(offset + 1);
   if (length > MESSAGE_BYTES_MAX) {
     throw new Error(`a message has ${String(length)} bytes`);
   }

@@ -1,17 +1,17 @@
-/** Operations as a pipeline carries them, with the types that belong together. */
+/** The request and response types of pipeline operations. */
 
 import type { Operation, OperationResult } from "../generated/jeton/v1/pipeline.js";
 import type { NodeFailure } from "./failure.js";
 
 /** An operation of any kind. */
 export type AnyRequest = NonNullable<Operation["request"]>;
-/** An answer of any kind, failures among them. */
+/** A response of any kind, including failures. */
 export type AnyResponse = NonNullable<OperationResult["response"]>;
 /** The kinds of operations, named as in `pipeline.proto`. */
 export type Kind = AnyRequest["$case"];
 /** The request of an operation of this kind. */
 export type RequestOf<K extends Kind> = Extract<AnyRequest, { $case: K }>["value"];
-/** What an operation of a kind is answered. */
+/** The response to an operation of this kind. */
 export type ResponseOf<K extends Kind> = Extract<AnyResponse, { $case: K }>["value"];
 
 /** When an operation was first tried, and when this attempt at it ends, by the monotonic clock. */
@@ -20,22 +20,23 @@ export interface Attempt {
   readonly endsAt: number;
 }
 
-/** What became of one attempt. */
-export type Outcome<T = AnyResponse> = { readonly came: "answer"; readonly response: T } | NoAnswer;
+/** The outcome of one attempt. */
+export type Outcome<T = AnyResponse> =
+  { readonly status: "answer"; readonly response: T } | FailedAttempt;
 
-/** What came instead of an answer. */
-export type NoAnswer =
-  /** It never left this client. */
-  | { readonly came: "notSent"; readonly why: string }
-  /** It left, and its connection broke. */
-  | { readonly came: "lost"; readonly why: string }
-  /** The attempt's time is over. */
-  | { readonly came: "timeout"; readonly sent: boolean }
-  /** Nobody waits for it any more. */
-  | { readonly came: "abort"; readonly sent: boolean }
-  /** Too many are outstanding to send one more. */
-  | { readonly came: "full"; readonly max: number }
+/** The outcome of a failed attempt. */
+export type FailedAttempt =
+  /** The request was never sent. */
+  | { readonly status: "notSent"; readonly why: string }
+  /** The connection broke after the request was sent. */
+  | { readonly status: "lost"; readonly why: string }
+  /** The attempt timed out. */
+  | { readonly status: "timeout"; readonly sent: boolean }
+  /** The caller aborted the call. */
+  | { readonly status: "abort"; readonly sent: boolean }
+  /** Too many requests are outstanding. */
+  | { readonly status: "full"; readonly max: number }
   /** The node reported a failure. */
-  | { readonly came: "failure"; readonly failure: NodeFailure }
-  /** Something that makes no sense. */
-  | { readonly came: "garbled"; readonly what: string };
+  | { readonly status: "failure"; readonly failure: NodeFailure }
+  /** The response was malformed. */
+  | { readonly status: "garbled"; readonly what: string };

@@ -1,64 +1,67 @@
 /**
- * Decides which node to use, and when to leave it.
+ * Decides which node to use, and when to fail over.
  *
  * One node is *current*, and gets all operations on one stream. If the stream breaks or the node can't serve, the
  * next endpoint or member becomes current; working connections are kept for later. Only operations whose failure
- * names the leader are sent there. Once a second, a scout learns the members, and may make a nearer endpoint or
+ * names the leader are sent there. Once a second, a background task discovers the members, and may make a nearer endpoint or
  * the leader current.
  */
 
 import { now, sleep, within } from "../clock.js";
 import { origin, type Settings } from "../settings.js";
 import { hex, NO_BYTES } from "../values.js";
-import { unlimited } from "./call-options.js";
-import { Connection, failureIn, wordsOf } from "./connection.js";
-import { askStatus, Distances } from "./distances.js";
+import { removeListenerLimit } from "./call-options.js";
+import { Connection, failureIn, describeError } from "./connection.js";
+import { fetchStatus, Distances } from "./distances.js";
 import type { NodeFailure } from "./failure.js";
-import { Hints } from "./hints.js";
-import type { NoAnswer } from "./operation.js";
+import { AddressBook } from "./address-book.js";
+import type { FailedAttempt } from "./operation.js";
 import { Pipe } from "./pipe.js";
 
-/** A node that can be talked to. */
+/** A connected node. */
 export interface Node {
   readonly connection: Connection;
   readonly pipe: Pipe;
 }
 
-/** A node, or why there is none. With a failure, it accepts no operations: it has no cluster, or rejects this client. */
-type Opened = Node | Extract<NoAnswer, { came: "notSent" | "failure" }>;
+/**
+ * A connected node, or the connection error. A `failure` means that the node has no cluster, or rejects this
+ * client.
+ */
+type ConnectResult = Node | Extract<FailedAttempt, { status: "notSent" | "failure" }>;
 
-/** How often the scout chooses a node. */
-const SCOUT_EVERY_MS = 1_000;
-/** How often the log may report one node. */
-const LOG_EVERY_MS = 5_000;
+/** The interval of member discovery and node selection. */
+const DISCOVERY_INTERVAL_MS = 1_000;
+/** The minimum interval between warnings about one node. */
+const LOG_INTERVAL_MS = 5_000;
 
-/** The reasons of nodes that accept no operations. */
-const CLOSED = ["NOT_STARTED", "UNAUTHENTICATED", "PERMISSION_DENIED"];
+/** The failure reasons of a reachable node that accepts no operations. */
+const REJECTION_REASONS = ["NOT_STARTED", "UNAUTHENTICATED", "PERMISSION_DENIED"];
 
 /** The connections of one client, and the choice among them. */
 export class Router {
   readonly settings: Settings;
-  readonly hints: Hints;
+  readonly addresses: AddressBook;
   readonly #distances: Distances;
-  /** All that are connected: also those that are closing, but may still have answers. */
+  /** All connected nodes, including draining connections that may still deliver responses. */
   readonly #nodes = new Set<Node>();
   /** The connections that are being made, by their addresses. */
-  readonly #opening = new Map<string, Promise<Opened>>();
+  readonly #opening = new Map<string, Promise<ConnectResult>>();
   /** When the log last reported each node. */
   readonly #loggedAt = new Map<string, number>();
-  /** The id that a configured endpoint reported last. */
+  /** The cluster id that a configured endpoint reported last. */
   #cluster = "";
   #current: Node | undefined;
-  #switching: Promise<Opened> | undefined;
+  #switching: Promise<ConnectResult> | undefined;
   readonly #closed = new AbortController();
 
   constructor(settings: Settings) {
     this.settings = settings;
-    unlimited(this.closed);
-    this.hints = new Hints(settings);
+    removeListenerLimit(this.closed);
+    this.addresses = new AddressBook(settings);
     this.#distances = new Distances(settings, this.closed);
     if (settings.endpoints.length > 1 || settings.reach === "members") {
-      void this.#scout();
+      void this.#runDiscovery();
     }
   }
 
@@ -68,26 +71,29 @@ export class Router {
     return node !== undefined && isOpen(node) ? node : undefined;
   }
 
-  /** Aborted when it is closed. */
+  /** A signal that aborts when the client closes. */
   get closed(): AbortSignal {
     return this.#closed.signal;
   }
 
   /** Connects to the next node that answers. If none does, returns the error of each endpoint. */
-  connect(): Promise<Opened> {
+  connect(): Promise<ConnectResult> {
     this.#switching ??= this.#switch().finally(() => (this.#switching = undefined));
     return this.#switching;
   }
 
-  /** Makes a connection. At a learned address, which may have passed to another cluster, only ours serves it. */
+  /**
+   * Opens a connection. Requests to a discovered address carry the cluster id, because another cluster may
+   * have reused the address.
+   */
   dial(origin: string, background = false): Promise<Connection> {
     const cluster = this.settings.endpoints.includes(origin) ? "" : this.#cluster;
     return Connection.open(origin, this.settings, background, cluster);
   }
 
-  /** Returns the node at the leader's address, or nothing if it doesn't answer within `ms`. */
+  /** Returns the node at the leader's address, or `undefined` if it doesn't respond within `ms`. */
   async leader(address: string, ms: number): Promise<Node | undefined> {
-    if (!this.hints.allows(address, now())) {
+    if (!this.addresses.allows(address, now())) {
       return undefined;
     }
     // A timeout here doesn't mean that the leader is down: `#open` records real failures.
@@ -95,18 +101,18 @@ export class Router {
     return node !== undefined && "pipe" in node ? node : undefined;
   }
 
-  /** Where the leader is that a failure of `from` names, if one may go there. */
+  /** Returns the origin of the leader that `from` redirects to, if the client may connect to it. */
   async follow(address: string | undefined, from: Node, ms: number): Promise<string | undefined> {
     const leader = this.#originOf(address);
-    // A node that names itself may be about to step down: asking it again needs a pause.
+    // A node that redirects to itself may be stepping down, so retry with backoff.
     if (leader === "" || leader === from.connection.origin) {
       return undefined;
     }
-    if (this.hints.mayConfirm(leader, now())) {
-      // The status lets the process end, but the call that waits for it must not.
-      await within(this.askForMembers(from.connection), ms);
+    if (this.addresses.mayConfirm(leader, now())) {
+      // The timer in `within` keeps the process running, which the background status request doesn't.
+      await within(this.discoverMembers(from.connection), ms);
     }
-    return this.hints.allows(leader, now()) ? leader : undefined;
+    return this.addresses.allows(leader, now()) ? leader : undefined;
   }
 
   /** Switches to another node, if `node` is the current one. */
@@ -114,38 +120,43 @@ export class Router {
     if (this.#current === node) {
       this.#current = undefined;
       this.#distances.forget(node.connection.origin);
-      this.left(node.connection, why);
+      this.recordFailover(node.connection, why);
     }
   }
 
-  /** Notes that calls or a watch have left a node. */
-  left(connection: Connection, why: string): void {
+  /** Records that calls or a watch have failed over from a node. */
+  recordFailover(connection: Connection, why: string): void {
     // A single endpoint may be a load balancer, whose next connection leads to a node that works.
-    if (connection.why === undefined || this.settings.endpoints.length > 1) {
-      this.hints.putLast(connection.origin);
+    if (connection.closeReason === undefined || this.settings.endpoints.length > 1) {
+      this.addresses.putLast(connection.origin);
     }
     this.#report(connection.origin, why);
   }
 
-  /** Notes that no connection to a node could be made. */
-  missed(origin: string, why: string): void {
-    this.hints.putLast(origin);
-    this.hints.unreachable(origin, now());
+  /** Records a failed connection attempt. */
+  recordUnreachable(origin: string, why: string): void {
+    this.addresses.putLast(origin);
+    this.addresses.unreachable(origin, now());
     this.#distances.forget(origin);
     this.#report(origin, why);
   }
 
-  /** Logs a warning. Text from outside can't begin a line of its own. */
-  log(words: string): void {
-    (this.settings.log ?? console.warn)(`jeton: ${words}`.replace(/[\p{Cc}\p{Zl}\p{Zp}]+/gu, " "));
+  /** Logs a warning. Control characters are replaced to prevent log injection. */
+  log(message: string): void {
+    (this.settings.log ?? console.warn)(
+      `jeton: ${message}`.replace(/[\p{Cc}\p{Zl}\p{Zp}]+/gu, " "),
+    );
   }
 
-  /** Returns whether a node has rejected an old key that was renewed meanwhile: then the client may reconnect. */
-  renews(node: Node, { reason }: NodeFailure): boolean {
-    if (reason !== "UNAUTHENTICATED" || !node.connection.showsOldKey(this.settings)) {
+  /**
+   * Closes the connection if the node rejected an API key that has since been replaced. Returns whether to
+   * retry.
+   */
+  closeIfKeyReplaced(node: Node, { reason }: NodeFailure): boolean {
+    if (reason !== "UNAUTHENTICATED" || !node.connection.usesOutdatedKey(this.settings)) {
       return false;
     }
-    // Whatever is still outstanding there is answered the same.
+    // The other outstanding calls on this connection would be rejected, too.
     node.pipe.close("its API key was replaced");
     node.connection.close("its API key was replaced");
     return true;
@@ -161,44 +172,47 @@ export class Router {
   }
 
   #report(origin: string, why: string): void {
-    if (!this.closed.aborted && now() > (this.#loggedAt.get(origin) ?? -Infinity) + LOG_EVERY_MS) {
+    if (
+      !this.closed.aborted &&
+      now() > (this.#loggedAt.get(origin) ?? -Infinity) + LOG_INTERVAL_MS
+    ) {
       this.#loggedAt.set(origin, now());
       this.log(`leaving the node ${origin}: ${why}`);
     }
   }
 
-  async #switch(): Promise<Opened> {
+  async #switch(): Promise<ConnectResult> {
     const broken = this.#current;
     if (broken !== undefined) {
-      this.leave(broken, broken.connection.why ?? broken.pipe.why ?? "");
+      this.leave(broken, broken.connection.closeReason ?? broken.pipe.closeReason ?? "");
     }
-    const whys: string[] = [];
-    let closed: Opened | undefined;
-    for (const origin of this.hints.candidates(now())) {
+    const errors: string[] = [];
+    let closed: ConnectResult | undefined;
+    for (const origin of this.addresses.candidates(now())) {
       if (this.closed.aborted) {
         break;
       }
       const node = await this.#open(origin);
       if ("pipe" in node) {
         return this.#use(node);
-      } else if (node.came === "failure") {
-        // Used if there is no better node: it has at least a reason.
+      } else if (node.status === "failure") {
+        // Report this failure if no other node works, because it has a specific reason.
         closed = node;
       } else {
-        whys.push(`${origin}: ${node.why}`);
+        errors.push(`${origin}: ${node.why}`);
       }
     }
-    return closed ?? { came: "notSent", why: whys.join("; ") };
+    return closed ?? { status: "notSent", why: errors.join("; ") };
   }
 
   /** Makes a node current. Watches that connect from now on begin there, too. */
   #use(node: Node): Node {
-    this.hints.putFirst(node.connection.origin);
+    this.addresses.putFirst(node.connection.origin);
     return (this.#current = node);
   }
 
-  async #open(origin: string): Promise<Opened> {
-    const open = [...this.#nodes].find((it) => it.connection.origin === origin && isOpen(it));
+  async #open(origin: string): Promise<ConnectResult> {
+    const open = [...this.#nodes].find((node) => node.connection.origin === origin && isOpen(node));
     if (open !== undefined) {
       return open;
     }
@@ -207,10 +221,10 @@ export class Router {
     return await opening.finally(() => this.#opening.delete(origin));
   }
 
-  async #openAnew(origin: string): Promise<Opened> {
-    // A connection that is only closing still has answers to bring.
+  async #openAnew(origin: string): Promise<ConnectResult> {
+    // Close only connections whose stream has ended. A draining connection may still deliver responses.
     for (const { connection, pipe } of this.#nodes) {
-      if (pipe.why !== undefined) {
+      if (pipe.closeReason !== undefined) {
         connection.close("its stream has ended");
       }
     }
@@ -224,47 +238,49 @@ export class Router {
       connection.onGone(() => this.#nodes.delete(node));
       return node;
     } catch (error) {
-      connection?.close("it is of no use");
+      connection?.close("the pipeline could not be opened");
       const failure = failureIn(error);
-      if (failure !== undefined && CLOSED.includes(failure.reason)) {
-        return { came: "failure", failure };
+      if (failure !== undefined && REJECTION_REASONS.includes(failure.reason)) {
+        return { status: "failure", failure };
       }
-      this.missed(origin, wordsOf(error));
-      return { came: "notSent", why: wordsOf(error) };
+      this.recordUnreachable(origin, describeError(error));
+      return { status: "notSent", why: describeError(error) };
     }
   }
 
   /** Learns the members and moves to the best node while the client is open. Doesn't keep the process running. */
-  async #scout(): Promise<void> {
+  async #runDiscovery(): Promise<void> {
     while (!this.closed.aborted) {
       const from = this.current;
-      const node = from && (await this.#better(from.connection));
-      // Unless the client has left it meanwhile, for a reason that the scout doesn't know.
+      const node = from && (await this.#findBetterNode(from.connection));
+      // Don't override a failover that happened in the meantime.
       if (node !== undefined && "pipe" in node && this.#current === from) {
         this.#use(node);
       }
-      const pauseMs = from === undefined ? SCOUT_EVERY_MS / 20 : SCOUT_EVERY_MS;
-      await sleep(pauseMs, { signal: this.closed, background: true });
+      const backoffMs = from === undefined ? DISCOVERY_INTERVAL_MS / 20 : DISCOVERY_INTERVAL_MS;
+      await sleep(backoffMs, { signal: this.closed, background: true });
     }
   }
 
   /** Connects to a node that is better than the current one, if there is any. */
-  async #better(current: Connection): Promise<Opened | undefined> {
+  async #findBetterNode(current: Connection): Promise<ConnectResult | undefined> {
     const { preferLeader } = this.settings;
     if (preferLeader) {
-      const leader = await this.askForMembers(current);
-      return leader === current.origin ? undefined : await this.leader(leader, SCOUT_EVERY_MS);
+      const leader = await this.discoverMembers(current);
+      return leader === current.origin
+        ? undefined
+        : await this.leader(leader, DISCOVERY_INTERVAL_MS);
     }
     this.#distances.measure(current.origin);
-    const leader = await this.askForMembers(current);
+    const leader = await this.discoverMembers(current);
     const best = this.#distances.choose(current.origin, preferLeader === false ? "" : leader);
     return best === current.origin ? undefined : await this.#open(best);
   }
 
   /** Learns the members' addresses, and returns the leader's. It is empty if the node names none. */
-  async askForMembers(connection: Connection): Promise<string> {
+  async discoverMembers(connection: Connection): Promise<string> {
     const ms = this.settings.connectTimeoutMs;
-    const status = await askStatus(connection, ms, this.closed).catch(() => undefined);
+    const status = await fetchStatus(connection, ms, this.closed).catch(() => undefined);
     const { members = [], leaderId, clusterId = NO_BYTES } = status ?? {};
     const isConfigured = this.settings.endpoints.includes(connection.origin);
     if (members.length === 0 || (!isConfigured && hex(clusterId) !== this.#cluster)) {
@@ -272,7 +288,7 @@ export class Router {
     }
     this.#cluster = hex(clusterId);
     const origins = members.map(({ clientAddress }) => this.#originOf(clientAddress));
-    this.hints.nameMembers(origins.filter((origin) => origin !== ""));
+    this.addresses.setMembers(origins.filter((origin) => origin !== ""));
     return this.#originOf(members.find(({ nodeId }) => nodeId === leaderId)?.clientAddress);
   }
 
@@ -283,5 +299,5 @@ export class Router {
 }
 
 function isOpen({ connection, pipe }: Node): boolean {
-  return connection.why === undefined && pipe.why === undefined;
+  return connection.closeReason === undefined && pipe.closeReason === undefined;
 }

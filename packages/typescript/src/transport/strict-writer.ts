@@ -1,14 +1,13 @@
 /**
- * Writes requests whose texts are texts, and whose bytes are bytes.
+ * A protobuf writer that checks the types of strings and bytes.
  *
- * A program without types may pass `undefined`, or an object, where a user's name belongs. The ordinary
- * writer makes "undefined" of it, which would be one user for all who have no name. Of half a surrogate pair it
- * makes U+FFFD, which names another user.
+ * The default writer encodes `undefined` as "undefined", which would merge all users without a name. It also
+ * replaces a lone surrogate with U+FFFD, which would identify a different user.
  */
 
 import { BinaryWriter } from "@bufbuild/protobuf/wire";
 
-/** Fields that name nobody, like attributes. A logout must not fail because its reason was cut off. */
+/** Free-text fields, which may contain lone surrogates. A logout must not fail because its reason was truncated. */
 const FREE_TEXTS = ["reason", "origin", "proof", "region"];
 
 /** Writes one request. @throws TypeError for a value of the wrong type. */
@@ -22,7 +21,7 @@ export class StrictWriter extends BinaryWriter {
 
   override string(value: unknown): this {
     if (typeof value === "string" && /\p{Cs}/u.test(value) && hasName(this.#request, value)) {
-      throw new TypeError("a name has half of a surrogate pair: it is no Unicode");
+      throw new TypeError("a name has half of a surrogate pair: it is not valid Unicode");
     }
     return typeof value === "string" ? super.string(value) : this.#refuse(value, "a text belongs");
   }
@@ -31,17 +30,19 @@ export class StrictWriter extends BinaryWriter {
     return ArrayBuffer.isView(value) ? super.bytes(value) : this.#refuse(value, "bytes belong");
   }
 
-  /** The error names the field that has this value, if it can be found. */
+  /** Throws a type error that names the value's field, if the field can be found. */
   #refuse(value: unknown, wanted: string): never {
-    const field = Object.entries(this.#request).find(([, it]) => it === value)?.[0];
-    const words = `${value === null ? "null" : typeof value} was passed where ${wanted}`;
-    throw new TypeError(field === undefined ? words : `${field}: ${words}`);
+    const field = Object.entries(this.#request).find(([, fieldValue]) => fieldValue === value)?.[0];
+    const message = `${value === null ? "null" : typeof value} was passed where ${wanted}`;
+    throw new TypeError(field === undefined ? message : `${field}: ${message}`);
   }
 }
 
-/** Whether a text is a name in this part of a request. Attributes are maps, and so have no fields. */
+/** Returns whether a string occurs in an identifying field of a request. Attributes are maps, and are skipped. */
 function hasName(part: unknown, text: string): boolean {
   return part instanceof Object && !ArrayBuffer.isView(part)
-    ? Object.entries(part).some(([field, it]) => !FREE_TEXTS.includes(field) && hasName(it, text))
+    ? Object.entries(part).some(
+        ([field, fieldValue]) => !FREE_TEXTS.includes(field) && hasName(fieldValue, text),
+      )
     : part === text;
 }

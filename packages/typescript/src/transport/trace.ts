@@ -1,6 +1,6 @@
 /** The caller's current span, which becomes the parent of the node's spans. */
 
-/** What `@opentelemetry/api` 1.x keeps for all its copies in a process. */
+/** The global registry of `@opentelemetry/api` 1.x. */
 interface Api {
   readonly context?: { active(): { getValue(key: symbol): unknown } };
 }
@@ -14,10 +14,10 @@ const SPAN = Symbol.for("OpenTelemetry Context Key SPAN");
 const NO_TRACE = /^0*$/;
 
 /**
- * The current span, as a `traceparent` header has it. Empty without one, and without OpenTelemetry:
- * the package itself isn't needed here, so bundles don't miss it.
+ * Returns the active span as a `traceparent` header, or an empty string. It reads the global registry, so
+ * OpenTelemetry is not a dependency.
  */
-export function parent(): string {
+export function currentTraceparent(): string {
   const api = (globalThis as { [API]?: Api })[API];
   const span = api?.context?.active().getValue(SPAN) as Span | undefined;
   if (span === undefined) {

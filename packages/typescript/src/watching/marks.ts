@@ -1,6 +1,6 @@
-/** What is in force in a tenant, in memory: one mark a revocation, by what it names. */
+/** An in-memory index of a tenant's active revocations, keyed by their target. */
 
-import { isMissing, isName, usable } from "../arguments.js";
+import { isMissing, isName, validated } from "../arguments.js";
 import { invalid } from "../error.js";
 import type { RevocationEvent } from "../generated/jeton/v1/watch.js";
 import type { Access, AccessClaims, Basis } from "../operations/access.js";
@@ -14,14 +14,14 @@ interface Mark {
   readonly cause: RevocationCause;
   readonly position: bigint;
   readonly atMs: number;
-  /** From then on it can matter to no access token. */
+  /** The time by which all affected access tokens have expired. */
   readonly untilMs: number;
-  /** The end of a suspension is a mark, too: kept until then, so that nothing older brings it back. */
+  /** The change. Resumptions are retained, too, so that an older event can't restore the suspension. */
   readonly change: Change;
 }
 
-/** The names that a cutoff may name, in the order of their bits. */
-const NAMES = ["subject", "client", "device", "session"] as const;
+/** The criteria of a cutoff, in the order of their mask bits. */
+const CUTOFF_CRITERIA = ["subject", "client", "device", "session"] as const;
 
 /**
  * The allowed difference between clocks: a token with only an issue time counts as older than a cutoff if it was
@@ -32,11 +32,11 @@ export const SKEW_MS = 5_000;
 const ACTIVE: Access = { verdict: "active" };
 
 /** The revocations that a view holds. */
-export class Marks {
+export class RevocationMarks {
   readonly #marks = new Map<string, Mark>();
-  /** Which names cutoffs go by: few of the sixteen sets are ever used. */
+  /** The combinations of criteria that cutoffs use. Few of the 16 combinations occur in practice. */
   readonly #masks = new Set<number>();
-  #isWhole = true;
+  #isComplete = true;
 
   constructor(snapshot: readonly RevocationEvent[]) {
     for (const event of snapshot) {
@@ -44,30 +44,31 @@ export class Marks {
     }
   }
 
-  /** `false`: something was revoked in a way that this release doesn't know. It may hit any token. */
-  get isWhole(): boolean {
-    return this.#isWhole;
+  /** `false` after a revocation of an unknown type, which could match any token. */
+  get isComplete(): boolean {
+    return this.#isComplete;
   }
 
-  /** How many are kept. */
+  /** The number of stored marks. */
   get size(): number {
     return this.#marks.size;
   }
 
-  /** Takes in what one command changed. */
+  /** Applies the changes of one event. */
   take({ at, untilUnixMs, changes }: RevocationEvent): void {
     const position = at?.position ?? 0n;
     const atMs = Number(at?.atUnixMs ?? 0n);
     const endsMs = untilUnixMs === undefined ? Infinity : Number(untilUnixMs);
     for (const change of changes.map(changeOf)) {
       if (change.change === "unrecognized") {
-        this.#isWhole = false;
+        this.#isComplete = false;
         continue;
       }
-      const [key, cause] = this.#named(change);
+      const [key, cause] = this.#keyAndCause(change);
       // A suspension lasts until it is ended. A suspended family gets no new access tokens, and its older ones have
       // expired by then.
-      const lasts = change.change === "suspended" && !key.startsWith(suspended({ familyId: "" }));
+      const lasts =
+        change.change === "suspended" && !key.startsWith(suspensionKey({ familyId: "" }));
       const untilMs = lasts ? Infinity : endsMs;
       const known = this.#marks.get(key);
       if (known === undefined || known.position <= position) {
@@ -93,8 +94,8 @@ export class Marks {
    *  jti ─▶ suspensions ─▶ session, family ─▶ cutoffs by position ─▶ cutoffs by `iat`
    * ```
    */
-  judge(claims: AccessClaims): Access {
-    const { jti, client, subject, session, familyId, position } = usable(claims, "claims");
+  evaluate(claims: AccessClaims): Access {
+    const { jti, client, subject, session, familyId, position } = validated(claims, "claims");
     for (const field of ["jti", "subject", "client", "device", "session"] as const) {
       // The cluster refuses such a claim, and no revocation could name it.
       if (!isName(claims[field] ?? "")) {
@@ -108,10 +109,10 @@ export class Marks {
     if (denial) {
       return denied("JTI", denial);
     }
-    const suspension = first([
-      subject ? this.#find(suspended({ subject })) : undefined,
-      client ? this.#find(suspended({ client })) : undefined,
-      this.#find(suspended("whole tenant")),
+    const suspension = earliest([
+      subject ? this.#find(suspensionKey({ subject })) : undefined,
+      client ? this.#find(suspensionKey({ client })) : undefined,
+      this.#find(suspensionKey("whole tenant")),
     ]);
     if (suspension !== undefined) {
       return denied("SUSPENSION", suspension);
@@ -121,9 +122,10 @@ export class Marks {
       return denied("SESSION", ended);
     }
     const id = familyId && hex(familyBytes(familyId));
-    const dead = id && (this.#find(keyOf("family", id)) ?? this.#find(suspended({ familyId: id })));
-    if (dead) {
-      return denied("FAMILY", dead);
+    const familyMark =
+      id && (this.#find(keyOf("family", id)) ?? this.#find(suspensionKey({ familyId: id })));
+    if (familyMark) {
+      return denied("FAMILY", familyMark);
     }
     if (!isMissing(position)) {
       const cut = this.#firstCutoff(claims, (mark) => position < mark.position);
@@ -135,20 +137,24 @@ export class Marks {
     return cut === undefined ? ACTIVE : denied("IAT", cut);
   }
 
-  /** The first of the cutoffs that match what the claims name, and hit. */
+  /** Returns the earliest cutoff that matches the claims and satisfies `hits`. */
   #firstCutoff(claims: AccessClaims, hits: (mark: Mark) => boolean): Mark | undefined {
     const found: (Mark | undefined)[] = [];
     if (claims.subject) {
       found.push(this.#find(keyOf("reauthentication", claims.subject)));
     }
     for (const mask of this.#masks) {
-      const named = NAMES.filter((_, bit) => mask & (1 << bit));
+      const named = CUTOFF_CRITERIA.filter((_, bit) => mask & (1 << bit));
       if (named.every((name) => claims[name])) {
-        const names = NAMES.map((name) => (named.includes(name) ? (claims[name] ?? "") : ""));
+        const names = CUTOFF_CRITERIA.map((name) =>
+          named.includes(name) ? (claims[name] ?? "") : "",
+        );
         found.push(this.#find(keyOf("cutoff", ...names)));
       }
     }
-    return first(found.filter((mark) => mark !== undefined && hits(mark) && !spares(mark, claims)));
+    return earliest(
+      found.filter((mark) => mark !== undefined && hits(mark) && !isExempt(mark, claims)),
+    );
   }
 
   #find(key: string): Mark | undefined {
@@ -156,15 +162,15 @@ export class Marks {
     return found?.change.change === "resumed" ? undefined : found;
   }
 
-  /** What a change is about, and why. */
-  #named(change: Exclude<Change, { change: "unrecognized" }>): [string, RevocationCause] {
+  /** Returns the index key and the revocation cause of a change. */
+  #keyAndCause(change: Exclude<Change, { change: "unrecognized" }>): [string, RevocationCause] {
     switch (change.change) {
       case "familyRevoked":
         return [keyOf("family", change.familyId), change.cause];
       case "sessionEnded":
         return [keyOf("session", change.session), "SESSION"];
       case "cutoff": {
-        const names = NAMES.map((name) => change[name] ?? "");
+        const names = CUTOFF_CRITERIA.map((name) => change[name] ?? "");
         this.#masks.add(names.reduce((mask, name, bit) => (name ? mask | (1 << bit) : mask), 0));
         return [keyOf("cutoff", ...names), "CUTOFF"];
       }
@@ -174,7 +180,7 @@ export class Marks {
         return [keyOf("jti", change.jti, change.client), "ACCESS_TOKEN"];
       case "suspended":
       case "resumed":
-        return [suspended(change.what), "SUSPENSION"];
+        return [suspensionKey(change.what), "SUSPENSION"];
     }
   }
 }
@@ -183,17 +189,17 @@ function denied(basis: Basis, { cause, position, atMs }: Mark): Access {
   return { verdict: "denied", basis, cause, position, at: new Date(atMs) };
 }
 
-/** Names have no control characters, so that nothing else has this key. */
+/** Joins names into a key. Names contain no control characters, so keys can't collide. */
 function keyOf(...names: readonly string[]): string {
   return names.join("\0");
 }
 
-function suspended(what: Suspendable): string {
+function suspensionKey(what: Suspendable): string {
   const [root = []] = what === "whole tenant" ? [] : Object.entries(what);
   return keyOf("suspended", ...root);
 }
 
-function spares({ change }: Mark, { familyId, session }: AccessClaims): boolean {
+function isExempt({ change }: Mark, { familyId, session }: AccessClaims): boolean {
   return (
     change.change === "cutoff" &&
     (change.exceptFamilyIds.includes(familyId?.toLowerCase() ?? "") ||
@@ -201,6 +207,8 @@ function spares({ change }: Mark, { familyId, session }: AccessClaims): boolean 
   );
 }
 
-function first(marks: readonly (Mark | undefined)[]): Mark | undefined {
-  return marks.filter((it) => it !== undefined).sort((a, b) => Number(a.position - b.position))[0];
+function earliest(marks: readonly (Mark | undefined)[]): Mark | undefined {
+  return marks
+    .filter((mark) => mark !== undefined)
+    .sort((a, b) => Number(a.position - b.position))[0];
 }

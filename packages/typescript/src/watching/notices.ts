@@ -1,6 +1,6 @@
-/** Revocations as they happen, for programs that do something about them. */
+/** The public stream of revocation notices. */
 
-import { usable } from "../arguments.js";
+import { validated } from "../arguments.js";
 import { invalid } from "../error.js";
 import {
   FeedPosition,
@@ -10,12 +10,12 @@ import {
 } from "../generated/jeton/v1/watch.js";
 import type { Suspendable } from "../operations/revocations.js";
 import { causeOf, type RevocationCause } from "../refusal.js";
-import { unlimited } from "../transport/call-options.js";
+import { removeListenerLimit } from "../transport/call-options.js";
 import type { Router } from "../transport/router.js";
 import { hex } from "../values.js";
-import { watched } from "./watcher.js";
+import { watchRevocations } from "./watcher.js";
 
-/** One thing that was revoked, suspended or resumed. */
+/** One revocation, suspension or resumption. */
 export type Change =
   | { readonly change: "familyRevoked"; readonly familyId: string; readonly cause: RevocationCause }
   | { readonly change: "sessionEnded"; readonly session: string }
@@ -32,28 +32,32 @@ export type Change =
   | { readonly change: "reauthenticationRequired"; readonly subject: string }
   | { readonly change: "accessTokenRevoked"; readonly jti: string; readonly client: string }
   | { readonly change: "suspended" | "resumed"; readonly what: Suspendable }
-  /** Something that this release doesn't know. */
+  /** A type of change that this release doesn't know. */
   | { readonly change: "unrecognized" };
 
-/** What one command changed. */
+/** The changes of one committed command. */
 export interface RevocationNotice {
+  /** The log position at which the operation took effect. */
   readonly position: bigint;
+  /** The time of the revocation. */
   readonly at: Date;
+  /** The revocations, suspensions and resumptions. */
   readonly changes: readonly Change[];
   /**
-   * To go on behind this notice, also in another process, for 24 hours. Within a snapshot: to begin that again.
+   * A cursor for resuming after this notice, valid in any process for 24 hours. The cursor of an incomplete
+   * snapshot restarts the snapshot.
    */
   readonly place: string;
   /**
-   * Part of a snapshot of everything in force. From its first notice on, it replaces all earlier notices. That one has
-   * no changes if nothing is in force.
+   * Set if the notice is part of a snapshot of all active revocations. At `"first"`, discard all earlier
+   * notices. An empty snapshot has one notice without changes.
    */
   readonly snapshot: "first" | "more" | undefined;
   /** `true` on each notice of a snapshot except its last. */
   readonly isIncomplete?: boolean;
 }
 
-/** How to watch. */
+/** Options for watching revocations. */
 export interface WatchOptions {
   /** Where to begin: with a snapshot, with new notices (default), or after the `place` of an earlier one. */
   readonly from?: "snapshot" | "now" | { readonly place: string } | undefined;
@@ -61,24 +65,24 @@ export interface WatchOptions {
   readonly signal?: AbortSignal | undefined;
 }
 
-/** The place of a notice within a snapshot. */
-const AGAIN = "snapshot";
-const NOTHING: RevocationEvent = { at: undefined, untilUnixMs: undefined, changes: [] };
+/** The cursor that restarts a snapshot. */
+const RESTART_SNAPSHOT_CURSOR = "snapshot";
+const EMPTY_EVENT: RevocationEvent = { at: undefined, untilUnixMs: undefined, changes: [] };
 
-/** Every notice once, in order, over failures of nodes. */
+/** Yields notices in order, each exactly once, and resumes after node failures. */
 export async function* notices(
   router: Router,
   tenant: string,
   options: WatchOptions,
 ): AsyncGenerator<RevocationNotice, void, undefined> {
-  const { from = "now", signal } = usable(options, "watch");
-  const start = from === "now" || from === "snapshot" ? from : placeOf({ ...from }.place);
+  const { from = "now", signal } = validated(options, "watch");
+  const start = from === "now" || from === "snapshot" ? from : parseCursor({ ...from }.place);
   const end = new AbortController();
   const stop = (): void => {
     end.abort();
   };
   for (const ends of [router.closed, signal]) {
-    unlimited(ends);
+    removeListenerLimit(ends);
     // Listens only until the iteration ends.
     ends?.addEventListener("abort", stop, { signal: end.signal });
     if (ends?.aborted === true) {
@@ -87,14 +91,14 @@ export async function* notices(
   }
   const times = { probeEveryMs: 500, silenceMaxMs: 2_000, signal: end.signal, background: false };
   try {
-    for await (const update of watched(router, { tenant, from: start, ...times })) {
+    for await (const update of watchRevocations(router, { tenant, from: start, ...times })) {
       if (update.kind === "snapshot") {
-        // An empty one replaces earlier notices, too.
-        const events = update.events.length === 0 ? [NOTHING] : update.events;
+        // An empty snapshot needs a notice, too, because it replaces earlier notices.
+        const events = update.events.length === 0 ? [EMPTY_EVENT] : update.events;
         for (const [place, event] of events.entries()) {
           const notice = noticeOf(event, update.at, place === 0 ? "first" : "more");
           const isIncomplete = place + 1 < events.length;
-          yield isIncomplete ? { ...notice, place: AGAIN, isIncomplete } : notice;
+          yield isIncomplete ? { ...notice, place: RESTART_SNAPSHOT_CURSOR, isIncomplete } : notice;
         }
       } else if (update.kind === "event") {
         yield noticeOf(update.event, update.at, undefined);
@@ -119,9 +123,9 @@ function noticeOf(
   };
 }
 
-function placeOf(text: string): FeedPosition | typeof AGAIN {
-  if (text === AGAIN) {
-    return AGAIN;
+function parseCursor(text: string): FeedPosition | typeof RESTART_SNAPSHOT_CURSOR {
+  if (text === RESTART_SNAPSHOT_CURSOR) {
+    return RESTART_SNAPSHOT_CURSOR;
   }
   try {
     const place = FeedPosition.decode(Buffer.from(text, "base64url"));
@@ -131,10 +135,10 @@ function placeOf(text: string): FeedPosition | typeof AGAIN {
   } catch {
     // Reported below.
   }
-  throw invalid({ field: "from.place", problem: "is no place that a notice has named" });
+  throw invalid({ field: "from.place", problem: "is not the place of a notice" });
 }
 
-/** A change in this client's words. */
+/** Converts a change from protobuf. */
 export function changeOf({ change }: RevocationChange): Change {
   switch (change?.$case) {
     case "familyRevoked": {

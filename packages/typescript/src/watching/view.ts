@@ -8,7 +8,7 @@
  * behind the feed's horizon.
  */
 
-import { isMissing, usable } from "../arguments.js";
+import { isMissing, validated } from "../arguments.js";
 import { now, sleep, within } from "../clock.js";
 import { JetonError } from "../error.js";
 import type { WatchEcho } from "../generated/jeton/v1/watch.js";
@@ -16,33 +16,34 @@ import type { Access, AccessClaims, AccessTokens } from "../operations/access.js
 import type { ReadOptions } from "../operations/step.js";
 import { accepted } from "../refusal.js";
 import type { Router } from "../transport/router.js";
-import { Marks } from "./marks.js";
-import { watched } from "./watcher.js";
+import { RevocationMarks } from "./marks.js";
+import { watchRevocations } from "./watcher.js";
 
-/** How often marks are looked through for those that no longer matter. */
-const FORGET_EVERY_MS = 60_000;
+/** The interval for pruning expired marks. */
+const PRUNE_INTERVAL_MS = 60_000;
 /** How often the view takes a new snapshot while it has a revocation that this release doesn't know. */
-const ANEW_EVERY_MS = 60_000;
+const RESNAPSHOT_INTERVAL_MS = 60_000;
 
-/** Shortest and longest pause after the cluster has rejected the tenant or the key. */
-const [MISSING_MIN_MS, MISSING_MAX_MS] = [1_000, 5_000];
+/** The minimum retry delay after the cluster has rejected the tenant or the API key. */
+const REJECTION_BACKOFF_MIN_MS = 1_000;
+const REJECTION_BACKOFF_MAX_MS = 5_000;
 
 const BEHIND_HORIZON =
   "a view can't judge an access token that is older than the tenant's access_ttl_max, or than the cluster. " +
   "If your tokens last longer, raise access_ttl_max";
 
-/** How a view is kept. */
+/** Options for a {@link RevocationView}. */
 export interface ViewOptions {
-  /** How old it may be. Default 3 s. */
+  /** The age beyond which the view is stale. Default 3 s. */
   readonly maxStalenessMs?: number | undefined;
   /**
-   * What happens beyond that. `"deny"` (default): no token is active. `"allow"`: the view uses its old data, and
+   * The behaviour of a stale view. `"deny"` (default): no token is active. `"allow"`: the view uses its old data, and
    * accepts tokens that were revoked since. A view that has never loaded accepts no token.
    */
   readonly onStale?: "deny" | "allow" | undefined;
   /** How often the view sends a probe. Default 200 ms. */
   readonly probeEveryMs?: number | undefined;
-  /** A node that gives no sign of life for this long is left for another. Default 1 s. */
+  /** How long a node may be silent before the view fails over. Default 1 s. */
   readonly silenceMaxMs?: number | undefined;
 }
 
@@ -58,22 +59,22 @@ export class RevocationView implements Disposable {
   readonly #access: AccessTokens;
   readonly #router: Router;
   readonly #closed = new AbortController();
-  /** Callers of `fresh`, until the next message or failure of a node. */
+  /** The pending calls of `fresh`, which wake at the next message or node failure. */
   readonly #waiting: (() => void)[] = [];
-  #marks = new Marks([]);
+  #marks = new RevocationMarks([]);
   /** When the newest echoed probe was sent: the marks contain everything that was acknowledged before. */
   #confirmedAt: number | undefined;
-  /** The newest echo. Missing: the view has never loaded. */
+  /** The newest echo. Unset until the view has loaded. */
   #echo: WatchEcho | undefined;
   #hasWarnedOfHorizon = false;
   #position = 0n;
   #failure: Error | undefined;
-  /** Why the last node was left, until another one answers. */
-  #why: string | undefined;
+  /** The cause of the last failover. Cleared when a node responds. */
+  #failoverCause: string | undefined;
 
   /** @internal */
   constructor(router: Router, tenant: string, access: AccessTokens, options: ViewOptions) {
-    usable(options, "view");
+    validated(options, "view");
     this.#access = access;
     this.#router = router;
     router.closed.addEventListener("abort", this.close.bind(this), { signal: this.#closed.signal });
@@ -86,16 +87,17 @@ export class RevocationView implements Disposable {
     if (router.closed.aborted) {
       this.close();
     }
-    void this.#keep(router, tenant);
+    void this.#maintain(router, tenant);
   }
 
   /**
-   * Whether a token may be used, from memory. What is known to be revoked is denied, however old.
+   * Checks a token in memory, and returns the verdict. Even a stale view denies tokens that it knows are
+   * revoked.
    *
    * @throws JetonError `INVALID_REQUEST` if a claim is unusable, such as a subject that is a number.
    */
   check(claims: AccessClaims): Verdict {
-    const access = this.#marks.judge(claims);
+    const access = this.#marks.evaluate(claims);
     if (access.verdict === "denied") {
       return access;
     }
@@ -117,7 +119,7 @@ export class RevocationView implements Disposable {
     return answers[0] ?? verdict;
   }
 
-  /** How long ago what it knows was certainly everything; nothing before that was ever so. */
+  /** The time since the view was last confirmed to be complete, or `undefined` before the first confirmation. */
   get stalenessMs(): number | undefined {
     return this.#confirmedAt === undefined ? undefined : now() - this.#confirmedAt;
   }
@@ -127,12 +129,17 @@ export class RevocationView implements Disposable {
     return this.#position;
   }
 
-  /** How many revocations are held. */
+  /** The number of revocations in memory. */
   get size(): number {
     return this.#marks.size;
   }
 
-  /** Waits until the view is fresh, and contains everything up to `position`. */
+  /**
+   * Waits until the view is fresh, and contains everything up to `position`.
+   *
+   * @throws JetonError `DEADLINE_EXCEEDED` after `timeoutMs` (default 5 s), `CLOSED`, or the reason why the
+   * cluster rejected the watch.
+   */
   async fresh(position = 0n, { timeoutMs = 5_000 } = {}): Promise<void> {
     const endsAt = now() + timeoutMs;
     while (this.#failure === undefined) {
@@ -142,8 +149,8 @@ export class RevocationView implements Disposable {
       const changed = new Promise<void>((resolve) => this.#waiting.push(resolve));
       if ((await within(changed, endsAt - now())) === undefined) {
         const sweep = "the cluster is still writing the events of a revocation";
-        const why = this.#why ?? (this.#echo?.incomplete === true ? sweep : undefined);
-        const message = this.#marks.isWhole
+        const why = this.#failoverCause ?? (this.#echo?.incomplete === true ? sweep : undefined);
+        const message = this.#marks.isComplete
           ? `the view did not become fresh in time${why === undefined ? "" : `: ${why}`}`
           : "the view has received a revocation of a kind that this release doesn't know";
         throw new JetonError("DEADLINE_EXCEEDED", message, { retriable: true });
@@ -159,14 +166,14 @@ export class RevocationView implements Disposable {
     this.#notify();
   }
 
-  /** The same. */
+  /** Closes the view at the end of a `using` block. */
   [Symbol.dispose](): void {
     this.close();
   }
 
   get #isFresh(): boolean {
     const ageMs = this.stalenessMs;
-    return this.#marks.isWhole && ageMs !== undefined && ageMs <= this.#options.maxStalenessMs;
+    return this.#marks.isComplete && ageMs !== undefined && ageMs <= this.#options.maxStalenessMs;
   }
 
   /** Whether the view has loaded, and a token is young enough for the feed to have all its revocations. */
@@ -176,7 +183,7 @@ export class RevocationView implements Disposable {
     }
     const { horizonUnixMs, horizonPosition, formedUnixMs } = this.#echo;
     const hasPosition = !isMissing(position);
-    // A position from before the forming belongs to another cluster.
+    // If the token was issued before this cluster was formed, its position belongs to another cluster.
     const isBehind = isMissing(issuedAt)
       ? hasPosition && position < horizonPosition
       : issuedAt.getTime() < horizonUnixMs || (hasPosition && issuedAt.getTime() < formedUnixMs);
@@ -187,7 +194,7 @@ export class RevocationView implements Disposable {
     return !isBehind;
   }
 
-  async #keep(router: Router, tenant: string): Promise<void> {
+  async #maintain(router: Router, tenant: string): Promise<void> {
     const { signal } = this.#closed;
     while (!signal.aborted) {
       try {
@@ -200,51 +207,59 @@ export class RevocationView implements Disposable {
           return;
         }
         // The tenant may still be created, or the key be granted.
-        const pauseMs = MISSING_MIN_MS + Math.random() * (MISSING_MAX_MS - MISSING_MIN_MS);
-        await sleep(pauseMs, { signal, background: true });
+        const backoffMs =
+          REJECTION_BACKOFF_MIN_MS +
+          Math.random() * (REJECTION_BACKOFF_MAX_MS - REJECTION_BACKOFF_MIN_MS);
+        await sleep(backoffMs, { signal, background: true });
       }
     }
   }
 
-  /** Takes in all that is in force, and what comes, until it is closed or everything is needed anew. */
+  /** Loads a snapshot and applies events, until the view closes or needs a new snapshot. */
   async #follow(router: Router, tenant: string): Promise<void> {
     const { probeEveryMs, silenceMaxMs } = this.#options;
     const { signal } = this.#closed;
     const times = { probeEveryMs, silenceMaxMs, signal, background: true };
     const onLeave = (why: string): void => {
-      this.#why = why;
+      this.#failoverCause = why;
       this.#notify();
     };
     const beganAt = now();
-    let forgottenAt = beganAt;
-    for await (const update of watched(router, { tenant, from: "snapshot", ...times, onLeave })) {
+    let prunedAt = beganAt;
+    for await (const update of watchRevocations(router, {
+      tenant,
+      from: "snapshot",
+      ...times,
+      onLeave,
+    })) {
       if (signal.aborted) {
         return;
       }
       this.#failure = undefined;
-      this.#why = undefined;
+      this.#failoverCause = undefined;
       if (update.kind === "snapshot") {
-        this.#marks = new Marks(update.events);
+        this.#marks = new RevocationMarks(update.events);
         if (this.#echo?.at && Buffer.compare(this.#echo.at.clusterId, update.at.clusterId) !== 0) {
           // Another cluster has its own horizon.
-          this.#echo = this.#confirmedAt = undefined;
+          this.#echo = undefined;
+          this.#confirmedAt = undefined;
         }
       } else if (update.kind === "event") {
         this.#marks.take(update.event);
       } else {
         this.#echo = update.echo;
-        if (this.#marks.isWhole && !update.echo.incomplete) {
+        if (this.#marks.isComplete && !update.echo.incomplete) {
           this.#confirmedAt = Math.max(this.#confirmedAt ?? 0, update.sentAt);
         }
-        if (now() > forgottenAt + FORGET_EVERY_MS) {
-          forgottenAt = now();
+        if (now() > prunedAt + PRUNE_INTERVAL_MS) {
+          prunedAt = now();
           this.#marks.forget(Number(update.at.atUnixMs));
         }
       }
-      if (this.#marks.isWhole) {
+      if (this.#marks.isComplete) {
         const isIncomplete = update.kind === "echo" && update.echo.incomplete;
         this.#position = isIncomplete ? this.#position : update.at.position;
-      } else if (now() > beganAt + ANEW_EVERY_MS) {
+      } else if (now() > beganAt + RESNAPSHOT_INTERVAL_MS) {
         return;
       }
       this.#notify();

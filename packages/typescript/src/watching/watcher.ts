@@ -2,12 +2,12 @@
  * Watches revocations: on one node after the other, without a gap, a repetition or a change of order.
  *
  * ```text
- *  snapshot ─▶ watch from its place ─▶ events …, echoes … ─▶ (broken, silent) ─▶ another node,
- *                   ▲───────────────────── from the place that was received last ────────────┘
+ *  snapshot ─▶ watch from its cursor ─▶ events …, echoes … ─▶ (broken, silent) ─▶ another node,
+ *                   ▲───────────────────── from the cursor that was received last ────────────┘
  * ```
  *
- * An echo proves that the node had applied everything that was committed when its probe left. So how
- * fresh a watcher is, is its own monotonic time since then: a node that is cut off, or a process that
+ * An echo proves that the node had applied everything that was committed when its probe was sent. A watcher's
+ * staleness is its own monotonic time since then: a node that is cut off, or a process that
  * was paused, can't look fresh.
  */
 
@@ -24,25 +24,25 @@ import {
   type RevocationEvent,
   type WatchEcho,
 } from "../generated/jeton/v1/watch.js";
-import { failureIn, StreamEnd, wordsOf, type Connection } from "../transport/connection.js";
-import { framed } from "../transport/frames.js";
+import { failureIn, StreamEnd, describeError, type Connection } from "../transport/connection.js";
+import { encodeFrame } from "../transport/frames.js";
 import type { Router } from "../transport/router.js";
 
 const WATCH = "/jeton.v1.WatchService/Watch";
 const SNAPSHOT = "/jeton.v1.WatchService/SnapshotRevocations";
-/** Longest pause after the first node that could not be watched; it doubles with each further one. */
-const PAUSE_FIRST_MS = 50;
-const PAUSE_MAX_MS = 5_000;
+/** The upper bound of the first reconnect backoff. It doubles with each failure. */
+const BACKOFF_FIRST_MS = 50;
+const BACKOFF_MAX_MS = 5_000;
 /** How long a whole snapshot may take. */
-const SNAPSHOT_MS = 60_000;
-/** Probes that may be unanswered: beyond it none leaves. */
+const SNAPSHOT_TIMEOUT_MS = 60_000;
+/** The maximum number of outstanding probes. */
 const PROBES_MAX = 32;
 /** How often a watcher learns the members, since its client may make no calls. */
-const MEMBERS_EVERY_MS = 10_000;
-/** The reasons that another node would give, too. */
-const FINAL = ["TENANT_UNKNOWN", "INVALID_REQUEST", "UNAUTHENTICATED", "PERMISSION_DENIED"];
+const DISCOVERY_INTERVAL_MS = 10_000;
+/** Failure reasons that a failover can't resolve. */
+const FATAL_REASONS = ["TENANT_UNKNOWN", "INVALID_REQUEST", "UNAUTHENTICATED", "PERMISSION_DENIED"];
 
-/** What a watcher receives. */
+/** An update that a watcher receives. */
 export type WatchUpdate =
   /** A snapshot of everything in force, which replaces all that was received before. */
   | {
@@ -50,9 +50,9 @@ export type WatchUpdate =
       readonly events: readonly RevocationEvent[];
       readonly at: FeedPosition;
     }
-  /** What one command changed. */
+  /** The changes of one committed command. */
   | { readonly kind: "event"; readonly event: RevocationEvent; readonly at: FeedPosition }
-  /** Every event was received that was committed when a probe was sent, at `sentAt` by the monotonic clock. */
+  /** Confirms that all events committed before the monotonic time `sentAt` have been received. */
   | {
       readonly kind: "echo";
       readonly echo: WatchEcho;
@@ -60,19 +60,19 @@ export type WatchUpdate =
       readonly at: FeedPosition;
     };
 
-/** How to watch. */
+/** Options for a watcher. */
 export interface WatcherOptions {
   readonly tenant: string;
   /** Where to begin: with a snapshot, with new revocations, or after a position. */
   readonly from: "snapshot" | "now" | FeedPosition;
-  /** How often a probe leaves. */
+  /** The interval between probes. */
   readonly probeEveryMs: number;
-  /** A node that gives no sign of life for this long is left for another. */
+  /** How long a node may be silent before the watcher fails over. */
   readonly silenceMaxMs: number;
   readonly signal: AbortSignal;
-  /** Lets the process end while this waits. */
+  /** Whether the process may exit while the watcher waits. */
   readonly background: boolean;
-  /** Gets the reason each time that a node is left. */
+  /** Called with the cause of each failover. */
   readonly onLeave?: (why: string) => void;
 }
 
@@ -82,31 +82,32 @@ export interface WatcherOptions {
  *
  * @throws JetonError if there is no such tenant, or the cluster rejects the request or the client.
  */
-export async function* watched(
+export async function* watchRevocations(
   router: Router,
   options: WatcherOptions,
 ): AsyncGenerator<WatchUpdate, void, undefined> {
   const { signal, background } = options;
-  let place = typeof options.from === "string" ? undefined : options.from;
+  let cursor = typeof options.from === "string" ? undefined : options.from;
   let needsSnapshot = options.from === "snapshot";
   let failures = 0;
   while (!signal.aborted) {
-    const [origin = ""] = router.hints.candidates(now());
+    const [origin = ""] = router.addresses.candidates(now());
     let connection: Connection | undefined;
     try {
       connection = await router.dial(origin, background);
-      let askedAt = -Infinity;
+      let discoveredAt = -Infinity;
       if (needsSnapshot) {
         const snapshot = await snapshotOf(connection, options);
-        [place, needsSnapshot] = [snapshot.at, false];
+        cursor = snapshot.at;
+        needsSnapshot = false;
         yield snapshot;
       }
-      for await (const update of updatesOf(connection, place, options)) {
-        if (router.settings.reach === "members" && now() > askedAt + MEMBERS_EVERY_MS) {
-          askedAt = now();
-          void router.askForMembers(connection);
+      for await (const update of updatesOf(connection, cursor, options)) {
+        if (router.settings.reach === "members" && now() > discoveredAt + DISCOVERY_INTERVAL_MS) {
+          discoveredAt = now();
+          void router.discoverMembers(connection);
         }
-        place = update.at;
+        cursor = update.at;
         failures = update.kind === "echo" ? 0 : failures;
         if (update.kind !== "started") {
           yield update;
@@ -116,21 +117,21 @@ export async function* watched(
       if (options.signal.aborted) {
         return;
       }
-      const { reason: named = "", retryAfterMs = 0 } = failureIn(error) ?? {};
-      // A watch has nothing else that could be missing.
-      const reason = named === "NOT_FOUND" ? "TENANT_UNKNOWN" : named;
-      if (FINAL.includes(reason) && connection?.showsOldKey(router.settings) !== true) {
-        throw new JetonError(reason, wordsOf(error));
+      const { reason: reportedReason = "", retryAfterMs = 0 } = failureIn(error) ?? {};
+      // For a watch, `NOT_FOUND` can only refer to the tenant.
+      const reason = reportedReason === "NOT_FOUND" ? "TENANT_UNKNOWN" : reportedReason;
+      if (FATAL_REASONS.includes(reason) && connection?.usesOutdatedKey(router.settings) !== true) {
+        throw new JetonError(reason, describeError(error));
       }
       if (connection === undefined) {
-        router.missed(origin, wordsOf(error));
+        router.recordUnreachable(origin, describeError(error));
       } else {
-        router.left(connection, wordsOf(error));
+        router.recordFailover(connection, describeError(error));
       }
-      options.onLeave?.(wordsOf(error));
+      options.onLeave?.(describeError(error));
       needsSnapshot ||= reason === "COMPACTED" || reason === "WRONG_CLUSTER";
-      // Random, so that the watchers of a failed node don't reconnect at the same time.
-      const bound = Math.min(PAUSE_FIRST_MS * 2 ** failures++, PAUSE_MAX_MS);
+      // Add jitter, so that the watchers of a failed node don't reconnect at the same time.
+      const bound = Math.min(BACKOFF_FIRST_MS * 2 ** failures++, BACKOFF_MAX_MS);
       await sleep(retryAfterMs + Math.random() * bound, { signal, background });
     } finally {
       connection?.close("it is not watched any more");
@@ -139,9 +140,9 @@ export async function* watched(
 }
 
 async function snapshotOf(connection: Connection, options: WatcherOptions): Promise<WatchUpdate> {
-  const question = SnapshotRevocationsRequest.encode({ tenant: options.tenant }).finish();
+  const request = SnapshotRevocationsRequest.encode({ tenant: options.tenant }).finish();
   const decoder = SnapshotRevocationsResponse;
-  const parts = await connection.ask(SNAPSHOT, question, decoder, SNAPSHOT_MS, options);
+  const parts = await connection.request(SNAPSHOT, request, decoder, SNAPSHOT_TIMEOUT_MS, options);
   const at = parts.at(-1)?.completeAt;
   if (at === undefined) {
     throw new Error("the snapshot is incomplete");
@@ -160,17 +161,17 @@ async function* updatesOf(
   // Messages are read as they arrive, so that a slow consumer doesn't make the node look silent.
   const queue = new Readable({ objectMode: true, signal, read: () => undefined });
   const enqueue = (update: StreamUpdate | StreamEnd): boolean => queue.push(update);
-  /** When each probe left that was not echoed yet. */
+  /** The send time of each outstanding probe, by nonce. */
   const probes = new Map<bigint, number>();
   let nonce = 0n;
   let receivedAt = now();
   const message = (bytes: Buffer): void => {
     receivedAt = now();
-    // Events are kept: they must not hold on to what they came in.
+    // Copy the bytes, so that retained events don't pin the receive buffer.
     const { response } = WatchResponse.decode(Uint8Array.from(bytes));
     if (response?.$case === "started") {
       enqueue({ kind: "started", at: response.value });
-      // At once: until the first echo, the age of the data is unknown.
+      // Probe immediately, because the staleness is unknown until the first echo.
       probe();
     } else if (response?.$case === "event" && response.value.at !== undefined) {
       enqueue({ kind: "event", event: response.value, at: response.value.at });
@@ -182,23 +183,23 @@ async function* updatesOf(
         enqueue({ kind: "echo", echo: response.value, sentAt, at });
       }
     } else {
-      // It may revoke something, so no later echo may count.
+      // An unknown message could be a revocation, so later echoes must not confirm freshness.
       throw new Error("the node sent a message that this release doesn't know");
     }
   };
   const stream = connection.stream(WATCH, { message, end: enqueue });
-  const say = (request: WatchRequest["request"]): void => {
-    stream.send(framed(WatchRequest.encode({ request }).finish()));
+  const send = (request: WatchRequest["request"]): void => {
+    stream.send(encodeFrame(WatchRequest.encode({ request }).finish()));
   };
   const probe = (): void => {
     if (probes.size < PROBES_MAX) {
       probes.set(++nonce, now());
-      say({ $case: "probe", value: { nonce } });
+      send({ $case: "probe", value: { nonce } });
     }
   };
   const timer = setInterval(() => {
     probe();
-    // A process that was busy finds its timers before what has arrived meanwhile.
+    // After a stall of the event loop, timers fire before pending I/O. Process the I/O first.
     setImmediate(() => {
       if (now() > receivedAt + silenceMaxMs) {
         clearInterval(timer);
@@ -210,7 +211,7 @@ async function* updatesOf(
     timer.unref();
   }
   try {
-    say({ $case: "start", value: { tenant, from } });
+    send({ $case: "start", value: { tenant, from } });
     for await (const update of queue as AsyncIterable<StreamUpdate | StreamEnd>) {
       if (update instanceof StreamEnd) {
         throw update;

@@ -1,4 +1,4 @@
-/** The storage for `better-auth`: as it is asked for by several servers, and under the real thing. */
+/** Tests the `better-auth` storage with concurrent servers, directly and through the framework. */
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
@@ -26,16 +26,19 @@ after(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-function server(place: number): JetonStorage {
-  return servers[place % servers.length] ?? assert.fail("no servers");
+function server(index: number): JetonStorage {
+  return servers[index % servers.length] ?? assert.fail("no servers");
 }
 
-/** So many calls at once, by all servers. */
-async function together<T>(count: number, ask: (server: JetonStorage) => Promise<T>): Promise<T[]> {
-  return await Promise.all(Array.from({ length: count }, async (_, n) => await ask(server(n))));
+/** Makes `count` concurrent calls, spread over all servers. */
+async function together<T>(
+  count: number,
+  send: (server: JetonStorage) => Promise<T>,
+): Promise<T[]> {
+  return await Promise.all(Array.from({ length: count }, async (_, n) => await send(server(n))));
 }
 
-test("a value is there until it is deleted, replaced or over", async () => {
+test("a value is readable until it is deleted, replaced or expired", async () => {
   await server(0).set("k", "one", 60);
   assert.equal(await server(1).get("k"), "one");
   await server(1).set("k", "two");
@@ -61,7 +64,7 @@ test("a slow request doesn't bring back a session that was signed out", async ()
   await server(1).delete(over);
 });
 
-test("of all who take a value one gets it, again and again", async () => {
+test("exactly one concurrent getAndDelete receives the value in each round", async () => {
   for (let round = 0; round < 5; round++) {
     const value = `round ${String(round)}`;
     await server(round).set("verification", value, 60);
@@ -70,13 +73,13 @@ test("of all who take a value one gets it, again and again", async () => {
       async ({ getAndDelete }) => await getAndDelete("verification"),
     );
     assert.deepEqual(
-      taken.filter((it) => it !== null),
+      taken.filter((value) => value !== null),
       [value],
     );
   }
 });
 
-test("a counter counts everybody once", async () => {
+test("concurrent increments are each counted once", async () => {
   const counts = await together(300, async ({ increment }) => await increment("1.2.3.4", 60));
   assert.deepEqual(
     counts.sort((a, b) => a - b),
@@ -86,7 +89,7 @@ test("a counter counts everybody once", async () => {
   assert.equal(await server(1).increment("1.2.3.4", 60), 1);
 });
 
-test("who has signed in at one server is signed in at the others, until they sign out", async () => {
+test("a sign-in and a sign-out apply on all servers", async () => {
   const database: MemoryDB = { user: [], account: [], session: [], verification: [] };
   const auths = servers.map((secondaryStorage: SecondaryStorage) =>
     betterAuth({

@@ -1,4 +1,4 @@
-/** A hundred callers in four processes want the same at once, and the leader dies meanwhile. */
+/** A hundred callers in four processes refresh the same tokens while the leader is killed. */
 
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
@@ -10,12 +10,12 @@ import { accepted } from "../../src/index.js";
 import type { CrowdSettings } from "../support/crowd-process.js";
 import { Cluster } from "../support/nodes.js";
 
-interface Got {
+interface ReceivedTokens {
   readonly successors: readonly string[];
   readonly upstream: readonly string[];
 }
 
-test("one rotation, one refresh upstream, and the same tokens for all", async () => {
+test("concurrent callers share one rotation and one upstream refresh", async () => {
   const cluster = await Cluster.start();
   try {
     const name = await cluster.tenant("crowd");
@@ -33,17 +33,17 @@ test("one rotation, one refresh upstream, and the same tokens for all", async ()
     });
     await Promise.all(ready);
 
-    let asked = 0;
-    const got = processes.map(
+    let refreshCount = 0;
+    const received = processes.map(
       async (process) =>
-        await new Promise<Got>((resolve) => {
-          process.on("message", (message: string | Got) => {
+        await new Promise<ReceivedTokens>((resolve) => {
+          process.on("message", (message: string | ReceivedTokens) => {
             if (typeof message !== "string") {
               resolve(message);
               return;
             }
-            asked++;
-            // The upstream server answers when the leader is dead.
+            refreshCount++;
+            // The upstream server responds only after the leader was killed.
             void cluster
               .leader()
               .then(async (leader) => {
@@ -54,10 +54,10 @@ test("one rotation, one refresh upstream, and the same tokens for all", async ()
         }),
     );
     processes.forEach((process) => process.send("all want them now"));
-    const all = await Promise.all(got);
+    const all = await Promise.all(received);
     const successors = all.flatMap(({ successors }) => successors);
     const upstream = all.flatMap(({ upstream }) => upstream);
-    assert.deepEqual([successors.length, upstream.length, asked], [100, 100, 1]);
+    assert.deepEqual([successors.length, upstream.length, refreshCount], [100, 100, 1]);
     assert.deepEqual([new Set(successors).size, new Set(upstream).size], [1, 1]);
     const { family } = accepted(await tenant.families.get(issued.familyId));
     assert.equal(family.generation, 1n);

@@ -1,4 +1,4 @@
-/** Refreshes that go on while leaders are killed: none is lost, and none happens twice. */
+/** Tests that no refresh is lost or applied twice while leaders are killed. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -7,7 +7,7 @@ import { accepted, Client } from "../../src/index.js";
 import { Cluster } from "../support/nodes.js";
 import { until } from "../support/until.js";
 
-test("chains of refreshes go on over the deaths of leaders", async () => {
+test("refresh chains survive leader failures", async () => {
   const cluster = await Cluster.start();
   try {
     const name = await cluster.tenant("chains");
@@ -21,15 +21,15 @@ test("chains of refreshes go on over the deaths of leaders", async () => {
       let { token, familyId } = accepted(await tokens.issue(family));
       let length = 0n;
       while (!stop) {
-        const answer = accepted(await tokens.refresh(token, { client: "web" }));
-        assert.equal(answer.outcome, "rotated");
-        ({ token, familyId } = answer);
+        const response = accepted(await tokens.refresh(token, { client: "web" }));
+        assert.equal(response.outcome, "rotated");
+        ({ token, familyId } = response);
         length++;
         refreshed++;
-        assert.equal(answer.generation, length);
+        assert.equal(response.generation, length);
       }
-      const { family: kept } = accepted(await families.get(familyId));
-      assert.deepEqual([kept.generation, kept.dead], [length, undefined]);
+      const { family: stored } = accepted(await families.get(familyId));
+      assert.deepEqual([stored.generation, stored.dead], [length, undefined]);
     });
     const more = async (count: number): Promise<void> => {
       const before = refreshed;
@@ -48,12 +48,12 @@ test("chains of refreshes go on over the deaths of leaders", async () => {
   }
 });
 
-test("a client that comes before its cluster waits for it", async () => {
+test("a client waits for a cluster that is still starting", async () => {
   const cluster = await Cluster.start(3, { waits: false });
   const client = new Client({ endpoints: cluster.endpoints, timeoutMs: 60_000 });
   try {
-    const answer = await client.tenant("nobody").locks.get("l");
-    assert(answer.outcome === "refused" && answer.refusal.code === "TENANT_UNKNOWN");
+    const response = await client.tenant("nobody").locks.get("l");
+    assert(response.outcome === "refused" && response.refusal.code === "TENANT_UNKNOWN");
   } finally {
     client.close();
     await cluster[Symbol.asyncDispose]();

@@ -1,4 +1,4 @@
-/** Grants, and what else hangs together: records that change in part, tokens for tokens, how users signed in. */
+/** Tests grants, token exchange, partial record updates, sign-in details and repeated logins. */
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
@@ -26,16 +26,17 @@ function text(value: Uint8Array): string {
   return Buffer.from(value).toString();
 }
 
-test("what hangs on a grant ends with it: records, families, and what is made from them", async () => {
+test("revoking a grant ends its records, its families and derived records", async () => {
   const { records, tokens, families, revocations } = tenant;
-  const [grant, key] = [randomUUID(), randomUUID()];
+  const grant = randomUUID();
+  const key = randomUUID();
   accepted(await records.put({ kind: "code", key, roots: { grant }, lifetimeMs: 60_000 }));
   const code = { kind: "code", key };
   const { token, familyId } = accepted(
     await tokens.issue({ subject: "alice", client: "web", code }),
   );
-  const made = { kind: "at", key, value: "v", lifetimeMs: 60_000 };
-  accepted(await records.put({ ...made, madeFrom: code }));
+  const created = { kind: "at", key, value: "v", lifetimeMs: 60_000 };
+  accepted(await records.put({ ...created, madeFrom: code }));
   assert.equal(accepted(await records.get("at", key)).record.roots.grant, grant);
   const listed = [];
   for await (const family of families.list({ grant })) {
@@ -46,10 +47,10 @@ test("what hangs on a grant ends with it: records, families, and what is made fr
   accepted(await revocations.revoke({ where: { grant } }));
   assert.equal((await tokens.refresh(token, { client: "web" })).outcome, "refused");
   assert.equal((await records.get("at", key)).outcome, "refused");
-  assert.equal((await records.put({ ...made, madeFrom: code })).outcome, "refused");
+  assert.equal((await records.put({ ...created, madeFrom: code })).outcome, "refused");
 });
 
-test("a token that was exchanged for another one lives no longer than that", async () => {
+test("revoking a parent family revokes the family from its token exchange", async () => {
   const { tokens, families } = tenant;
   const user = accepted(await tokens.issue({ subject: "alice", client: "web" }));
   const parentFamilyId = user.familyId;
@@ -60,9 +61,10 @@ test("a token that was exchanged for another one lives no longer than that", asy
   assert.equal((await tokens.refresh(agent.token, { client: "agent" })).outcome, "refused");
 });
 
-test("a record changes in part, is found by its newest, and keeps what was consumed", async () => {
+test("records support partial updates, newest-by-index reads and keepValue", async () => {
   const { records } = tenant;
-  const [key, user] = [randomUUID(), randomUUID()];
+  const key = randomUUID();
+  const user = randomUUID();
   const expiresAt = new Date(Date.now() + 60_000);
   const put = { kind: "login", key, value: "one", indexKeys: [user], expiresAt, idleMs: 30_000 };
   const { version } = accepted(await records.put(put));
@@ -89,7 +91,7 @@ test("a record changes in part, is found by its newest, and keeps what was consu
   assert.equal(text(accepted(await records.get("login", other)).record.value), "two");
 });
 
-test("a session knows how its user has signed in, and where", async () => {
+test("a session stores its sign-in details and clients", async () => {
   const { sessions } = tenant;
   const session = randomUUID();
   const signIn = { methods: ["pwd"], context: "low" };

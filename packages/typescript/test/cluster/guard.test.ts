@@ -39,13 +39,15 @@ after(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-function tokenOf(claims: object, livesS = 300): string {
+function tokenOf(claims: object, lifetimeSeconds = 300): string {
   const now = Math.floor(Date.now() / 1_000);
   const usual = { iss: ISSUER, aud: "api", sub: "alice", client_id: "web", jti: randomUUID() };
-  return signed({ ...usual, iat: now, exp: now + livesS, ...claims }, privateKey, { kid: "one" });
+  return signed({ ...usual, iat: now, exp: now + lifetimeSeconds, ...claims }, privateKey, {
+    kid: "one",
+  });
 }
 
-/** A server of each framework: where they are. */
+/** Starts one server for each framework, and returns their URLs. */
 async function servers(
   options: Partial<GuardOptions> = {},
 ): Promise<{ express: string; fastify: string }> {
@@ -83,17 +85,17 @@ async function servers(
   };
 }
 
-async function ask(
+async function send(
   server: string,
   headers: Record<string, string>,
   method = "GET",
 ): Promise<{ status: number; text: string; cookies: string[]; challenge: string }> {
-  const answer = await fetch(`${server}/me`, { method, headers });
+  const response = await fetch(`${server}/me`, { method, headers });
   return {
-    status: answer.status,
-    text: await answer.text(),
-    cookies: answer.headers.getSetCookie(),
-    challenge: answer.headers.get("www-authenticate") ?? "",
+    status: response.status,
+    text: await response.text(),
+    cookies: response.headers.getSetCookie(),
+    challenge: response.headers.get("www-authenticate") ?? "",
   };
 }
 
@@ -101,18 +103,18 @@ function bearer(token: string): Record<string, string> {
   return { authorization: `Bearer ${token}` };
 }
 
-test("a token in a cookie is admitted, unless the header differs or another site writes", async () => {
+test("a cookie token is admitted, except with a conflicting header or a cross-site write", async () => {
   const { express, fastify } = await servers({ cookie: "access" });
   for (const server of [express, fastify]) {
     const status = async (headers: Record<string, string>, method?: string): Promise<number> =>
-      (await ask(server, headers, method)).status;
+      (await send(server, headers, method)).status;
     const token = tokenOf({ scope: "read" });
-    assert.equal((await ask(server, bearer(token))).text, "alice");
-    assert.equal((await ask(server, { cookie: `other=1; access=${token}` })).text, "alice");
+    assert.equal((await send(server, bearer(token))).text, "alice");
+    assert.equal((await send(server, { cookie: `other=1; access=${token}` })).text, "alice");
 
-    const { status: nobody, challenge } = await ask(server, {});
+    const { status: nobody, challenge } = await send(server, {});
     assert.deepEqual([nobody, challenge], [401, "Bearer"]);
-    assert.match((await ask(server, bearer("x"))).challenge, /error="invalid_token"/u);
+    assert.match((await send(server, bearer("x"))).challenge, /error="invalid_token"/u);
     const different = { ...bearer(token), cookie: `access=${tokenOf({})}` };
     assert.equal(await status(different), 401);
 
@@ -123,22 +125,22 @@ test("a token in a cookie is admitted, unless the header differs or another site
   }
 });
 
-test("a token that has ended is refreshed once for all who come with it", async () => {
+test("an expired token is refreshed once for all concurrent requests", async () => {
   let refreshes = 0;
   const { token: first } = accepted(await tenant.tokens.issue({ subject: "alice", client: "web" }));
   const { express, fastify } = await servers({
     ...{ cookie: "access", refreshCookie: "refresh" },
     refresh: async (old) => {
       refreshes++;
-      const answer = await tenant.tokens.refresh(old, { client: "web" });
-      return "token" in answer
-        ? { access_token: tokenOf({}), refresh_token: answer.token.expose() }
+      const response = await tenant.tokens.refresh(old, { client: "web" });
+      return "token" in response
+        ? { access_token: tokenOf({}), refresh_token: response.token.expose() }
         : undefined;
     },
   });
   const old = { cookie: `access=${tokenOf({}, -60)}; refresh=${first.expose()}` };
   const answers = await Promise.all(
-    Array.from({ length: 100 }, async (_, n) => await ask(n % 2 === 0 ? express : fastify, old)),
+    Array.from({ length: 100 }, async (_, n) => await send(n % 2 === 0 ? express : fastify, old)),
   );
   assert(answers.every(({ status, text }) => status === 200 && text === "alice"));
   assert.equal(refreshes, 1);
@@ -148,10 +150,10 @@ test("a token that has ended is refreshed once for all who come with it", async 
   assert.match(next, /^access=.+; HttpOnly; SameSite=Lax; Secure\nrefresh=jrt_.+/u);
 
   const spent = { cookie: "refresh=jrt_nothing" };
-  assert.equal((await ask(express, spent)).status, 401);
+  assert.equal((await send(express, spent)).status, 401);
 });
 
-test("new cookies are like those of the login, and no refresh token is lost", async () => {
+test("refreshed cookies have the configured attributes and preserve the refresh token", async () => {
   const answers = [{ access_token: tokenOf({}), refresh_token: "" }, { refresh_token: "next" }];
   const { express } = await servers({
     ...{ cookie: "access", refreshCookie: "refresh" },
@@ -163,15 +165,15 @@ test("new cookies are like those of the login, and no refresh token is lost", as
     ["short", 200, "short"],
     ["other", 401, "next"],
   ] as const) {
-    const answer = await ask(express, { cookie: `refresh=${old}` });
+    const response = await send(express, { cookie: `refresh=${old}` });
     assert.deepEqual(
-      [answer.status, answer.cookies[1]],
+      [response.status, response.cookies[1]],
       [status, `refresh=${next}; ${attributes}`],
     );
   }
 });
 
-test("an issuer that has refused or failed once is asked again", async () => {
+test("a refused or failed refresh is not cached", async () => {
   const answers: (() => { access_token: string } | undefined)[] = [
     () => undefined,
     () => assert.fail("busy"),
@@ -184,7 +186,7 @@ test("an issuer that has refused or failed once is asked again", async () => {
   const cookie = `refresh=${randomUUID()}`;
   const statuses: number[] = [];
   for (const server of [express, fastify, express]) {
-    statuses.push((await ask(server, { cookie })).status);
+    statuses.push((await send(server, { cookie })).status);
   }
   assert.deepEqual(statuses, [401, 503, 200]);
 });

@@ -1,4 +1,4 @@
-/** What `oidc-provider` asks of a storage, model by model. */
+/** Tests the storage contract of `oidc-provider` for each model. */
 
 import assert from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
@@ -36,7 +36,7 @@ after(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-test("what is stored is replaced whole, found everywhere, and ends", async () => {
+test("a payload is replaced as a whole, visible to all replicas, and removable", async () => {
   const id = randomUUID();
   await one("Grant").upsert(id, { jti: id, a: 1, list: ["ü", null] }, 60);
   assert.deepEqual(await two("Grant").find(id), { jti: id, a: 1, list: ["ü", null] });
@@ -56,8 +56,10 @@ test("what is stored is replaced whole, found everywhere, and ends", async () =>
   assert.deepEqual(await two("Client").find("long"), long);
 });
 
-test("a session is found by its uid, whatever its id is, and a device by its short code", async () => {
-  const [uid, first, second] = [randomUUID(), randomUUID(), randomUUID()];
+test("a session is found by uid, and a device code by user code", async () => {
+  const uid = randomUUID();
+  const first = randomUUID();
+  const second = randomUUID();
   await one("Session").upsert(first, { uid, n: 1 }, 60);
   await two("Session").destroy(first);
   await two("Session").upsert(second, { uid, n: 2 }, 60);
@@ -68,14 +70,16 @@ test("a session is found by its uid, whatever its id is, and a device by its sho
   assert.deepEqual(await two("DeviceCode").findByUserCode("WDJBMJHT"), device);
 });
 
-test("one caller consumes; the others are refused as OAuth has it", async () => {
+test("one caller consumes a code, and the others get an OAuth error", async () => {
   const id = randomUUID();
   await one("AuthorizationCode").upsert(id, { scope: "openid" }, 60);
   const tries = Array.from({ length: 64 }, async (_, n) => {
     await (n % 2 === 0 ? one : two)("AuthorizationCode").consume(id);
   });
   const settled = await Promise.allSettled(tries);
-  const errors = settled.flatMap((it) => (it.status === "rejected" ? [it.reason as unknown] : []));
+  const errors = settled.flatMap((entry) =>
+    entry.status === "rejected" ? [entry.reason as unknown] : [],
+  );
   assert.equal(errors.length, 63);
   for (const error of errors) {
     assert(error instanceof ProtocolError);
@@ -90,7 +94,7 @@ test("one caller consumes; the others are refused as OAuth has it", async () => 
   await assert.rejects(one("AuthorizationCode").upsert(id, {}, 60), ProtocolError);
 });
 
-test("a proof is new once", async () => {
+test("a proof is accepted only once", async () => {
   const id = randomUUID();
   assert.equal(await one("ReplayDetection").find(id), undefined);
   const tries = Array.from({ length: 64 }, async (_, n) => {
@@ -101,17 +105,17 @@ test("a proof is new once", async () => {
   assert.deepEqual(await two("ReplayDetection").find(id), { iss: "web" });
 });
 
-test("a grant ends with its tokens of all kinds, and with those that are being made", async () => {
+test("revoking a grant ends its tokens of all models, including tokens being created", async () => {
   const grantId = randomUUID();
-  const kept = ["Grant", "Interaction", "Session"];
+  const stored = ["Grant", "Interaction", "Session"];
   const ended = ["AccessToken", "RefreshToken", "DeviceCode"];
-  for (const model of [...kept, ...ended]) {
+  for (const model of [...stored, ...ended]) {
     await one(model).upsert(grantId, { grantId }, 60);
   }
   await two("RefreshToken").consume(grantId);
   await one("AuthorizationCode").upsert("code", { grantId }, 60);
 
-  // Another request: what it does is no part of this one.
+  // Simulate a separate request, with its own async context.
   const revoke = AsyncResource.bind(async () => {
     await Promise.all(ended.map((model) => two(model).revokeByGrantId(grantId)));
   });
@@ -124,7 +128,7 @@ test("a grant ends with its tokens of all kinds, and with those that are being m
   for (const model of ended) {
     assert.equal(await two(model).find(grantId), undefined, model);
   }
-  for (const model of kept) {
+  for (const model of stored) {
     assert.deepEqual(await two(model).find(grantId), { grantId }, model);
   }
   await one("AccessToken").revokeByGrantId(grantId);
@@ -132,7 +136,7 @@ test("a grant ends with its tokens of all kinds, and with those that are being m
   assert.deepEqual(await two("AccessToken").find("made later"), { grantId });
 });
 
-test("a revocation of a subject ends what hangs on it, if that is named", async () => {
+test("with namesSubjects, revoking a subject ends its records", async () => {
   await two("RefreshToken").upsert("of bob", { accountId: "bob", clientId: "web" }, 60);
   await one("RefreshToken").upsert("of eve", { accountId: "eve", clientId: "web" }, 60);
   accepted(await tenant.revocations.revoke({ where: { subject: "bob" } }));
@@ -141,21 +145,23 @@ test("a revocation of a subject ends what hangs on it, if that is named", async 
 });
 
 test("a slow request doesn't bring back a session that a revocation has ended", async () => {
-  const [id, session] = [randomUUID(), { accountId: "carol", loginTs: 1, uid: randomUUID() }];
+  const id = randomUUID();
+  const session = { accountId: "carol", loginTs: 1, uid: randomUUID() };
   await one("Session").upsert(id, session, 60);
   await new AsyncResource("a request").runInAsyncScope(async () => {
     assert.deepEqual(await one("Session").find(id), session);
     accepted(await tenant.revocations.revoke({ where: { subject: "carol" } }));
     await one("Session").upsert(id, { ...session, seen: true }, 60);
     assert.equal(await two("Session").find(id), undefined);
-    // Who logs in again has a new login.
+    // A new login after the revocation is valid.
     await one("Session").upsert(id, { ...session, loginTs: 2 }, 60);
     assert.notEqual(await two("Session").find(id), undefined);
   });
 });
 
 test("a slow request doesn't bring back a session after its logout", async () => {
-  const [id, uid] = [randomUUID(), randomUUID()];
+  const id = randomUUID();
+  const uid = randomUUID();
   await one("Session").upsert(id, { uid, accountId: "dora" }, 60);
   await two("Session").destroy(id);
   await one("Session").upsert(id, { uid, accountId: "dora", seen: true }, 60);
@@ -163,21 +169,24 @@ test("a slow request doesn't bring back a session after its logout", async () =>
   assert.equal(await two("Session").findByUid(uid), undefined);
 });
 
-test("a secret is replaced while the old one reads, and a wrong one is reported", async () => {
+test("data stays readable during a secret rotation, and a wrong secret is reported", async () => {
   const storage = (secrets: readonly Uint8Array[]): ((model: string) => JetonAdapter) =>
     jetonAdapter(tenant, { secret: secrets, prefix: "replaced:" });
-  const [old, fresh, wrong] = [randomBytes(32), randomBytes(32), randomBytes(32)];
+  const old = randomBytes(32);
+  const fresh = randomBytes(32);
+  const wrong = randomBytes(32);
   const [before, knows, replaces, after] = [[old], [old, fresh], [fresh, old], [fresh]].map(
     storage,
   );
   assert(before && knows && replaces && after);
-  const [token, session] = [randomUUID(), randomUUID()];
+  const token = randomUUID();
+  const session = randomUUID();
   await before("RefreshToken").upsert(token, { grantId: "g" }, 60);
   await before("Client").upsert("web", { client_id: "web" });
   await before("Client").upsert("unused", { client_id: "unused" });
   await before("Session").upsert(session, { uid: "u", n: 1 }, 60);
   await knows("Session").upsert(session, { uid: "u", n: 2 }, 60);
-  // Some processes have the new order already, others not yet.
+  // Only some processes have switched to the new order of secrets.
   await replaces("Session").upsert(session, { uid: "u", n: 3 }, 60);
   assert.deepEqual(await knows("Session").findByUid("u"), { uid: "u", n: 3 });
   await knows("Session").upsert(session, { uid: "u", n: 4 }, 60);
@@ -194,7 +203,7 @@ test("a secret is replaced while the old one reads, and a wrong one is reported"
   assert.equal(await replaces("AccessToken").find("a"), undefined);
 
   assert.deepEqual(await after("Session").find(session), { uid: "u", n: 5 });
-  // Clients don't end by themselves: each one that is used gets the new secret.
+  // Clients don't expire, so reading a client reseals it with the new secret.
   assert.deepEqual(await replaces("Client").find("web"), { client_id: "web" });
   assert.deepEqual(await after("Client").find("web"), { client_id: "web" });
   assert.equal(await after("Client").find("unused"), undefined);
@@ -209,8 +218,9 @@ test("a secret is replaced while the old one reads, and a wrong one is reported"
   await assert.rejects(nowhere("Session").find(session), { reason: "TENANT_UNKNOWN" });
 });
 
-test("a client that is used outlasts its secret, also where unused ones end", async () => {
-  const [old, fresh] = [randomBytes(32), randomBytes(32)];
+test("a client in use survives a secret rotation, even with an idle timeout", async () => {
+  const old = randomBytes(32);
+  const fresh = randomBytes(32);
   const [before, replaces, after] = [[old], [fresh, old], [fresh]].map((secrets) =>
     jetonAdapter(tenant, { secret: secrets, prefix: "idle:", unusedClientsEndAfterMs: 60_000 }),
   );
@@ -219,26 +229,26 @@ test("a client that is used outlasts its secret, also where unused ones end", as
   assert.deepEqual(await after?.("Client").find("web"), { client_id: "web" });
 });
 
-test("who was signed in with the storage before stays so", async () => {
-  const kept = new Map<string, Payload>();
+test("users of the previous storage stay signed in", async () => {
+  const stored = new Map<string, Payload>();
   const previous = (model: string): PreviousAdapter => ({
-    find: (id) => Promise.resolve(kept.get(`${model} ${id}`)),
-    findByUid: (uid) => Promise.resolve([...kept.values()].find((it) => it["uid"] === uid)),
+    find: (id) => Promise.resolve(stored.get(`${model} ${id}`)),
+    findByUid: (uid) => Promise.resolve([...stored.values()].find((entry) => entry["uid"] === uid)),
     findByUserCode: () => Promise.resolve(undefined),
-    destroy: (id) => Promise.resolve(kept.delete(`${model} ${id}`)),
+    destroy: (id) => Promise.resolve(stored.delete(`${model} ${id}`)),
     revokeByGrantId: (grantId) => {
-      const ended = [...kept].filter(([, payload]) => payload["grantId"] === grantId);
-      ended.forEach(([key]) => kept.delete(key));
+      const ended = [...stored].filter(([, payload]) => payload["grantId"] === grantId);
+      ended.forEach(([key]) => stored.delete(key));
       return Promise.resolve();
     },
   });
   const moving = jetonAdapter(tenant, { secret, prefix: "moving:", previous });
   const exp = Math.floor(Date.now() / 1_000) + 60;
-  kept.set("Session s", { jti: "s", uid: "u", exp });
-  kept.set("RefreshToken r", { jti: "r", grantId: "g", exp });
-  kept.set("RefreshToken used", { jti: "used", grantId: "g", exp, consumed: 1 });
-  kept.set("AccessToken a", { jti: "a", grantId: "g", exp });
-  kept.set("Client web", { client_id: "web" });
+  stored.set("Session s", { jti: "s", uid: "u", exp });
+  stored.set("RefreshToken r", { jti: "r", grantId: "g", exp });
+  stored.set("RefreshToken used", { jti: "used", grantId: "g", exp, consumed: 1 });
+  stored.set("AccessToken a", { jti: "a", grantId: "g", exp });
+  stored.set("Client web", { client_id: "web" });
   assert.deepEqual(await moving("Client").find("web"), { client_id: "web" });
   assert.deepEqual(await moving("Session").findByUid("u"), { jti: "s", uid: "u", exp });
   assert.deepEqual(await moving("RefreshToken").find("r"), { jti: "r", grantId: "g", exp });

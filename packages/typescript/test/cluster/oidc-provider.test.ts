@@ -1,4 +1,4 @@
-/** The adapter for `oidc-provider`, under two real ones, while the nodes behind them are killed by turns. */
+/** Tests the adapter with two real `oidc-provider` processes while nodes are killed in turn. */
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync, randomUUID } from "node:crypto";
@@ -55,9 +55,10 @@ after(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-/** Kills one node after the other, each time once all of them serve again. */
+/** Kills the nodes in turn, and waits for the cluster to recover in between. */
 function killByTurns(): { stop: () => Promise<number> } {
-  let [stopped, count] = [false, 0];
+  let stopped = false;
+  let count = 0;
   const killing = (async () => {
     for (; !stopped; count++) {
       await cluster.kill(count % 3);
@@ -90,12 +91,12 @@ async function refresh(token: unknown): Promise<Answered> {
   return await post(`${providers.issuer}/token`, form);
 }
 
-/** Whether the provider still takes an access token. */
+/** Returns whether the provider still accepts an access token. */
 async function isActive(token: unknown): Promise<boolean> {
   const authorization = `Bearer ${String(token)}`;
-  const answer = await fetch(`${providers.issuer}/me`, { headers: { authorization } });
-  assert([200, 401].includes(answer.status), String(answer.status));
-  return answer.ok;
+  const response = await fetch(`${providers.issuer}/me`, { headers: { authorization } });
+  assert([200, 401].includes(response.status), String(response.status));
+  return response.ok;
 }
 
 function outcomeOf({ status, body }: Answered): unknown {
@@ -111,10 +112,10 @@ test("a login with one refresh takes at most 20 calls of the storage", async (t)
   assert(calls <= 20);
 });
 
-test("while nodes are killed by turns", async (t) => {
+test("provider flows succeed while nodes are killed in turn", async (t) => {
   const deaths = killByTurns();
 
-  await t.test("refresh tokens rotate; a spent one that comes back ends them all", async () => {
+  await t.test("refresh tokens rotate; reusing a spent token revokes the grant", async () => {
     const first = (await redeem(await codeOf())).body;
     const second = (await refresh(first["refresh_token"])).body;
     const third = (await refresh(second["refresh_token"])).body;
@@ -132,8 +133,8 @@ test("while nodes are killed by turns", async (t) => {
       grant_type: DEVICE,
       device_code: String(device["device_code"]),
     };
-    const ask = async (): Promise<Answered> => await post(`${providers.issuer}/token`, poll);
-    assert.equal(outcomeOf(await ask()), "authorization_pending");
+    const send = async (): Promise<Answered> => await post(`${providers.issuer}/token`, poll);
+    assert.equal(outcomeOf(await send()), "authorization_pending");
     const browser = new Browser();
     const typed = { user_code: String(device["user_code"]) };
     const { page } = await browser.open(`${providers.issuer}/device`);
@@ -142,13 +143,13 @@ test("while nodes are killed by turns", async (t) => {
     const agreed = { ...typed, xsrf, confirm: "yes" };
     const done = await browser.open(`${providers.issuer}/device`, undefined, agreed);
     assert.equal(done.status, 200, done.page);
-    const { status, body } = await ask();
+    const { status, body } = await send();
     assert.equal(status, 200, JSON.stringify(body));
     assert.equal(outcomeOf(await refresh(body["refresh_token"])), "tokens");
-    assert.equal(outcomeOf(await ask()), "invalid_grant");
+    assert.equal(outcomeOf(await send()), "invalid_grant");
   });
 
-  await t.test("a pushed request is good once", async () => {
+  await t.test("a pushed request can be used only once", async () => {
     const { verifier, challenge } = pkce();
     const { body } = await post(`${providers.issuer}/request`, {
       ...{ client_id: "web", response_type: "code", redirect_uri: REDIRECT },
@@ -164,27 +165,34 @@ test("while nodes are killed by turns", async (t) => {
     assert.equal(again.url.searchParams.get("code"), null);
   });
 
-  await t.test("a client registers, is known everywhere, changes and goes", async () => {
-    const metadata = { redirect_uris: [REDIRECT], token_endpoint_auth_method: "none" };
-    const headers = { "content-type": "application/json" };
-    const made = await fetch(`${providers.issuer}/reg`, {
-      ...{ method: "POST", headers, body: JSON.stringify(metadata) },
-    });
-    const client = (await made.json()) as Record<string, string>;
-    assert.equal(made.status, 201, JSON.stringify(client));
-    const id = client["client_id"] ?? "";
-    const code = await codeOf(undefined, { client_id: id, scope: "openid" });
-    assert.equal(outcomeOf(await redeem(code, id)), "tokens");
-    const authorization = `Bearer ${client["registration_access_token"] ?? ""}`;
-    const manage = async (method: string): Promise<number> =>
-      (await fetch(client["registration_client_uri"] ?? "", { method, headers: { authorization } }))
-        .status;
-    assert.deepEqual([await manage("GET"), await manage("DELETE")], [200, 204]);
-    assert.equal(await manage("GET"), 401);
-    assert.equal(outcomeOf(await redeem(code, id)), "invalid_client");
-  });
+  await t.test(
+    "a client can be registered, read, updated and deleted across processes",
+    async () => {
+      const metadata = { redirect_uris: [REDIRECT], token_endpoint_auth_method: "none" };
+      const headers = { "content-type": "application/json" };
+      const created = await fetch(`${providers.issuer}/reg`, {
+        ...{ method: "POST", headers, body: JSON.stringify(metadata) },
+      });
+      const client = (await created.json()) as Record<string, string>;
+      assert.equal(created.status, 201, JSON.stringify(client));
+      const id = client["client_id"] ?? "";
+      const code = await codeOf(undefined, { client_id: id, scope: "openid" });
+      assert.equal(outcomeOf(await redeem(code, id)), "tokens");
+      const authorization = `Bearer ${client["registration_access_token"] ?? ""}`;
+      const manage = async (method: string): Promise<number> =>
+        (
+          await fetch(client["registration_client_uri"] ?? "", {
+            method,
+            headers: { authorization },
+          })
+        ).status;
+      assert.deepEqual([await manage("GET"), await manage("DELETE")], [200, 204]);
+      assert.equal(await manage("GET"), 401);
+      assert.equal(outcomeOf(await redeem(code, id)), "invalid_client");
+    },
+  );
 
-  await t.test("who signs out is signed out, and so are the tokens", async () => {
+  await t.test("a logout ends the session and its tokens", async () => {
     const browser = new Browser();
     const { body } = await redeem(await codeOf(browser));
     const online = (await redeem(await codeOf(browser, { scope: "openid", prompt: "" }))).body;
@@ -194,7 +202,7 @@ test("while nodes are killed by turns", async (t) => {
     const form = { xsrf, logout: "yes" };
     await browser.open(`${providers.issuer}/session/end/confirm`, undefined, form);
     assert(!(await isActive(online["access_token"])));
-    // Offline access is for when nobody is signed in.
+    // Offline access must outlast the user's session.
     assert.equal(outcomeOf(await refresh(body["refresh_token"])), "tokens");
     const silent = await browser.open(
       authorization(providers.issuer, { scope: "openid", prompt: "none" }).url,
@@ -214,7 +222,7 @@ test("while nodes are killed by turns", async (t) => {
       assert.deepEqual(counted(refreshes), { tokens: 1, invalid_grant: 63 });
 
       const proof = assertion();
-      const shown = await together(
+      const presented = await together(
         async () =>
           await post(`${providers.issuer}/request`, {
             ...{ client_assertion_type: ASSERTION, client_assertion: proof, client_id: "backend" },
@@ -222,8 +230,8 @@ test("while nodes are killed by turns", async (t) => {
             ...{ code_challenge: pkce().challenge, code_challenge_method: "S256" },
           }),
       );
-      assert.equal(shown.filter(({ status }) => status === 201).length, 1);
-      assert(shown.every(({ status }) => status === 201 || status === 400 || status === 401));
+      assert.equal(presented.filter(({ status }) => status === 201).length, 1);
+      assert(presented.every(({ status }) => status === 201 || status === 400 || status === 401));
     });
   }
 
@@ -231,27 +239,27 @@ test("while nodes are killed by turns", async (t) => {
   assert(count >= 3, `${String(count)} nodes died`);
 });
 
-/** What a client shows instead of a secret (RFC 7523). */
+/** Creates a client assertion (RFC 7523). */
 function assertion(): string {
   const now = Math.floor(Date.now() / 1_000);
   const claims = { iss: "backend", sub: "backend", aud: providers.issuer, jti: randomUUID() };
   return signed({ ...claims, iat: now, exp: now + 60 }, privateKey);
 }
 
-async function together(ask: () => Promise<Answered>): Promise<Answered[]> {
-  return await Promise.all(Array.from({ length: 64 }, ask));
+async function together(send: () => Promise<Answered>): Promise<Answered[]> {
+  return await Promise.all(Array.from({ length: 64 }, send));
 }
 
 function counted(answers: readonly Answered[]): Record<string, number> {
   const counts: Record<string, number> = {};
-  for (const answer of answers) {
-    const name = String(outcomeOf(answer));
+  for (const response of answers) {
+    const name = String(outcomeOf(response));
     counts[name] = (counts[name] ?? 0) + 1;
   }
   return counts;
 }
 
-test("the nodes' files hold nothing that a client could use, and nobody's name", async () => {
+test("the nodes' files contain no tokens or user names", async () => {
   const code = await codeOf(undefined, { state: "a-state-that-is-kept" });
   const { body } = await redeem(code);
   const secrets = [code["code"], body["access_token"], body["refresh_token"]].map(String);

@@ -1,4 +1,4 @@
-/** How many calls in a row a real `oidc-provider` makes to a real node, and what sending them together must not break. */
+/** Tests the number of round trips that `oidc-provider` makes, and that pipelining is safe. */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -54,9 +54,9 @@ before(async () => {
     findAccount: (_, id) => ({ accountId: id, claims: () => ({ sub: id }) }),
   });
   provider.use(refreshGrace());
-  const answer = provider.callback();
+  const result = provider.callback();
   server.on("request", (request, response) => {
-    void (request.url?.startsWith("/interaction/") ? interact : answer)(request, response);
+    void (request.url?.startsWith("/interaction/") ? interact : result)(request, response);
   });
   // The first call of a process also checks its secret.
   await codeFrom(issuer);
@@ -103,7 +103,7 @@ async function withJwts(): Promise<Answered> {
   return await redeem(await codeFrom(issuer, undefined, more));
 }
 
-test("a login takes 8 calls in a row, its code 3, and each refresh 2", async () => {
+test("a login takes 8 round trips, a code exchange 3, and a refresh 2", async () => {
   const [code, login] = await waves.count(() => codeFrom(issuer));
   const [first, exchange] = await waves.count(() => redeem(code));
   const [second, rotation] = await waves.count(() => refresh(first));
@@ -122,7 +122,7 @@ test("a grant that another replica has rewritten costs one more call, once", asy
   assert.deepEqual([second.body["scope"], third.body["scope"]], Array(2).fill("offline_access"));
 });
 
-test("a grant that has ended by itself is not read ahead", async () => {
+test("an ended grant is not prefetched", async () => {
   const first = await redeem(await codeFrom(issuer));
   await other("Grant").destroy(grantId);
   assert.equal(outcomeOf(await refresh(first)), "400 invalid_grant");
@@ -151,7 +151,7 @@ for (const [name, end] of Object.entries(ENDS)) {
   });
 }
 
-test("an early write that fails is an error of the server, and ends no login", async () => {
+test("a failed early write causes a server error, and ends no login", async () => {
   const errors: unknown[] = [];
   provider.on("server_error", (_, error) => errors.push(error));
   const outage = (): Promise<never> => Promise.reject(new Error("the cluster is unreachable"));

@@ -1,4 +1,4 @@
-/** Every operation once, as a program uses it, on three real nodes. */
+/** Tests every operation through the public API, on three real nodes. */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -48,7 +48,7 @@ function opaque(): OpaqueToken {
   return token;
 }
 
-test("a family lives, is looked at, changed and revoked", async () => {
+test("a family can be created, read, updated and revoked", async () => {
   const { tokens, families } = await tenant("families");
   const issued = accepted(
     await tokens.issue({
@@ -103,14 +103,14 @@ test("a family lives, is looked at, changed and revoked", async () => {
   );
 });
 
-test("what is no token is refused as a forged one is", async () => {
+test("a malformed token is refused like a forged token", async () => {
   const { tokens } = await tenant("forged");
   const { token } = accepted(await tokens.issue({ subject: "alice", client: "web" }));
   const text = token.expose();
   const forged = text.slice(0, -1) + (text.endsWith("A") ? "Q" : "A");
   for (const wrong of ["", "nonsense", forged]) {
-    const answer = await tokens.refresh(wrong, { client: "web" });
-    assert(answer.outcome === "refused" && answer.refusal.code === "NOT_FOUND", wrong);
+    const response = await tokens.refresh(wrong, { client: "web" });
+    assert(response.outcome === "refused" && response.refusal.code === "NOT_FOUND", wrong);
   }
   assert.equal((await tokens.revoke("nonsense", "web")).outcome, "unknown");
   assert.equal((await tokens.revoke(text, "web")).outcome, "revoked");
@@ -127,16 +127,18 @@ test("calls for one token within one process share one request", async () => {
     ),
   );
   assert.equal(answers.filter(({ outcome }) => outcome === "rotated").length, 1);
-  const texts = new Set(answers.map((answer) => "token" in answer && answer.token.expose()));
+  const texts = new Set(answers.map((response) => "token" in response && response.token.expose()));
   assert.equal(texts.size, 1);
-  // Objects that are the same were made from one answer.
-  assert.equal(new Set(answers.map((answer) => "token" in answer && answer.token)).size, 1);
+  // Identical objects prove that the calls shared one response.
+  assert.equal(new Set(answers.map((response) => "token" in response && response.token)).size, 1);
   assert.equal(accepted(await families.get(familyId)).family.generation, 1n);
 });
 
-test("half a surrogate pair names nobody, and stops no logout as its reason", async () => {
+test("a lone surrogate is rejected in names, but accepted in a logout reason", async () => {
   const acme = await tenant("halves");
-  const [half, other, invalid] = ["bob\ud83d", "bob\ufffd", { reason: "INVALID_REQUEST" }];
+  const half = "bob\ud83d";
+  const other = "bob\ufffd";
+  const invalid = { reason: "INVALID_REQUEST" };
   const family = { subject: other, client: "web", attributes: { agent: half } };
   const { token } = accepted(await acme.tokens.issue(family));
   await assert.rejects(acme.logOut(half), invalid);
@@ -148,10 +150,12 @@ test("half a surrogate pair names nobody, and stops no logout as its reason", as
   assert.equal((await acme.tokens.validate(token)).outcome, "refused");
 });
 
-test("half a surrogate pair is in no key and in no opaque token", async () => {
+test("a lone surrogate is rejected in keys and opaque tokens", async () => {
   const acme = await tenant("half-keys");
-  const [text, invalid] = ["a text with 128 random bits", { reason: "INVALID_REQUEST" }];
-  const [half, other] = [`${text}\ud83d`, `${text}\ufffd`];
+  const text = "a text with 128 random bits";
+  const invalid = { reason: "INVALID_REQUEST" };
+  const half = `${text}\ud83d`;
+  const other = `${text}\ufffd`;
   await assert.rejects(acme.records.get("code", half), invalid);
   assert.throws(() => Pepper.of(text).digest(half), invalid);
   assert.throws(() => new Opener(half), invalid);
@@ -166,7 +170,7 @@ test("half a surrogate pair is in no key and in no opaque token", async () => {
   assert.equal((await acme.tokens.validate(other)).outcome, "active");
 });
 
-test("getters count in attributes, preconditions and suspensions", async () => {
+test("getters are read in attributes, preconditions and suspensions", async () => {
   const acme = (await tenant("getters")).strict();
   class User {
     readonly #name = "bob";
@@ -198,27 +202,29 @@ test("a misplaced binding issues no unbound token on a strict tenant", async () 
 test("an option of another call is an error on a strict tenant, and has no effect on others", async () => {
   const acme = await tenant("options");
   const code = { kind: "code", key: "k" };
-  const [roots, version] = [{ roots: { subject: "bob" } } as never, { version: 9n } as never];
+  const roots = { roots: { subject: "bob" } } as never;
+  const version = { version: 9n } as never;
   const adopting = { client: "web", adopt: true };
   const vault = { secret: Buffer.alloc(16) };
   const { token } = accepted(await acme.tokens.issue({ subject: "bob", client: "web" }));
-  const calls: ((it: typeof acme) => Promise<unknown>)[] = [
-    (it) => it.records.put(code, roots),
-    (it) => it.records.put(code, version),
-    (it) => it.records.update("code", "k", { value: "v" }, version),
-    (it) => it.records.get("code", "k", version),
-    (it) => it.records.lookUp("code", { key: "k", indexKey: "i" }, "guesser"),
-    (it) => it.records.consume(code, { client: "web" } as never),
-    (it) => it.sessions.touch("s", { client: "web" } as never),
-    (it) => it.families.page({ subject: "bob" }, { includeEnded: true } as never),
-    (it) => it.tokens.refresh(token, adopting),
-    (it) => it.tokens.refresh(token, { client: "web" }, { binding: { jkt: "a" } } as never),
-    (it) => it.transact({ steps: [step.refresh(token, adopting)] }),
-    (it) => it.locks.acquire("l", { requestId: Buffer.alloc(16) } as never),
-    (it) => it.tokens.issue({ subject: "bob", client: "web" }, { requestId: Buffer.alloc(16) }),
-    (it) => it.vault(vault).put("n", { accessToken: "a" }, version),
-    (it) => it.vault(vault).get("n", () => Promise.resolve({ accessToken: "a" }), roots),
-    (it) => it.vault(vault).delete("n", version),
+  const calls: ((target: typeof acme) => Promise<unknown>)[] = [
+    (target) => target.records.put(code, roots),
+    (target) => target.records.put(code, version),
+    (target) => target.records.update("code", "k", { value: "v" }, version),
+    (target) => target.records.get("code", "k", version),
+    (target) => target.records.lookUp("code", { key: "k", indexKey: "i" }, "guesser"),
+    (target) => target.records.consume(code, { client: "web" } as never),
+    (target) => target.sessions.touch("s", { client: "web" } as never),
+    (target) => target.families.page({ subject: "bob" }, { includeEnded: true } as never),
+    (target) => target.tokens.refresh(token, adopting),
+    (target) => target.tokens.refresh(token, { client: "web" }, { binding: { jkt: "a" } } as never),
+    (target) => target.transact({ steps: [step.refresh(token, adopting)] }),
+    (target) => target.locks.acquire("l", { requestId: Buffer.alloc(16) } as never),
+    (target) =>
+      target.tokens.issue({ subject: "bob", client: "web" }, { requestId: Buffer.alloc(16) }),
+    (target) => target.vault(vault).put("n", { accessToken: "a" }, version),
+    (target) => target.vault(vault).get("n", () => Promise.resolve({ accessToken: "a" }), roots),
+    (target) => target.vault(vault).delete("n", version),
   ];
   for (const call of calls) {
     await assert.rejects(call(acme.strict()), /has no effect/u, String(call));
@@ -226,14 +232,14 @@ test("an option of another call is an error on a strict tenant, and has no effec
   }
 });
 
-test("a text that is no token stops its transaction", async () => {
+test("a malformed token stops its transaction", async () => {
   const done = await (await tenant("no-text")).transact({ steps: [step.touch("no token")] });
   assert.ok(done.outcome === "stopped" && done.answer.outcome === "refused");
   assert.equal(done.answer.refusal.code, "NOT_FOUND");
   assert.throws(() => accepted(done), { name: "RefusedError" });
 });
 
-test("a member that JSON can't hold costs no refresh token", async () => {
+test("an unserializable response field doesn't lose the refresh token", async () => {
   const vault = (await tenant("odd")).vault({ secret: Buffer.alloc(16) });
   const odd = { accessToken: "a1", refreshToken: "r1", rest: { id: 1n, scope: "all" } };
   const not = await vault.get("host", () => Promise.resolve(odd));
@@ -247,15 +253,16 @@ test("a member that JSON can't hold costs no refresh token", async () => {
   );
 });
 
-test("an entry that returns during a refresh still ends with its user", async () => {
+test("a suspended vault entry is not replaced, and is still revoked with its user", async () => {
   const acme = await tenant("returns");
-  const [vault, user] = [acme.vault({ secret: Buffer.alloc(16) }), { subject: "alice" }];
+  const vault = acme.vault({ secret: Buffer.alloc(16) });
+  const user = { subject: "alice" };
   await vault.put("n", { accessToken: "stored" }, { roots: user });
   await acme.revocations.suspend(user);
-  await vault.get("n", async () => {
-    await acme.revocations.resume(user);
-    return { accessToken: "new" };
-  });
+  const replace = () => Promise.resolve({ accessToken: "new" });
+  await assert.rejects(vault.get("n", replace), { reason: "REFRESH_FAILED" });
+  await acme.revocations.resume(user);
+  assert.equal((await vault.get("n", replace)).expose(), "stored");
   await acme.logOut(user.subject);
   const again = vault.get("n", () => Promise.reject(new Error("connect again")));
   await assert.rejects(again, { reason: "REFRESH_FAILED" });
@@ -263,7 +270,9 @@ test("an entry that returns during a refresh still ends with its user", async ()
 
 test("opaque tokens rotate, are replayed, and adopted", async () => {
   const { tokens } = await tenant("opaque");
-  const [first, second, third] = [opaque(), opaque(), opaque()];
+  const first = opaque();
+  const second = opaque();
+  const third = opaque();
   const issued = accepted(await tokens.issueOpaque({ subject: "alice", client: "web" }, first));
   assert(issued.token.equals(first));
   const rotated = accepted(await tokens.refreshOpaque(first, second, { client: "web" }));
@@ -276,9 +285,9 @@ test("opaque tokens rotate, are replayed, and adopted", async () => {
   assert.equal((await tokens.validate(third.expose())).outcome, "active");
 });
 
-test("families are listed and counted, however many pages that takes", async () => {
+test("families are listed and counted across pages", async () => {
   const { tokens, families } = await tenant("listing");
-  const made = await Promise.all(
+  const created = await Promise.all(
     Array.from({ length: 230 }, async () =>
       accepted(await tokens.issue({ subject: "alice", client: "web" })),
     ),
@@ -286,7 +295,7 @@ test("families are listed and counted, however many pages that takes", async () 
   const listed = await all(families.list({ subject: "alice" }));
   assert.deepEqual(
     listed.map(({ familyId }) => familyId).sort(),
-    made.map(({ familyId }) => familyId).sort(),
+    created.map(({ familyId }) => familyId).sort(),
   );
   const page = accepted(await families.page({ client: "web" }, { pageSize: 10 }));
   assert(page.items.length <= 10 && page.nextPageToken !== undefined);
@@ -295,7 +304,7 @@ test("families are listed and counted, however many pages that takes", async () 
   await assert.rejects(all(client.tenant("nobody").families.list({ subject: "a" })), RefusedError);
 });
 
-test("a cap evicts the oldest", async () => {
+test("a cap evicts the oldest family", async () => {
   const { tokens } = await tenant("caps");
   const cap = { max: 2, of: "subject", beyond: "evict oldest" } as const;
   const family = { subject: "alice", client: "web", cap };
@@ -309,7 +318,7 @@ test("a cap evicts the oldest", async () => {
   assert.equal(refused.refusal.max, 2n);
 });
 
-test("a session ends with all that is bound to it, and names whom to notify", async () => {
+test("ending a session revokes its families and returns the clients to notify", async () => {
   const { sessions, tokens } = await tenant("sessions");
   const made = { session: "sid-1", subject: "alice", attributes: { ip: "10.0.0.7" } };
   const created = accepted(await sessions.create(made));
@@ -377,7 +386,7 @@ test("records are put, found, changed, consumed and deleted", async () => {
   assert.deepEqual([collected.count, collected.more], [0, false]);
 });
 
-test("a value is sealed for those who know a key of its record", async () => {
+test("a sealed value opens with any key of its record", async () => {
   const { records } = await tenant("sealing");
   const pepper = new Pepper(randomBytes(32));
   const key = pepper.digest("WDJB-MJHT");
@@ -392,18 +401,18 @@ test("a value is sealed for those who know a key of its record", async () => {
   assert.equal(records.open("device", key, record.value, new Opener("WDJB-MJHT")), undefined);
 });
 
-test("what matches is revoked in one step, and can be suspended for a while", async () => {
+test("matching families can be revoked atomically, or suspended and resumed", async () => {
   const { tokens, revocations, families } = await tenant("revoking");
   const issue = async (subject: string, region: string): ReturnType<typeof tokens.issue> =>
     await tokens.issue({ subject, client: "web", attributes: { region } });
   const alice = accepted(await issue("alice", "eu"));
-  const kept = accepted(await issue("alice", "eu"));
+  const stored = accepted(await issue("alice", "eu"));
   const bob = accepted(await issue("bob", "us"));
   const state = async (): Promise<string[]> =>
     await Promise.all(
-      [alice, kept, bob].map(async ({ token }) => {
-        const answer = await tokens.validate(token);
-        return answer.outcome === "active" ? "active" : answer.refusal.code;
+      [alice, stored, bob].map(async ({ token }) => {
+        const response = await tokens.validate(token);
+        return response.outcome === "active" ? "active" : response.refusal.code;
       }),
     );
   const suspended = accepted(await revocations.suspend({ subject: "alice" }, { reason: "fraud" }));
@@ -412,11 +421,15 @@ test("what matches is revoked in one step, and can be suspended for a while", as
   assert.equal(accepted(await revocations.resume({ subject: "alice" })).already, false);
   assert.deepEqual(await state(), ["active", "active", "active"]);
 
-  const what = { where: { subject: "alice" }, exceptFamilyIds: [kept.familyId], reason: "breach" };
+  const what = {
+    where: { subject: "alice" },
+    exceptFamilyIds: [stored.familyId],
+    reason: "breach",
+  };
   const counted = accepted(await revocations.count({ where: { subject: "alice" } }));
   assert.deepEqual([counted.families, counted.exact], [2, true]);
   const revoked = accepted(await revocations.revoke(what));
-  assert.deepEqual([revoked.keptFamilyIds, revoked.predicate], [[kept.familyId], false]);
+  assert.deepEqual([revoked.keptFamilyIds, revoked.predicate], [[stored.familyId], false]);
   assert.deepEqual(await state(), ["REVOKED", "active", "active"]);
   const { revocation } = accepted(await revocations.get(revoked.position));
   assert.deepEqual([revocation.where, revocation.reason], [{ subject: "alice" }, "breach"]);
@@ -426,7 +439,7 @@ test("what matches is revoked in one step, and can be suspended for a while", as
   const us = accepted(await revocations.revoke({ where: { region: "us" } }));
   assert.equal(us.predicate, true);
   assert.deepEqual(await state(), ["REVOKED", "active", "REVOKED"]);
-  // What a variable that is unset would hit.
+  // An unset variable must not widen a revocation.
   const unset = { subject: undefined as unknown as string, client: "web" };
   await assert.rejects(revocations.revoke({ where: unset }), { reason: "INVALID_REQUEST" });
   await assert.rejects(revocations.revoke({ where: {} }), { reason: "INVALID_REQUEST" });
@@ -442,13 +455,15 @@ test("what matches is revoked in one step, and can be suspended for a while", as
   assert.equal(accepted(await families.count({ client: "web" })).families, 0);
 });
 
-test("access tokens are judged by their claims", async () => {
+test("access tokens are checked by their claims", async () => {
   const { access, tokens, families } = await tenant("access");
   const { familyId, position } = accepted(await tokens.issue({ subject: "alice", client: "web" }));
   const claims = { jti: "1", subject: "alice", client: "web", familyId, position };
   const verdicts = async (): Promise<(string | undefined)[]> => {
     const { answers } = accepted(await access.check([claims, { ...claims, jti: "2" }]));
-    return answers.map((answer) => (answer.verdict === "denied" ? answer.basis : answer.verdict));
+    return answers.map((response) =>
+      response.verdict === "denied" ? response.basis : response.verdict,
+    );
   };
   assert.deepEqual(await verdicts(), ["active", "active"]);
   const expiresAt = new Date(Date.now() + 60_000);
@@ -510,7 +525,7 @@ test("a transaction takes effect as a whole, or not at all", async () => {
   assert.deepEqual(late.answers, []);
 });
 
-test("a change that is named can be repeated", async () => {
+test("a write with a requestId is idempotent", async () => {
   const acme = await tenant("names");
   const { records, tokens } = acme;
   const requestId = randomBytes(16);
@@ -522,16 +537,17 @@ test("a change that is named can be repeated", async () => {
   await assert.rejects(records.put(record, { requestId: randomBytes(15) }), {
     reason: "INVALID_REQUEST",
   });
-  // Nobody else knows the token of the first call.
+  // Only the first call knew its token, so the second call creates a new family.
   const family = { subject: "alice", client: "web" };
   const lost = accepted(await tokens.issue(family, { requestId }));
   const issued = accepted(await tokens.issue(family, { requestId }));
   assert.notEqual(issued.familyId, lost.familyId);
   assert.equal((await tokens.validate(issued.token)).outcome, "active");
 
-  const [once, text] = [{ requestId: randomBytes(16) }, opaque()];
-  const made = accepted(await tokens.issueOpaque(family, text, once));
-  assert.deepEqual(await tokens.issueOpaque(family, text, once), made);
+  const once = { requestId: randomBytes(16) };
+  const text = opaque();
+  const created = accepted(await tokens.issueOpaque(family, text, once));
+  assert.deepEqual(await tokens.issueOpaque(family, text, once), created);
   const steps = [
     step.issue(family),
     step.issueOpaque(family, opaque()),
@@ -542,6 +558,6 @@ test("a change that is named can be repeated", async () => {
   const done = await acme.transact({ steps }, named);
   assert.equal(done.outcome, "done");
   assert.deepEqual(await acme.transact({ steps }, named), done);
-  // Under another name, the same step makes another family.
+  // With another request id, the same step creates another family.
   assert.equal((await acme.transact({ steps: [steps[0]] })).outcome, "done");
 });

@@ -1,4 +1,4 @@
-/** Tokens that this client and the one of the command line have in common. */
+/** Tests that this client and the CLI can use each other's tokens. */
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -21,14 +21,14 @@ after(async () => {
   await node.stop();
 });
 
-/** What `jeton token rotate` makes of a token. */
+/** Rotates a token with `jeton token rotate`. */
 async function rotate(token: string): Promise<{ token: string }> {
   const args = ["token", "rotate", "--endpoint", node.address, "--client", "web", "-o", "json"];
   const { stdout } = await promisify(execFile)(binary(), [...args, token]);
   return JSON.parse(stdout) as { token: string };
 }
 
-test("the second client opens what the first one has sealed", async () => {
+test("this client and the CLI open each other's sealed successors", async () => {
   const { tokens } = client.tenant("default");
   const { token: first } = accepted(await tokens.issue({ subject: "alice", client: "web" }));
   const theirs = await rotate(first.expose());

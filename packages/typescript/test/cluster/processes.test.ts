@@ -1,4 +1,4 @@
-/** What happens to the client's own process: it is busy, or has nothing more to do. */
+/** Tests the client during event loop stalls and at shutdown. */
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
@@ -17,26 +17,26 @@ after(async () => {
   await node.stop();
 });
 
-/** Keeps this process from doing anything else. */
+/** Blocks the event loop. */
 function busy(ms: number): void {
   const end = performance.now() + ms;
   while (performance.now() < end);
 }
 
-test("a process that was busy takes the answers that have come meanwhile", async () => {
+test("responses that arrive during an event loop stall are accepted", async () => {
   const client = await connect({ endpoints: [node.address], keepAliveMs: 50 });
   const { locks, access } = client.tenant("default");
   const view = client.tenant("default").view({ silenceMaxMs: 100, probeEveryMs: 20 });
   await view.fresh();
   for (let round = 0; round < 5; round++) {
-    // Its time is over long before this process can look at the answer.
+    // The call's deadline passes long before the process can read the response.
     const call = locks.get("l", { timeoutMs: 100 });
     await new Promise((resolve) => setImmediate(resolve));
     await new Promise((resolve) => setImmediate(resolve));
     busy(300);
     assert.equal((await call).outcome, "found");
   }
-  // What it knows is as old as it is, whatever the process did meanwhile.
+  // The stall still counts towards the view's staleness.
   busy(3_100);
   assert.equal(view.check({ subject: "alice", client: "web" }).verdict, "stale");
   await view.fresh();
@@ -44,7 +44,7 @@ test("a process that was busy takes the answers that have come meanwhile", async
   client.close();
 });
 
-test("a process that is busy while it connects does connect", async () => {
+test("connecting succeeds despite an event loop stall", async () => {
   const connecting = connect({ endpoints: [node.address], connectTimeoutMs: 200 });
   busy(500);
   const client = await connecting;

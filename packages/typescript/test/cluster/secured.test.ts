@@ -1,4 +1,4 @@
-/** Nodes that speak TLS only, and answer only those whom they know. */
+/** Tests nodes that require TLS and authentication. */
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -21,7 +21,7 @@ import { until } from "../support/until.js";
 let dir: string;
 let cluster: Cluster;
 
-/** Runs `jeton` in the folder of the certificates; as an operator, where it calls the cluster. */
+/** Runs `jeton` in the certificate folder, with an operator's credentials for calls to the cluster. */
 async function jeton(...args: string[]): Promise<string> {
   const env = {
     JETON_ENDPOINTS: cluster.endpoints.join(","),
@@ -47,7 +47,7 @@ before(async () => {
   const pki = async (...args: string[]): Promise<unknown> =>
     await promisify(execFile)(binary(), ["pki", ...args], { cwd: dir });
   await pki("authority");
-  // One for all three. Members identify each other by theirs, so peers speak no TLS here.
+  // All three nodes share one certificate. Peer TLS needs distinct certificates, so it is off.
   await pki("node", "node.example.com", "127.0.0.1", "--to", "node");
   await pki("client", "admin.example.com", "--to", "admin");
   await pki("client", "web.example.com", "--to", "web");
@@ -71,7 +71,7 @@ after(async () => {
   await rm(dir, { recursive: true, force: true });
 });
 
-/** Uses calls, streams of their own, and the routes between nodes. */
+/** Exercises pipelined calls, separate streams, and routing between nodes. */
 async function works(client: Client): Promise<void> {
   const acme = client.tenant("acme");
   const view = acme.view();
@@ -83,24 +83,24 @@ async function works(client: Client): Promise<void> {
       const claims = { subject: "alice", client: "web", position: position - 1n };
       return view.check(claims).verdict === "denied";
     });
-    const answer = await acme.tokens.refresh(token, { client: "web" });
-    assert(answer.outcome === "refused" && answer.refusal.code === "REVOKED");
+    const response = await acme.tokens.refresh(token, { client: "web" });
+    assert(response.outcome === "refused" && response.refusal.code === "REVOKED");
   } finally {
     view.close();
     client.close();
   }
 }
 
-test("an API key opens calls and streams", async () => {
+test("an API key authenticates calls and streams", async () => {
   const tls = { ca: await readFile(files("admin").caFile) };
   await works(await client({ tls, apiKeyFile: join(dir, "web.key") }));
   await works(await client({ tls, apiKey: await readFile(join(dir, "web.key"), "utf8") }));
-  // An address in no certificate, and the name that stands there.
+  // The address is not in the certificate, so `serverName` supplies the certified name.
   const named = { ...tls, serverName: "node.example.com" };
   await works(await client({ tls: named, apiKeyFile: join(dir, "web.key") }));
 });
 
-test("a certificate opens them, too, once the cluster knows whose it is", async () => {
+test("a registered client certificate authenticates calls and streams", async () => {
   const tls = files("web");
   await assert.rejects(client({ tls }), { reason: "UNAUTHENTICATED", retriable: false });
   const role = ["web", "auth-server", "--tenant", "acme"];
@@ -122,25 +122,25 @@ test("an unknown client, or one without the role, gets the reason", async () => 
   known.close();
 });
 
-test("a key that is replaced in its file counts from the moment on at which the old one ends", async () => {
+test("the client switches to the new key in its file when the old key is rejected", async () => {
   const file = join(dir, "renewed.key");
   await copyFile(join(dir, "web.key"), file);
   const tls = { caFile: files("admin").caFile };
   const renewed = await client({ tls, apiKeyFile: file });
   const old = await client({ tls, apiKey: await readFile(file, "utf8") });
-  const ask = async (client: Client): Promise<string> =>
+  const send = async (client: Client): Promise<string> =>
     (await client.tenant("acme").locks.get("l")).outcome;
-  assert.deepEqual([await ask(renewed), await ask(old)], ["found", "found"]);
+  assert.deepEqual([await send(renewed), await send(old)], ["found", "found"]);
   await jeton("access", "key", "add", "web", "--others-end-in", "1ms", "--to", "second.key");
   await writeFile(file, await readFile(join(dir, "second.key")));
   await until("the old key has ended", async () => {
-    return await ask(old).then(
+    return await send(old).then(
       () => false,
       (error: unknown) => error instanceof JetonError && error.reason === "UNAUTHENTICATED",
     );
   });
-  const answers = await Promise.all(Array.from({ length: 20 }, async () => await ask(renewed)));
-  assert(answers.every((answer) => answer === "found"));
+  const answers = await Promise.all(Array.from({ length: 20 }, async () => await send(renewed)));
+  assert(answers.every((response) => response === "found"));
   renewed.close();
   old.close();
 });

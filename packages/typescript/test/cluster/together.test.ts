@@ -1,4 +1,4 @@
-/** What several callers do together: locks, work that one does for all, shared upstream tokens. */
+/** Tests coordination between callers: locks, single flights and the vault. */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -59,13 +59,13 @@ test("a lock has one holder, its queue is served in order, and fences grow", asy
   const fences = [first.fence, await second, await third];
   assert.deepEqual(order, ["two", "three"]);
   assert(
-    fences.every((fence, place) => place === 0 || fence > (fences[place - 1] ?? 0n)),
+    fences.every((fence, index) => index === 0 || fence > (fences[index - 1] ?? 0n)),
     "fences grow",
   );
   assert.equal(accepted(await one.locks.get("l")).held, undefined);
 });
 
-test("who has waited for longer than a lease lasts gets a whole one", async () => {
+test("a waiter gets a full lease even after waiting longer than the TTL", async () => {
   const [one, two] = await tenants("long-waits");
   const first = await granted(one.locks.acquire("l", { ttlMs: 400 }));
   const waiting = granted(two.locks.acquire("l", { ttlMs: 400, waitMs: 30_000 }));
@@ -80,7 +80,7 @@ test("who has waited for longer than a lease lasts gets a whole one", async () =
   assert.equal(await second.release(), true);
 });
 
-test("a lease is renewed beyond its time, and over the death of the leader", async () => {
+test("a lease is renewed beyond its TTL and across a leader failure", async () => {
   const [one, two] = await tenants("renewing");
   const lease = await granted(one.locks.acquire("l", { ttlMs: 2_000, holder: "one" }));
   await cluster.kill(await cluster.leader());
@@ -96,7 +96,7 @@ test("a lease is renewed beyond its time, and over the death of the leader", asy
   await cluster.revive();
 });
 
-test("of all who want the same, one does the work, and all get its result", async () => {
+test("a single flight runs once, and all callers get its result", async () => {
   const all = await tenants("flights");
   let flights = 0;
   const options = { secret: "the expired token that all hold" };
@@ -116,7 +116,7 @@ test("of all who want the same, one does the work, and all get its result", asyn
 
   const [first] = landed;
   assert(first);
-  // Who finds it stale wants a later one.
+  // A caller with a stale result requests a later flight.
   const later = await all[0].locks.singleFlight("refresh", { ...options, after: first.fence }, () =>
     Promise.resolve("newer"),
   );
@@ -130,7 +130,7 @@ test("of all who want the same, one does the work, and all get its result", asyn
   assert.equal(next.shared, false, "the lock was given back");
 });
 
-/** An upstream server that rotates its refresh tokens, and kills a grant whose token comes twice. */
+/** An upstream server that rotates refresh tokens, and revokes the grant on reuse. */
 class Upstream {
   refreshes = 0;
   dead = false;
@@ -141,20 +141,20 @@ class Upstream {
     refreshToken: string;
     expiresAt: Date;
   }> {
-    // A caller that comes meanwhile finds the token spent.
+    // A concurrent caller would find the token spent.
     this.dead ||= refreshToken !== this.#refreshToken;
     if (this.dead) {
       throw new Error("invalid_grant");
     }
     this.refreshes++;
     this.#refreshToken = `r${String(this.refreshes)}`;
-    const answer = {
+    const response = {
       accessToken: `a${String(this.refreshes)}`,
       refreshToken: this.#refreshToken,
       expiresAt: new Date(Date.now() + 3_600_000),
     };
     await new Promise((resolve) => setImmediate(resolve));
-    return answer;
+    return response;
   }
 }
 
@@ -169,13 +169,13 @@ test("many callers share one upstream token, and one of them refreshes it", asyn
   await first.put("github/alice", expired);
   const refresh = async (current: { refreshToken?: string | undefined } | undefined) =>
     await upstream.refresh(current?.refreshToken);
-  const get = async (place: number): Promise<string> =>
-    (await (vaults[place % 4] ?? first).get("github/alice", refresh)).expose();
-  const got = await Promise.all(Array.from({ length: 100 }, async (_, n) => await get(n)));
-  assert.deepEqual(new Set(got), new Set(["a1"]));
+  const get = async (index: number): Promise<string> =>
+    (await (vaults[index % 4] ?? first).get("github/alice", refresh)).expose();
+  const received = await Promise.all(Array.from({ length: 100 }, async (_, n) => await get(n)));
+  assert.deepEqual(new Set(received), new Set(["a1"]));
   assert.equal(upstream.refreshes, 1);
 
-  // The upstream server refuses it before its time: all who say so get the same newer one.
+  // All callers that report the unexpired token as rejected get the same new token.
   const refused = await first.get("github/alice", refresh);
   const newer = await Promise.all(
     vaults.map(async (vault) => await vault.get("github/alice", refresh, { not: refused })),
@@ -183,35 +183,35 @@ test("many callers share one upstream token, and one of them refreshes it", asyn
   assert.deepEqual(new Set(newer.map((token) => token.expose())), new Set(["a2"]));
   assert.deepEqual([upstream.refreshes, upstream.dead], [2, false]);
 
-  // A process that begins later finds it in the store.
+  // A new process reads the token from the cluster.
   const late = clients[0]?.tenant("vault").vault({ secret });
   assert.equal((await late?.get("github/alice", refresh))?.expose(), "a2");
   const stranger = all[0].vault({ secret: randomBytes(32) });
   const nothing: (string | undefined)[] = [];
-  const made = await stranger.get("github/alice", (current) => {
+  const created = await stranger.get("github/alice", (current) => {
     nothing.push(current?.accessToken);
     return Promise.resolve({ accessToken: "another's" });
   });
-  assert.deepEqual([made.expose(), nothing], ["another's", [undefined]]);
+  assert.deepEqual([created.expose(), nothing], ["another's", [undefined]]);
 });
 
-test("all who wait for a refresh that fails get its error", async () => {
+test("all callers that wait for a failed refresh get its error", async () => {
   const all = await tenants("vault-failing");
   const secret = randomBytes(32);
   let refreshes = 0;
-  const asked = all.map(async (tenant) => {
+  const requests = all.map(async (tenant) => {
     const vault = tenant.vault({ secret, failureMs: 60_000 });
     return await vault.get("t", () => {
       refreshes++;
-      const words = "POST /token with refresh_token=secret";
-      return Promise.reject(Object.assign(new Error(words), { error: "invalid_grant" }));
+      const message = "POST /token with refresh_token=secret";
+      return Promise.reject(Object.assign(new Error(message), { error: "invalid_grant" }));
     });
   });
-  for (const outcome of await Promise.allSettled(asked)) {
+  for (const outcome of await Promise.allSettled(requests)) {
     assert(outcome.status === "rejected");
     const { reason, message } = outcome.reason as { reason: string; message: string };
     assert.equal(reason, "REFRESH_FAILED");
-    // The text of an error may hold a token: other callers receive its kind.
+    // An error message may contain a token, so other callers receive only the error's type.
     assert.match(message, /invalid_grant/u);
     assert.doesNotMatch(message, /secret/u);
   }

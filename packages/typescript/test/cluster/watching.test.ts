@@ -34,15 +34,15 @@ function basis(verdict: Verdict): string {
   return verdict.verdict === "denied" ? verdict.basis : verdict.verdict;
 }
 
-test("every revocation arrives once, in order, over the death of a node", async () => {
+test("every revocation arrives once and in order across a node failure", async () => {
   const watching = await tenant("feed");
   const received: Change[] = [];
   const controller = new AbortController();
-  let place = "";
+  let index = "";
   const listening = (async () => {
     for await (const notice of watching.watch({ from: "snapshot", signal: controller.signal })) {
       received.push(...notice.changes);
-      ({ place } = notice);
+      ({ place: index } = notice);
     }
   })();
   const expected: string[] = [];
@@ -63,17 +63,17 @@ test("every revocation arrives once, in order, over the death of a node", async 
   const subjects = received.map((change) => (change.change === "cutoff" ? change.subject : "?"));
   assert.deepEqual(subjects, expected);
 
-  // Another process continues where this one was.
+  // Another process resumes from this cursor.
   accepted(await watching.sessions.create({ session: "s", subject: "alice" }));
   accepted(await watching.sessions.end("s"));
-  for await (const notice of watching.watch({ from: { place } })) {
+  for await (const notice of watching.watch({ from: { place: index } })) {
     assert.deepEqual(notice.changes, [{ change: "sessionEnded", session: "s" }]);
     break;
   }
   await assert.rejects(client.tenant("nobody").watch().next(), { reason: "TENANT_UNKNOWN" });
 });
 
-test("a program that ends within a snapshot begins it again", async () => {
+test("resuming from within a snapshot restarts the snapshot", async () => {
   const watching = await tenant("snapshots");
   for await (const { snapshot, changes } of watching.watch({ from: "snapshot" })) {
     assert.deepEqual([snapshot, changes], ["first", []], "nothing is revoked yet");
@@ -82,13 +82,13 @@ test("a program that ends within a snapshot begins it again", async () => {
   for (const subject of ["a", "b", "c"]) {
     accepted(await watching.revocations.revoke({ where: { subject } }));
   }
-  let place = "";
+  let index = "";
   for await (const notice of watching.watch({ from: "snapshot" })) {
-    ({ place } = notice);
+    ({ place: index } = notice);
     break;
   }
   const parts: unknown[] = [];
-  for await (const notice of watching.watch({ from: { place } })) {
+  for await (const notice of watching.watch({ from: { place: index } })) {
     if (parts.push(notice.snapshot) === 3) {
       break;
     }
@@ -96,7 +96,7 @@ test("a program that ends within a snapshot begins it again", async () => {
   assert.deepEqual(parts, ["first", "more", "more"]);
 });
 
-test("a view judges as the cluster does", async () => {
+test("a view returns the same verdicts as the cluster", async () => {
   const viewing = await tenant("view");
   const { tokens, revocations, sessions, access, families } = viewing;
   const view = viewing.view();
@@ -140,20 +140,21 @@ test("a view judges as the cluster does", async () => {
   ];
   for (const [revoke, hit, why] of steps) {
     const { position } = await revoke();
-    for (const place of hit) {
-      active[place] = why;
+    for (const index of hit) {
+      active[index] = why;
     }
     await agree(position, active);
   }
   const resumed = accepted(await revocations.resume({ client: "app" }));
-  [active[1], active[3]] = ["active", "active"];
+  active[1] = "active";
+  active[3] = "active";
   await agree(resumed.position, active);
-  // A token that only says when it was issued counts as older for five seconds.
+  // A token with only an issue time is denied if it was issued up to five seconds after the cutoff.
   const recent = { subject: "carol", client: "web", issuedAt: new Date() };
   assert.equal(basis(view.check(recent)), "IAT");
   const later = { ...recent, issuedAt: new Date(Date.now() + 10_000) };
   assert.equal(basis(view.check(later)), "active");
-  // One that began later knows the same.
+  // A view that starts later returns the same verdicts.
   const second = viewing.view();
   await second.fresh();
   assert.deepEqual(
@@ -164,7 +165,7 @@ test("a view judges as the cluster does", async () => {
   view.close();
 });
 
-test("a view that is cut off calls nothing active, and finds back", async () => {
+test("a disconnected view admits no token, and recovers after reconnecting", async () => {
   const viewing = await tenant("cut-off");
   const view = viewing.view({ maxStalenessMs: 1_000 });
   const trusting = viewing.view({ maxStalenessMs: 1_000, onStale: "allow" });
@@ -175,7 +176,7 @@ test("a view that is cut off calls nothing active, and finds back", async () => 
   await view.fresh(position);
   await trusting.fresh(position);
   assert.deepEqual([basis(view.check(alice)), basis(view.check(bob))], ["active", "POSITION"]);
-  // Two of three nodes are gone: nobody can say what was revoked since.
+  // Without a majority, no node can confirm that the view is complete.
   const leader = await cluster.leader();
   await cluster.kill(leader);
   await cluster.kill((leader + 1) % 3);

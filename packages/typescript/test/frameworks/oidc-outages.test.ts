@@ -42,9 +42,9 @@ before(async () => {
     findAccount: (_, id) => ({ accountId: id, claims: () => ({ sub: id }) }),
   });
   provider.use(refreshGrace({ graceMs: GRACE_MS }));
-  const answer = provider.callback();
+  const result = provider.callback();
   server.on("request", (request, response) => {
-    void (request.url?.startsWith("/interaction/") ? interact : answer)(request, response);
+    void (request.url?.startsWith("/interaction/") ? interact : result)(request, response);
   });
 });
 
@@ -115,11 +115,11 @@ test("if the start of a grace is lost, a thief gains nothing once the successor 
 test("a logout during a suspension ends that browser's session and its tokens", async () => {
   const browser = new Browser();
   const ended = await logIn(browser, { scope: "openid" });
-  const kept = await logIn(undefined, { scope: "openid" });
+  const stored = await logIn(undefined, { scope: "openid" });
   await tenant.revocations.suspend({ subject: "alice" });
   assert.equal((await browser.open(`${issuer}/session/end`)).status, 200);
   await tenant.revocations.resume({ subject: "alice" });
-  assert.deepEqual([await isActive(ended), await isActive(kept)], [false, true]);
+  assert.deepEqual([await isActive(ended), await isActive(stored)], [false, true]);
 });
 
 test("a logout of all users ends sessions and tokens, and keeps registered clients", async () => {

@@ -1,7 +1,4 @@
-/**
- * Through every framework, a refresh token is exchanged once, and every caller that may have the
- * answer gets it.
- */
+/** Tests that each framework exchanges a refresh token once, and replays the response to authorized callers. */
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync, randomUUID, type KeyObject } from "node:crypto";
@@ -22,13 +19,13 @@ import { FRAMEWORKS, TokenEndpoint } from "../support/token-endpoints.js";
 import { until } from "../support/until.js";
 
 const ASSERTION = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
-const AT_ONCE = 64;
+const CONCURRENCY = 64;
 /** Long enough for a failover on a busy machine. */
 const GRACE_MS = 60_000;
 const SHORT_GRACE_MS = 4_000;
 
-/** Races are tried here, not times: a busy machine may take long. */
-const PATIENT = { timeoutMs: 60_000 };
+/** A generous timeout: these tests check races, not latency. */
+const LONG_TIMEOUT = { timeoutMs: 60_000 };
 
 let cluster: Cluster;
 let tenants: readonly Tenant[];
@@ -37,7 +34,7 @@ const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256
 before(async () => {
   cluster = await Cluster.start();
   const name = await cluster.tenant("refreshes");
-  const clients = [await cluster.client(PATIENT), await cluster.client(PATIENT)];
+  const clients = [await cluster.client(LONG_TIMEOUT), await cluster.client(LONG_TIMEOUT)];
   tenants = clients.map((client) => client.tenant(name));
 });
 
@@ -46,10 +43,10 @@ after(async () => {
 });
 
 type Form = Record<string, string>;
-/** A client: what it sends along with each request, which is never the same. */
+/** An OAuth client, which generates fresh credentials for each request. */
 type Client = (url: string) => { form: Form; headers?: Form };
 
-/** Asks until there is an answer, as a client does whose connection breaks. */
+/** Retries until a response arrives, like a client whose connection breaks. */
 async function insist(url: string, client: Client, form: Form): Promise<Answered> {
   for (let tries = 0; ; tries++) {
     const { form: own, headers } = client(url);
@@ -63,18 +60,18 @@ async function insist(url: string, client: Client, form: Form): Promise<Answered
   }
 }
 
-/** Many present one token at once: some answers are lost, and the leader may be killed. */
+/** Presents one token concurrently, drops some responses, and optionally kills the leader. */
 async function crowd(
   endpoint: { balancer: { losesEach: number } },
   present: () => Promise<Answered>,
   killsLeader = true,
 ): Promise<string> {
   endpoint.balancer.losesEach = 5;
-  const asked = Array.from({ length: AT_ONCE }, present);
+  const requests = Array.from({ length: CONCURRENCY }, present);
   if (killsLeader) {
     await cluster.kill(await cluster.leader());
   }
-  const answers = await Promise.all(asked);
+  const answers = await Promise.all(requests);
   await cluster.revive();
   endpoint.balancer.losesEach = 0;
   assert.deepEqual([...new Set(answers.map(({ status }) => status))], [200], describe(answers));
@@ -87,7 +84,7 @@ function describe(answers: readonly Answered[]): string {
   return JSON.stringify(answers.find(({ status }) => status !== 200) ?? answers.slice(0, 2));
 }
 
-/** A proof that the sender of a request has a key (RFC 9449). */
+/** Creates a DPoP proof (RFC 9449). */
 function proof(url: string, pair: { privateKey: KeyObject; publicKey: KeyObject }): Form {
   const claims = { jti: randomUUID(), htm: "POST", htu: url, iat: Math.floor(Date.now() / 1_000) };
   const header = { typ: "dpop+jwt", jwk: pair.publicKey.export({ format: "jwk" }) };
@@ -113,7 +110,7 @@ function providers(graceMs: number, tenant: string): Promise<Providers> {
   });
 }
 
-test("node-oidc-provider, in two processes", async (t) => {
+test("two oidc-provider processes exchange each refresh token once", async (t) => {
   await using provider = await providers(GRACE_MS, await cluster.tenant("op"));
   const url = `${provider.issuer}/token`;
   const key = generateKeyPairSync("ec", { namedCurve: "P-256" });
@@ -138,7 +135,7 @@ test("node-oidc-provider, in two processes", async (t) => {
     await insist(url, client, { grant_type: "refresh_token", refresh_token: token });
 
   for (const [name, client] of Object.entries({ web, phone, backend })) {
-    await t.test(`${String(AT_ONCE)} at once get one successor: ${name}`, async () => {
+    await t.test(`${String(CONCURRENCY)} at once get one successor: ${name}`, async () => {
       const kills = LONG || client === web;
       for (let round = 0; round < rounds(1, 1); round++) {
         const old = await logIn(client);
@@ -151,7 +148,7 @@ test("node-oidc-provider, in two processes", async (t) => {
     });
   }
 
-  await t.test("another client, key or secret gets nothing, and ends nothing", async () => {
+  await t.test("a wrong client, key or secret is refused, and the login survives", async () => {
     const old = await logIn(phone);
     assert.equal((await refresh(phone, old)).status, 200);
     const stranger = generateKeyPairSync("ec", { namedCurve: "P-256" });
@@ -173,7 +170,7 @@ test("node-oidc-provider, in two processes", async (t) => {
 const WEB = { client_id: "web", client_secret: "secret of web" };
 
 for (const [framework, make] of Object.entries(FRAMEWORKS)) {
-  test(`a token endpoint with ${framework}`, async () => {
+  test(`${framework}: a token endpoint exchanges each refresh token once`, async () => {
     const client: Client = () => ({ form: WEB });
     await using endpoint = await TokenEndpoint.start(make, tenants, GRACE_MS);
     const { logins, balancer } = endpoint;
@@ -215,13 +212,14 @@ for (const [framework, make] of Object.entries(FRAMEWORKS)) {
 /** Presents a token twice within its grace, and until the server has ended the login. */
 async function steal(url: string, form: Form): Promise<void> {
   const present = async (): Promise<Answered> => await post(url, form);
-  const [first, second] = [await present(), await present()];
+  const first = await present();
+  const second = await present();
   assert.deepEqual([first.status, second.status], [200, 200]);
   assert.equal(second.body["refresh_token"], first.body["refresh_token"]);
   await until("the token is refused", async () => (await present()).status !== 200);
 }
 
-test("a token that comes back after its grace ends the login", async () => {
+test("a token that is reused after its grace ends the login", async () => {
   const endpoints = Object.values(FRAMEWORKS).map(async (make) => {
     await using endpoint = await TokenEndpoint.start(make, tenants, SHORT_GRACE_MS);
     const { logins, balancer } = endpoint;
@@ -232,14 +230,16 @@ test("a token that comes back after its grace ends the login", async () => {
   await Promise.all(endpoints);
 });
 
-test("Fastify runs no route for a caller that leaves while a hook responds", async (t) => {
+test("Fastify skips the route if the client disconnects while a hook responds", async (t) => {
   const [tenant = assert.fail("no tenants")] = tenants;
   const guard = forFastify.guard({ tenant, keys: { keys: [] }, issuer: "i", audience: "api" });
   const authenticate = (): forFastify.Presenter => ({ client: "web" });
   const refresh = forFastify.refreshOnce({ tenant, graceMs: 600_000, authenticate });
-  const [app, events] = [fastify(), new EventEmitter()];
+  const app = fastify();
+  const events = new EventEmitter();
   t.after(() => app.close());
-  let [runs, leaves] = [0, false];
+  let runs = 0;
+  let leaves = false;
   app.addHook("onRequest", (_, reply, done) => {
     // As in Fastify before 5.12.9: awaiting a reply also ends when its connection closes.
     reply.then = (fulfilled) =>
@@ -264,16 +264,16 @@ test("Fastify runs no route for a caller that leaves while a hook responds", asy
   app.post("/token", { ...refresh, preHandler: observed(refresh.preHandler) }, route);
   const url = await app.listen({ host: "127.0.0.1", port: 0 });
   const body = JSON.stringify({ grant_type: "refresh_token", refresh_token: randomUUID() });
-  const ask = async (path: string): Promise<number | "left"> => {
+  const send = async (path: string): Promise<number | "left"> => {
     const headers = { "content-type": "application/json", connection: "close" };
-    const asked = fetch(url + path, { method: "POST", headers, body }).then(
+    const requests = fetch(url + path, { method: "POST", headers, body }).then(
       ({ status }) => status,
       () => "left" as const,
     );
-    return (await Promise.all([asked, once(events, "decided")]))[0];
+    return (await Promise.all([requests, once(events, "decided")]))[0];
   };
-  assert.deepEqual([await ask("/token"), runs], [200, 1]);
+  assert.deepEqual([await send("/token"), runs], [200, 1]);
   leaves = true;
-  assert.deepEqual([await ask("/token"), runs], ["left", 1], "a repeated refresh");
-  assert.deepEqual([await ask("/guarded"), runs], ["left", 1], "a request without a token");
+  assert.deepEqual([await send("/token"), runs], ["left", 1], "a repeated refresh");
+  assert.deepEqual([await send("/guarded"), runs], ["left", 1], "a request without a token");
 });

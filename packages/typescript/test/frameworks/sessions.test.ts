@@ -1,4 +1,4 @@
-/** A session that was ended stays so, whatever a slow request writes that began before. */
+/** Tests that a slow request can't restore a session that has ended. */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -50,8 +50,8 @@ declare module "fastify" {
 
 const SECRET = randomBytes(32).toString("base64");
 
-/** Races are tried here, not times: a busy machine may take long. */
-const PATIENT = { timeoutMs: 60_000 };
+/** A generous timeout: these tests check races, not latency. */
+const LONG_TIMEOUT = { timeoutMs: 60_000 };
 
 let cluster: Cluster;
 let tenants: readonly Tenant[];
@@ -59,7 +59,7 @@ let tenants: readonly Tenant[];
 before(async () => {
   cluster = await Cluster.start();
   const name = await cluster.tenant("sessions");
-  const clients = [await cluster.client(PATIENT), await cluster.client(PATIENT)];
+  const clients = [await cluster.client(LONG_TIMEOUT), await cluster.client(LONG_TIMEOUT)];
   tenants = clients.map((client) => client.tenant(name));
 });
 
@@ -67,11 +67,11 @@ after(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-function tenant(place: number): Tenant {
-  return tenants[place % tenants.length] ?? assert.fail("no tenants");
+function tenant(index: number): Tenant {
+  return tenants[index % tenants.length] ?? assert.fail("no tenants");
 }
 
-/** Lets slow requests go on. */
+/** Pauses and resumes slow requests. */
 const gate = new EventEmitter();
 
 /** Applications with the same routes: /in, /slow, which changes the session late, /out and /me. */
@@ -135,17 +135,17 @@ function unused(): never {
   throw new Error("sessions need no other users");
 }
 
-async function served(listener: RequestListener): Promise<{ server: Server; url: string }> {
+async function serve(listener: RequestListener): Promise<{ server: Server; url: string }> {
   const server = createServer(listener).listen(0, "127.0.0.1");
   await once(server, "listening");
   return { server, url: `http://127.0.0.1:${String((server.address() as AddressInfo).port)}` };
 }
 
 for (const [name, make] of Object.entries(APPLICATIONS)) {
-  test(`${name}: a logout during a slow request stays a logout`, async (t) => {
+  test(`${name}: a slow request doesn't undo a logout`, async (t) => {
     const servers = await Promise.all(
       tenants.map(async (tenant) => {
-        return await served(await make(new JetonStore(tenant, { secret: SECRET, kind: name })));
+        return await serve(await make(new JetonStore(tenant, { secret: SECRET, kind: name })));
       }),
     );
     t.after(() => {
@@ -159,7 +159,7 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
       await fetch(url, { headers: { cookie } });
     for (let round = 0; round < rounds(200, 5); round++) {
       const signedIn = await get(`${one}/in`);
-      // The session is stored before the answer ends, not before it begins.
+      // The session is stored before the response ends, not before it begins.
       assert.equal(await signedIn.text(), "in");
       const cookie = signedIn.headers.getSetCookie()[0]?.split(";")[0] ?? "";
       assert.equal(await (await get(`${two}/me`, cookie)).text(), "alice");
@@ -177,7 +177,7 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
 
   test(`${name}: a logout during a suspension ends the session, and a visit doesn't`, async (t) => {
     const store = new JetonStore(tenant(0), { secret: SECRET, kind: name });
-    const { server, url } = await served(await make(store));
+    const { server, url } = await serve(await make(store));
     t.after(() => {
       server.close();
       server.closeAllConnections();
@@ -190,12 +190,12 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
     const visit = async (path: string, cookie: string): Promise<string> =>
       await (await fetch(url + path, { headers: { cookie } })).text();
     const ended = await logIn();
-    const kept = await logIn();
+    const stored = await logIn();
     await tenant(1).revocations.suspend("whole tenant");
-    const during = [await visit("/out", ended), await visit("/me", kept)];
+    const during = [await visit("/out", ended), await visit("/me", stored)];
     await tenant(1).revocations.resume("whole tenant");
     assert.deepEqual(during, ["out", "nobody"]);
-    assert.deepEqual([await visit("/me", ended), await visit("/me", kept)], ["nobody", "alice"]);
+    assert.deepEqual([await visit("/me", ended), await visit("/me", stored)], ["nobody", "alice"]);
   });
 }
 
@@ -231,9 +231,10 @@ const TENANT_ENDS: Readonly<Record<string, (tenant: Tenant) => Promise<unknown>>
 
 for (const [name, end] of Object.entries(TENANT_ENDS)) {
   test(`${name}: a revocation during a slow request stays in force`, async () => {
-    const own = (await cluster.client(PATIENT)).tenant(await cluster.tenant(name));
+    const own = (await cluster.client(LONG_TIMEOUT)).tenant(await cluster.tenant(name));
     const store = new JetonStore(own, { secret: SECRET });
-    const [load, save] = [promisify(store.get.bind(store)), promisify(store.set.bind(store))];
+    const load = promisify(store.get.bind(store));
+    const save = promisify(store.set.bind(store));
     const storage = jetonStorage(own, { secret: SECRET });
     const id = randomBytes(16).toString("hex");
     const write = async (name: string): Promise<void> => {
@@ -271,7 +272,7 @@ test("better-auth: a new process logs users out during a suspension", async () =
   assert(first !== undefined && second !== undefined);
   const storage = jetonStorage(tenant(0), { secret: SECRET });
   const one = await first.createSession("alice");
-  const kept = await first.createSession("alice");
+  const stored = await first.createSession("alice");
   const all = await first.createSession("bob");
   await tenant(1).revocations.suspend("whole tenant");
   try {
@@ -280,7 +281,7 @@ test("better-auth: a new process logs users out during a suspension", async () =
   } finally {
     await tenant(1).revocations.resume("whole tenant");
   }
-  const left = await Promise.all([one, kept, all].map(({ token }) => storage.get(token)));
+  const left = await Promise.all([one, stored, all].map(({ token }) => storage.get(token)));
   assert.deepEqual(left.map(Boolean), [false, true, false]);
 });
 
@@ -331,8 +332,8 @@ test("better-auth: logouts during a suspension end sessions in the previous stor
   assert.deepEqual(sessions.map(Boolean), [false, true, false, false]);
 });
 
-test("Auth.js: a logout during a slow request stays a logout", async () => {
-  // As @auth/pg-adapter has it, whatever the types say.
+test("Auth.js: a slow request doesn't undo a logout", async () => {
+  // @auth/pg-adapter returns numeric ids, despite the declared type.
   const alice: AdapterUser = {
     id: 1 as unknown as string,
     email: "alice@example.com",
@@ -367,50 +368,50 @@ test("Auth.js: a logout during a slow request stays a logout", async () => {
     await adapter.createSession?.({ sessionToken: token, userId: alice.id, expires });
     return token;
   };
-  const ask = async (token: string): Promise<unknown> => {
+  const send = async (token: string): Promise<unknown> => {
     const headers = { cookie: `authjs.session-token=${token}` };
-    const answer = await Auth(new Request("http://localhost/auth/session", { headers }), config);
-    return ((await answer.json()) as { user?: { email: string } } | null)?.user?.email;
+    const response = await Auth(new Request("http://localhost/auth/session", { headers }), config);
+    return ((await response.json()) as { user?: { email: string } } | null)?.user?.email;
   };
   for (let round = 0; round < rounds(200, 5); round++) {
     const token = await sessionToken();
-    assert.equal(await ask(token), alice.email);
+    assert.equal(await send(token), alice.email);
     isSlow = true;
     const waiting = once(gate, "waiting");
-    const slow = ask(token);
+    const slow = send(token);
     await waiting;
     isSlow = false;
     assert.equal((await adapter.deleteSession?.(token))?.userId, alice.id, "for the event signOut");
     gate.emit("go");
     await slow;
-    assert.equal(await ask(token), undefined);
+    assert.equal(await send(token), undefined);
   }
   const token = await sessionToken();
   await tenant(1).logOut("1");
-  assert.equal(await ask(token), undefined, "logged out everywhere");
+  assert.equal(await send(token), undefined, "logged out everywhere");
 
   const mailed = { identifier: alice.email, token: "a token that was mailed" };
   await adapter.createVerificationToken?.({ ...mailed, expires: new Date(Date.now() + 60_000) });
   const used = await Promise.all(
     [1, 2, 3].map(async () => await adapter.useVerificationToken?.(mailed)),
   );
-  assert.equal(used.filter((it) => it !== null).length, 1);
+  assert.equal(used.filter((value) => value !== null).length, 1);
 });
 
 test("Auth.js: a session of the database moves when it is extended, and can be revoked", async () => {
   const alice: AdapterUser = { id: "of old", email: "alice@example.com", emailVerified: null };
   const expires = new Date(Date.now() + 60_000);
-  const kept = new Map(["one", "two"].map((sessionToken) => [sessionToken, { sessionToken }]));
+  const stored = new Map(["one", "two"].map((sessionToken) => [sessionToken, { sessionToken }]));
   const users: Adapter = {
     getUser: () => alice,
     getSessionAndUser: (sessionToken) =>
-      kept.has(sessionToken)
+      stored.has(sessionToken)
         ? { session: { sessionToken, userId: alice.id, expires }, user: alice }
         : null,
     updateSession: unused,
-    // As some databases do if there is none.
+    // Some databases throw when they delete a missing session.
     deleteSession: (sessionToken) => {
-      assert(kept.delete(sessionToken), "there is no such session");
+      assert(stored.delete(sessionToken), "there is no such session");
     },
   };
   const adapter = jetonSessions(tenant(0), { secret: SECRET, users, namesSubjects: true });
@@ -421,17 +422,17 @@ test("Auth.js: a session of the database moves when it is extended, and can be r
   const extend = async (): Promise<unknown> =>
     await adapter.updateSession?.({ sessionToken: "one", expires: later });
   await Promise.all([extend(), extend(), extend()]);
-  assert.deepEqual([[...kept.keys()], await read("one")], [["two"], extended]);
+  assert.deepEqual([[...stored.keys()], await read("one")], [["two"], extended]);
   await tenant(1).revocations.revoke({ where: { subject: alice.id } });
   assert.equal(await read("one"), null);
   await adapter.deleteSession?.("two");
-  assert.deepEqual([kept.size, await read("two")], [0, null]);
+  assert.deepEqual([stored.size, await read("two")], [0, null]);
 });
 
-test("better-auth: of four sign-ins at once all are listed, and end together", async () => {
+test("better-auth: four concurrent sign-ins are all listed and revoked together", async () => {
   const database: MemoryDB = { user: [], account: [], session: [], verification: [] };
   const baseURL = "http://127.0.0.1:3000";
-  // Hashing would keep the sign-ins apart.
+  // Password hashing would serialize the sign-ins.
   const password = {
     hash: (password: string) => Promise.resolve(password),
     verify: ({ hash, password }: { hash: string; password: string }) =>
@@ -472,7 +473,7 @@ test("better-auth: of four sign-ins at once all are listed, and end together", a
   }
 });
 
-test("what is used outlasts the secret that it was stored with", async () => {
+test("values in use survive a secret rotation", async () => {
   const fresh = randomBytes(32);
   const secrets = [[SECRET], [fresh, SECRET], [fresh]];
   const stores = secrets.map((secret) => new JetonStore(tenant(0), { secret, kind: "replaced" }));
@@ -510,7 +511,8 @@ test("a value is found while it moves back and forth between two secrets", async
   const fresh = randomBytes(32);
   const at = (node: number, secrets: (string | Buffer)[]): SealedRecords =>
     new SealedRecords(tenant(node), "moving", new StorageSecrets(tenant(node), "moving", secrets));
-  const [one, other] = [at(0, [SECRET, fresh]), at(1, [fresh, SECRET])];
+  const one = at(0, [SECRET, fresh]);
+  const other = at(1, [fresh, SECRET]);
   await one.put("id", "alice");
   const use = async (records: SealedRecords): Promise<void> => {
     for (let round = 0; round < 50; round++) {
@@ -537,8 +539,8 @@ test(
       consumedAndDeleted: (id) => records.consume(id).then(() => records.delete(id)),
     };
     for (const [id, end] of Object.entries(ends)) {
-      const storing = { roots: { subject: id }, lifetimeMs: 600_000 };
-      assert.equal((await records.put(id, "a value", storing)).outcome, "put");
+      const writeOptions = { roots: { subject: id }, lifetimeMs: 600_000 };
+      assert.equal((await records.put(id, "a value", writeOptions)).outcome, "put");
       await end(id);
       assert.equal((await records.find(id))?.text, undefined, id);
       assert.equal((await records.consume(id)).outcome, "refused", id);
@@ -547,7 +549,7 @@ test(
 );
 
 test("a lookup gives up if its value moves every time", async (t) => {
-  const acme = (await cluster.client(PATIENT)).tenant(tenant(0).name).strict();
+  const acme = (await cluster.client(LONG_TIMEOUT)).tenant(tenant(0).name).strict();
   const secrets = new StorageSecrets(acme, "restless", [randomBytes(32), SECRET]);
   // The transaction that should confirm a miss finds the value each time.
   t.mock.method(acme, "transact", () => Promise.resolve({ outcome: "otherwise" }));
@@ -595,12 +597,12 @@ test("a logout during a suspension ends the session", async () => {
   assert.equal((await adapter.getSessionAndUser?.("stays"))?.user, alice);
 });
 
-/** A store from before Jeton, with the session of one user. */
+/** A previous store that holds one user's session. */
 class FormerStore {
   readonly id = randomBytes(16).toString("hex");
   readonly session = { cookie: { originalMaxAge: 600_000 }, user: "alice", seen: 0 };
   isThere = true;
-  /** What another process does while the next read is under way. */
+  /** Simulates another process's action during the next read. */
   meanwhile: (() => Promise<unknown>) | undefined;
 
   async read<T>(value: T): Promise<T | undefined> {
@@ -616,7 +618,7 @@ class FormerStore {
   }
 }
 
-/** What a request does with the session of a former store. */
+/** The actions of a request on a session in the previous store. */
 interface Moving {
   readonly load: () => Promise<unknown>;
   readonly save: () => Promise<unknown>;
@@ -670,13 +672,14 @@ const MOVING: Readonly<Record<string, (tenant: Tenant, former: FormerStore) => M
   },
 };
 
-for (const [place, [name, make]] of Object.entries(MOVING).entries()) {
+for (const [index, [name, make]] of Object.entries(MOVING).entries()) {
   test(`${name}: a session that moves from a former store is neither missed nor revived`, async () => {
-    const own = (await cluster.client(PATIENT)).tenant(
-      await cluster.tenant(`moving-${String(place)}`),
+    const own = (await cluster.client(LONG_TIMEOUT)).tenant(
+      await cluster.tenant(`moving-${String(index)}`),
     );
     const former = new FormerStore();
-    const [slow, other] = [make(own, former), make(own, former)];
+    const slow = make(own, former);
+    const other = make(own, former);
     former.meanwhile = async () => {
       assert(await other.load(), "it is read from the former store");
       await other.save();

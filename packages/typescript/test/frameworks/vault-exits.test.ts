@@ -29,13 +29,14 @@ after(async () => {
   await node.stop();
 });
 
-/** An upstream server: a refresh token that comes twice ends the login. */
-async function upstream(asked: () => void): Promise<{
+/** An upstream server that ends the login if a refresh token is reused. */
+async function upstream(onRequest: () => void): Promise<{
   url: string;
   refreshes: () => number;
   stop: () => void;
 }> {
-  let [current, count] = ["r0", 0];
+  let current = "r0";
+  let count = 0;
   const server = createServer((request, response) => {
     const parts: Buffer[] = [];
     request.on("data", (part: Buffer) => parts.push(part));
@@ -43,8 +44,8 @@ async function upstream(asked: () => void): Promise<{
       const isGood = Buffer.concat(parts).toString() === current;
       count++;
       current = isGood ? `r${String(count)}` : "none is good any more";
-      asked();
-      // The process is about to end when the answer comes.
+      onRequest();
+      // The process is about to end when the response comes.
       setTimeout(() => {
         response.statusCode = isGood ? 200 : 400;
         response.end(JSON.stringify({ accessToken: `a${String(count)}`, refreshToken: current }));
@@ -58,16 +59,16 @@ async function upstream(asked: () => void): Promise<{
 }
 
 const ENDS = {
-  "by SIGINT": { end: (it) => it.kill("SIGINT"), code: null, signal: "SIGINT" },
-  "by an exception": { end: (it) => it.send("throw"), code: 1, signal: null },
-  "after closing its client": { end: (it) => it.send("close"), code: 0, signal: null },
+  "by SIGINT": { end: (child) => child.kill("SIGINT"), code: null, signal: "SIGINT" },
+  "by an exception": { end: (child) => child.send("throw"), code: 1, signal: null },
+  "after closing its client": { end: (child) => child.send("close"), code: 0, signal: null },
 } satisfies Record<
   string,
-  { end: (it: ReturnType<typeof fork>) => boolean; code: number | null; signal: string | null }
+  { end: (child: ReturnType<typeof fork>) => boolean; code: number | null; signal: string | null }
 >;
 
 for (const [how, { end, code, signal }] of Object.entries(ENDS)) {
-  test(`a process that ends ${how}`, async () => {
+  test(`the upstream login survives a process that ends ${how}`, async () => {
     const secret = randomBytes(32);
     const vault = client.tenant("default").vault({ secret });
     for (let round = 0; round < rounds(50, 2); round++) {
@@ -86,7 +87,7 @@ for (const [how, { end, code, signal }] of Object.entries(ENDS)) {
       processes.push(ending);
       assert.deepEqual(await once(ending, "exit"), [code, signal]);
 
-      // What the next process finds: no refresh, or the one refresh token that is good.
+      // The next process must need no refresh, or find the valid refresh token.
       const next = client.tenant("default").vault({ secret });
       const token = await next.get(name, () => Promise.reject(new Error("it was lost")));
       assert.deepEqual([token.expose(), server.refreshes()], ["a1", 1]);
@@ -96,7 +97,8 @@ for (const [how, { end, code, signal }] of Object.entries(ENDS)) {
 }
 
 test("a secret is replaced while processes refresh", async () => {
-  const [old, fresh] = [randomBytes(32), randomBytes(32)];
+  const old = randomBytes(32);
+  const fresh = randomBytes(32);
   const tenant = client.tenant("default");
   const vaults = (...lists: Uint8Array[][]): Vault[] =>
     lists.map((secret) => tenant.vault({ secret, failureMs: 1 }));

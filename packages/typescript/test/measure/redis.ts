@@ -1,4 +1,4 @@
-/** A Redis that loses nothing it has acknowledged, and the least that one can talk to it with. */
+/** Starts Redis with fsync on every write, and provides a minimal client. */
 
 import { spawn, type ChildProcess } from "node:child_process";
 import { once } from "node:events";
@@ -43,16 +43,16 @@ export class Redis implements AsyncDisposable {
     return new Redis(server, dir, socket);
   }
 
-  /** One command, and its reply: a status or a value. */
+  /** Sends one command, and returns its status or value. */
   async call(...parts: readonly string[]): Promise<string> {
-    const words = parts.map((part) => `$${String(Buffer.byteLength(part))}\r\n${part}\r\n`);
+    const message = parts.map((part) => `$${String(Buffer.byteLength(part))}\r\n${part}\r\n`);
     return await new Promise((resolve) => {
       this.#waiting.push(resolve);
-      this.#socket.write(`*${String(parts.length)}\r\n${words.join("")}`);
+      this.#socket.write(`*${String(parts.length)}\r\n${message.join("")}`);
     });
   }
 
-  /** Ends it. */
+  /** Stops the server. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#socket.destroy();
     this.#server.kill();

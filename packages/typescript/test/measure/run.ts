@@ -1,6 +1,6 @@
 /**
- * `scripts/measure`: what a call of a provider's storage costs, on three nodes, beside one Redis that syncs each
- * write. Both are asked by turns, so that whatever else the machine does hits them alike.
+ * Benchmarks the provider's storage on three nodes against one Redis with fsync on every write. The runs
+ * alternate, so that background load affects both equally. Run it with `scripts/measure`.
  */
 
 import { randomBytes } from "node:crypto";
@@ -21,7 +21,7 @@ const client = await cluster.client();
 const tenant = client.tenant(await cluster.tenant("measured"));
 const stored = jetonAdapter(tenant, { secret: randomBytes(32) })("RefreshToken");
 
-/** What a refresh token of a provider holds, about. */
+/** A typical payload of a provider's refresh token. */
 const payload = { accountId: "alice", clientId: "web", scope: "openid", more: "x".repeat(400) };
 const text = JSON.stringify(payload);
 const calls: readonly (readonly [string, Call, Call])[] = [
@@ -35,15 +35,15 @@ const calls: readonly (readonly [string, Call, Call])[] = [
   ["read", async (id) => await redis.call("GET", id), async (id) => await stored.find(id)],
 ];
 
-/** What the calls to one store cost. */
+/** The measurements of one store. */
 interface Cost {
   readonly times: number[];
   /** CPU time of this process, in microseconds. */
   cpu: number;
 }
 
-/** Makes calls, so many of them in flight. */
-async function turn(cost: Cost, call: Call, inFlight: number): Promise<void> {
+/** Runs calls with the given concurrency. */
+async function decision(cost: Cost, call: Call, inFlight: number): Promise<void> {
   const before = process.cpuUsage();
   let next = 0;
   const caller = async (): Promise<void> => {
@@ -70,7 +70,7 @@ for (const [name, theirs, ours] of calls) {
     const costs = [theirs, ours].map((call) => ({ call, times: [] as number[], cpu: 0 }));
     for (let n = 0; n < TURNS; n++) {
       for (const cost of costs) {
-        await turn(cost, cost.call, inFlight);
+        await decision(cost, cost.call, inFlight);
       }
     }
     const [one = NaN, other = NaN] = costs.map(({ times }) => median(times));

@@ -5,35 +5,38 @@ import { spawnSync } from "node:child_process";
 import { test, type TestContext } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
-import { checked } from "../../src/settings.js";
+import { resolveSettings } from "../../src/settings.js";
 import { Connection } from "../../src/transport/connection.js";
 import { Distances } from "../../src/transport/distances.js";
 import { FakeNode } from "../support/fake-node.js";
 
-const [A, B, C] = ["http://127.0.0.1:1", "http://127.0.0.1:2", "http://127.0.0.1:3"];
+const A = "http://127.0.0.1:1";
+const B = "http://127.0.0.1:2";
+const C = "http://127.0.0.1:3";
 
-/** Measures these distances one after the other, on a clock and connections that are made up. */
+/** Measures the given distances in turn, with a fake clock and fake connections. */
 async function measured(t: TestContext, times: Record<string, number>): Promise<Distances> {
-  let [clock, turn] = [0, Promise.resolve()];
+  let clock = 0;
+  let decision = Promise.resolve();
   t.mock.method(performance, "now", () => clock);
   t.mock.method(Connection, "open", async (origin: string) => {
-    const ask = (): Promise<object[]> => {
+    const send = (): Promise<object[]> => {
       clock += times[origin] ?? 0;
       return Promise.resolve([{ ready: true }]);
     };
-    turn = turn.then(() => setTimeout(1));
-    await (times[origin] === Infinity ? new Promise(() => undefined) : turn);
-    return { ask, close: () => undefined };
+    decision = decision.then(() => setTimeout(1));
+    await (times[origin] === Infinity ? new Promise(() => undefined) : decision);
+    return { request: send, close: () => undefined };
   });
-  const settings = checked({ endpoints: Object.keys(times) });
+  const settings = resolveSettings({ endpoints: Object.keys(times) });
   const distances = new Distances(settings, new AbortController().signal);
   distances.measure(A);
-  await turn;
+  await decision;
   await setTimeout(1);
   return distances;
 }
 
-test("a near leader comes first, then a near current node, then the nearest", async (t) => {
+test("the client prefers a near leader, then a near current node, then the nearest node", async (t) => {
   const distances = await measured(t, { [A]: 10, [B]: 14, [C]: 16 });
   assert.equal(distances.choose(A, B), B);
   assert.equal(distances.choose(B, C), B);
@@ -55,7 +58,7 @@ test("a client at its only endpoint measures nothing", async (t) => {
 });
 
 test("a measurement of a silent node lets the process end", async (t) => {
-  // While this process waits for the other one, its node accepts connections and says nothing.
+  // While this process blocks on the child, its node accepts connections but never responds.
   const silent = await FakeNode.start(() => "silence");
   t.after(async () => {
     await silent.stop();

@@ -64,8 +64,8 @@ test("a request that was answered while its token was checked doesn't end the pr
     await once(server, "listening");
     try {
       const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
-      const answer = await fetch(url, { headers: { authorization: `Bearer ${TOKEN}` } });
-      assert.equal(await answer.text(), "too slow");
+      const result = await fetch(url, { headers: { authorization: `Bearer ${TOKEN}` } });
+      assert.equal(await result.text(), "too slow");
       await late;
       await setTimeout(10);
       assert.equal((errors[0] as NodeJS.ErrnoException | undefined)?.code, "ERR_HTTP_HEADERS_SENT");
@@ -87,7 +87,7 @@ test("a large clock tolerance admits no token that a revocation could miss", asy
         { iss: options.issuer, aud: "api", exp: now + 600, ...claims },
         privateKey,
       );
-      const judged = await tolerant.judge({ headers: { authorization: `Bearer ${token}` } });
+      const judged = await tolerant.evaluate({ headers: { authorization: `Bearer ${token}` } });
       return "denied" in judged ? judged.denied.status : 200;
     };
     await until("its view is fresh", async () => (await statusOf({})) === 200);
@@ -110,7 +110,7 @@ test("an option without a usable value is an error, and turns no check off", asy
   });
 });
 
-test("options that are getters count", async () => {
+test("options that are getters are applied", async () => {
   await guarding(async ({ tenant, issuer, audience }) => {
     const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
     class Options {
@@ -125,11 +125,11 @@ test("options that are getters count", async () => {
         return this.#names.family;
       }
     }
-    const made = new Guard(new Options());
+    const created = new Guard(new Options());
     const statusOf = async (claims: object): Promise<number> => {
       const exp = Math.floor(Date.now() / 1_000) + 600;
       const token = signed({ iss: issuer, aud: audience, exp, ...claims }, privateKey);
-      const judged = await made.judge({ headers: { authorization: `Bearer ${token}` } });
+      const judged = await created.evaluate({ headers: { authorization: `Bearer ${token}` } });
       return "denied" in judged ? judged.denied.status : 200;
     };
     await until("its view is fresh", async () => (await statusOf({})) === 200);
@@ -138,7 +138,7 @@ test("options that are getters count", async () => {
   });
 });
 
-test("a wrong option is an error at once, not with each request", async () => {
+test("an invalid option fails when the guard is created", async () => {
   await guarding((options) => {
     for (const keys of [
       "https://id.example.com/jwks",
@@ -146,7 +146,7 @@ test("a wrong option is an error at once, not with each request", async () => {
       [],
     ] as unknown as GuardOptions["keys"][]) {
       assert.throws(() => guard({ ...options, keys }), {
-        message: /keys is no key set: .*new URL/u,
+        message: /keys is not a key set: .*new URL/u,
       });
     }
     const misspelt = { ...options, keys: { keys: [] }, familyclaim: "family" };

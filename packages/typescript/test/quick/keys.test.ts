@@ -1,4 +1,4 @@
-/** What time does to an issuer's keys. `conformance/adapters/guards.json` has the signatures. */
+/** Tests the caching of an issuer's keys. `conformance/adapters/guards.json` covers signatures. */
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync } from "node:crypto";
@@ -11,7 +11,7 @@ const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256
 const key = publicKey.export({ format: "jwk" }) as Jwk;
 const VALID = { claims: {} };
 
-test("a withdrawn key is refused after minutes, and an outage withdraws none", async (t) => {
+test("a withdrawn key is rejected after the cache expires, but an outage keeps cached keys", async (t) => {
   const wall = Date.now.bind(Date);
   let minutes = 0;
   t.mock.method(Date, "now", () => wall() + minutes * 60_000);
@@ -32,7 +32,7 @@ test("a withdrawn key is refused after minutes, and an outage withdraws none", a
   assert.notDeepEqual(await keys.verify(token, {}), VALID);
 });
 
-test("a key without a name stays known while the issuer can't be reached", async (t) => {
+test("a key without a kid stays valid while the issuer is unreachable", async (t) => {
   const wall = Date.now.bind(Date);
   for (const [published, header] of [
     [key, {}],
@@ -58,11 +58,13 @@ test("an issuer may pass its private keys to its own guard", async () => {
 });
 
 test("a token that is signed with Ed448 is checked like any other", async () => {
-  const [own, stranger] = [generateKeyPairSync("ed448"), generateKeyPairSync("ed448")];
+  const own = generateKeyPairSync("ed448");
+  const stranger = generateKeyPairSync("ed448");
   const keys = new Keys({ keys: [own.publicKey.export({ format: "jwk" })] });
   const token = (claims: object, header: object = {}, by = own): string =>
     signed(claims, by.privateKey, { alg: "EdDSA", ...header });
-  const [claims, demands] = [{ iss: "us" }, { issuer: "us" }];
+  const claims = { iss: "us" };
+  const demands = { issuer: "us" };
   assert.deepEqual(await keys.verify(token(claims), demands), { claims });
   assert.equal(await keys.verify(token({ ...claims, exp: 1 }), demands), "ended");
   const [head = "", body = ""] = token(claims).split(".");

@@ -15,10 +15,10 @@ const RENEWED: Answer = {
   value: { position: 2n, lost: [], refusal: undefined },
 };
 
-/** Grants a lock after longer than its lease lasts, and renews it whenever it is asked to. */
+/** Grants a lock after a delay longer than its TTL, and accepts every renewal. */
 async function slow({ request }: Operation): Promise<Answer> {
   if (request?.$case !== "acquire") {
-    // The way there and back: whatever is over by then must not matter.
+    // Simulate a round trip, during which an outdated deadline would expire.
     await setTimeout(20);
     return RENEWED;
   }
@@ -30,7 +30,7 @@ async function slow({ request }: Operation): Promise<Answer> {
   };
 }
 
-test("a lock that was waited for counts from its first renewal, and is asked for once", async () => {
+test("a queued lock is requested once, and its lease counts from the first renewal", async () => {
   const fake = await FakeNode.start(slow);
   const client = await connect({ endpoints: [fake.address] });
   try {
@@ -46,7 +46,7 @@ test("a lock that was waited for counts from its first renewal, and is asked for
   }
 });
 
-test("a lease is lost if the machine was suspended for longer", async (t) => {
+test("a lease is lost if the machine is suspended for longer than the TTL", async (t) => {
   const fake = await FakeNode.start(new FakeVault().answer);
   const client = await connect({ endpoints: [fake.address] });
   try {
@@ -55,7 +55,7 @@ test("a lease is lost if the machine was suspended for longer", async (t) => {
     const another = await locks.acquire("m", { ttlMs: 60_000 });
     assert(acquired.outcome === "granted" && another.outcome === "granted");
     const { lease } = acquired;
-    // While it is suspended, only the wall clock advances.
+    // While the machine is suspended, only the wall clock advances.
     const wall = Date.now.bind(Date);
     const { mock } = t.mock.method(Date, "now", () => wall() + 30_000);
     assert(lease.isHeld && lease.leftMs < 30_000);
@@ -81,11 +81,11 @@ test("work that outlasts its lease is published, and its tokens reach their call
   });
   const tenant = client.tenant("acme");
   const tokens = { access_token: "a", refresh_token: "new" };
-  const waiting: ((it: typeof tokens) => void)[] = [];
+  const waiting: ((value: typeof tokens) => void)[] = [];
   const refresh = (): Promise<typeof tokens> => new Promise((done) => waiting.push(done));
   const cookies = { cookie: "at", refreshCookie: "rt", refresh };
   const guard = new Guard({ tenant, keys: { keys: [] }, issuer: "i", audience: "a", ...cookies });
-  const judged = guard.judge({ headers: { cookie: "rt=old" } });
+  const judged = guard.evaluate({ headers: { cookie: "rt=old" } });
   const once = refreshOnce(tenant, { refreshToken: "old", client: "web" }, refresh);
   await until("both exchanges have begun", () => waiting.length === 2);
   const work = async (): Promise<string> => (await refresh()).access_token;

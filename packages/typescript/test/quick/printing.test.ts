@@ -6,11 +6,11 @@ import { digest, OpaqueToken, Opener, Pepper, RefreshToken } from "../../src/ind
 import { UnsavedTokens, VaultToken } from "../../src/vault.js";
 import { conformance } from "../support/conformance.js";
 
-test("tokens and secrets don't print themselves", () => {
+test("tokens and secrets are redacted when printed", () => {
   const { native } = conformance("vectors/tokens.json") as { native: [{ text: string }] };
   const text = native[0].text;
   const secret = "a secret that nobody may see";
-  const shown = {
+  const presented = {
     RefreshToken: RefreshToken.parse(text),
     OpaqueToken: OpaqueToken.parse(secret),
     Digest: digest(secret),
@@ -19,7 +19,7 @@ test("tokens and secrets don't print themselves", () => {
     VaultToken: new VaultToken(secret, undefined),
     UnsavedTokens: new UnsavedTokens({ accessToken: secret }),
   };
-  for (const [name, value] of Object.entries(shown)) {
+  for (const [name, value] of Object.entries(presented)) {
     const hidden = `${name}(…)`;
     assert.equal(String(value), hidden);
     assert.equal(inspect(value, { showHidden: true, depth: 9 }), hidden);
@@ -27,6 +27,6 @@ test("tokens and secrets don't print themselves", () => {
     assert.equal(format("%s %o %j", value, value, value).includes(hidden), true);
     assert.deepEqual(Object.keys(value), name === "VaultToken" ? ["expiresAt"] : []);
   }
-  const all = inspect(shown, { showHidden: true, depth: 9 }) + JSON.stringify(shown);
+  const all = inspect(presented, { showHidden: true, depth: 9 }) + JSON.stringify(presented);
   assert(!all.includes("nobody") && !all.includes(text.slice(4, 12)), all);
 });

@@ -8,10 +8,11 @@ function example(page: string): string | undefined {
   return /```ts\n(.*?)```/su.exec(text)?.[1];
 }
 
-test("what installs from the repository's URL is this package", (t) => {
+test("installing from the repository's URL yields this package", (t) => {
   const read = (path: string): Record<string, unknown> =>
     JSON.parse(readFileSync(new URL(path, import.meta.url), "utf8")) as Record<string, unknown>;
-  const [root, own] = ["../../../../../package.json", "../../../package.json"];
+  const root = "../../../../../package.json";
+  const own = "../../../package.json";
   if (!existsSync(new URL(root, import.meta.url))) {
     t.skip("the repository has no package.json");
     return;
@@ -21,7 +22,7 @@ test("what installs from the repository's URL is this package", (t) => {
   }
 });
 
-test("the README begins as the manual does, whose examples are run", () => {
+test("the README's first example matches the manual's tested example", () => {
   const first = example("docs/clients/typescript.md");
   assert(first !== undefined);
   assert.equal(example("packages/typescript/README.md"), first);

@@ -7,39 +7,40 @@ import { Client, refreshOnce } from "../../src/index.js";
 import { refreshOnce as koa } from "../../src/koa/index.js";
 import { refreshOnce as mcp } from "../../src/mcp/index.js";
 import { refreshGrace } from "../../src/oidc-provider/index.js";
-import { answerFor, lockOf, textOf } from "../../src/refreshes/refresh-once.js";
-import { flightPlace, open } from "../../src/sealing/seal.js";
+import { responseFor, lockOf, textOf } from "../../src/refreshes/refresh-once.js";
+import { flightSealParams, open } from "../../src/sealing/seal.js";
 import { bytes, conformance } from "../support/conformance.js";
 
-test("an answer to a refresh is kept as servers in other languages keep it", () => {
+test("stored refresh responses match the conformance vectors", () => {
   const vector = conformance("vectors/refresh-answers.json") as Record<string, string> & {
     answer: object;
   };
   const { tenant = "", refreshToken = "", client = "", key, lock = "", text, fence = "" } = vector;
   assert.equal(lockOf(refreshToken), lock);
   assert.equal(textOf({ client, key }, vector.answer), text);
-  const place = flightPlace(tenant, lock, BigInt(fence), Buffer.from(refreshToken));
-  const opened = open(place, bytes(vector["sealed"] ?? "")) ?? assert.fail("it doesn't open");
+  const index = flightSealParams(tenant, lock, BigInt(fence), Buffer.from(refreshToken));
+  const opened = open(index, bytes(vector["sealed"] ?? "")) ?? assert.fail("it doesn't open");
   assert.equal(opened.toString(), text);
-  assert.deepEqual(answerFor({ client, key }, opened), vector.answer);
+  assert.deepEqual(responseFor({ client, key }, opened), vector.answer);
   for (const other of [{ client: "other", key }, { client, key: "another" }, { client }]) {
-    assert.equal(answerFor(other, opened), undefined);
+    assert.equal(responseFor(other, opened), undefined);
   }
 });
 
-test("an answer is repeated for the same scopes and resources, in any order", () => {
-  const [client, answer] = ["web", { access_token: "a" }];
-  const text = textOf({ client, form: { scope: "write read", resource: "https://a" } }, answer);
+test("a response is replayed for the same scopes and resources, in any order", () => {
+  const client = "web";
+  const response = { access_token: "a" };
+  const text = textOf({ client, form: { scope: "write read", resource: "https://a" } }, response);
   assert.match(text, /"asked":"resource=https:\/\/a scope=read scope=write"/u);
-  const repeated = (form: object, kept = text): unknown =>
-    answerFor({ client, form }, Buffer.from(kept));
-  assert.deepEqual(repeated({ scope: "read write", resource: ["https://a"] }), answer);
+  const repeated = (form: object, stored = text): unknown =>
+    responseFor({ client, form }, Buffer.from(stored));
+  assert.deepEqual(repeated({ scope: "read write", resource: ["https://a"] }), response);
   assert.equal(repeated({ scope: "read write" }), undefined);
-  // Earlier releases didn't store what was asked for.
-  assert.deepEqual(repeated({ scope: "read" }, textOf({ client }, answer)), answer);
+  // Earlier releases didn't store the requested scopes and resources.
+  assert.deepEqual(repeated({ scope: "read" }, textOf({ client }, response)), response);
 });
 
-test("a grace that is wrong is an error before a token is spent", async (t) => {
+test("an invalid grace fails before the token is spent", async (t) => {
   const client = new Client({ endpoints: ["127.0.0.1:1"] });
   const tenant = client.tenant("acme");
   const refresh = t.mock.fn(() => Promise.resolve({ access_token: "a" }));
@@ -59,7 +60,7 @@ test("a grace that is wrong is an error before a token is spent", async (t) => {
     const work = async (): Promise<string> => JSON.stringify(await refresh());
     await assert.rejects(tenant.locks.singleFlight("l", flight, work), /resultTtlMs is /);
   }
-  // No grace is none.
+  // A grace of 0 is valid.
   const none = { graceMs: 0, timeoutMs: 100 };
   const presented = { refreshToken: "r", client: "web" };
   await assert.rejects(refreshOnce(tenant, presented, refresh, none), { reason: "UNREACHABLE" });

@@ -8,13 +8,13 @@ import { connect } from "../../src/index.js";
 import { FakeNode } from "../support/fake-node.js";
 import { FakeVault } from "../support/fake-vault.js";
 
-test("a session whose cookie ends with the browser lasts as long as others without an age", async () => {
+test("a session with a browser-session cookie gets the default idle timeout", async () => {
   const fake = await FakeNode.start(new FakeVault().answer);
   const client = await connect({ endpoints: [fake.address] });
   try {
     const store = new JetonStore(client.tenant("acme"), { secret: new Uint8Array(32) });
     const cookie = new session.Cookie();
-    // As the manual of express-session has it.
+    // The manual of express-session recommends this assignment.
     Object.assign(cookie, { expires: false });
     const error = await new Promise((resolve) => {
       store.set("id", { cookie } as session.SessionData, resolve);

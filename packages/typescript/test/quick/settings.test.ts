@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { Client, JetonError, type ConnectOptions } from "../../src/index.js";
-import { checked, origin } from "../../src/settings.js";
+import { resolveSettings, origin } from "../../src/settings.js";
 
-test("addresses are compared in one form", () => {
+test("addresses are normalized", () => {
   assert.equal(origin("Node-1:07401", false).origin, "http://node-1:7401");
   assert.equal(origin("http://node-1:7401/", false).origin, "http://node-1:7401");
   assert.equal(origin("[::1]:7401", false).origin, "http://[::1]:7401");
@@ -27,7 +27,7 @@ function wrong(options: ConnectOptions): string[] {
   return [];
 }
 
-test("whatever is wrong is named at once", () => {
+test("one error lists all invalid options", () => {
   assert.deepEqual(wrong({ endpoints: ["a:1"] }), []);
   assert.deepEqual(wrong({ endpoints: [] }), ["endpoints"]);
   assert.deepEqual(wrong({} as ConnectOptions), ["endpoints"]);
@@ -55,15 +55,15 @@ test("whatever is wrong is named at once", () => {
   assert.deepEqual(wrong({ endpoints: ["a:1"], apiKey: "a\r\nb: c", tls: {} }), ["apiKey"]);
 });
 
-test("settings as they stand in environment variables", () => {
+test("options accept strings from environment variables", () => {
   for (const host of ["10.0.0.300", "<host>", "[fe80::1%1]"]) {
     assert.deepEqual(wrong({ endpoints: ["a:1", `${host}:7401`] }), ["endpoints[1]"], host);
   }
   const unset = undefined as unknown as string;
   assert.deepEqual(wrong({ endpoints: ["a:1", unset] }), ["endpoints[1]"]);
   assert.deepEqual(wrong({ endpoints: ["a:1"], apiKeyFile: "" }), ["apiKeyFile", "apiKeyFile"]);
-  assert.deepEqual(checked({ endpoints: " https://a:1" }).tls, {});
+  assert.deepEqual(resolveSettings({ endpoints: " https://a:1" }).tls, {});
   const given = { tls: false, attemptTimeoutMs: "2000" } as unknown as Partial<ConnectOptions>;
-  const { endpoints, tls, attemptTimeoutMs } = checked({ endpoints: "a:1", ...given });
+  const { endpoints, tls, attemptTimeoutMs } = resolveSettings({ endpoints: "a:1", ...given });
   assert.deepEqual([endpoints, tls, attemptTimeoutMs], [["http://a:1"], undefined, 2_000]);
 });

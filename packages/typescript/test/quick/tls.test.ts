@@ -5,8 +5,9 @@ import { connect, type ConnectOptions } from "../../src/index.js";
 import { certificate } from "../support/certificate.js";
 import { FakeNode, freeLock } from "../support/fake-node.js";
 
-test("over TLS the node has to prove its name, the client may, and the key travels", async () => {
-  const [server, client] = [certificate("node-1"), certificate("a client")];
+test("TLS verifies the node's name, and carries the client certificate and API key", async () => {
+  const server = certificate("node-1");
+  const client = certificate("a client");
   const fake = await FakeNode.start(freeLock, {
     ...{ cert: server.cert, key: server.key, ca: client.cert },
     ...{ requestCert: true, rejectUnauthorized: true },
@@ -26,7 +27,7 @@ test("over TLS the node has to prove its name, the client may, and the key trave
     assert(fake.headers.length > 0);
     assert(fake.headers.every(({ authorization }) => authorization === "Bearer a-key"));
     const refused = { reason: "UNREACHABLE" };
-    // Whatever other connections of the process may do.
+    // Verification stays on even if the environment disables it for the process.
     process.env["NODE_TLS_REJECT_UNAUTHORIZED"] = "0";
     await assert.rejects(call({ tls: { ...tls, serverName: "node-2" } }), refused);
     await assert.rejects(call({ tls: { ...tls, ca: client.cert } }), refused);

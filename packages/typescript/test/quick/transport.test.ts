@@ -34,9 +34,9 @@ after(async () => {
 });
 
 async function node(
-  answer: (operation: Operation, node: FakeNode) => Answer | Promise<Answer>,
+  response: (operation: Operation, node: FakeNode) => Answer | Promise<Answer>,
 ): Promise<FakeNode> {
-  const started = await FakeNode.start(answer);
+  const started = await FakeNode.start(response);
   stops.push(async () => {
     await started.stop();
   });
@@ -60,7 +60,7 @@ async function client(
   return connected;
 }
 
-/** Clients begin at a random endpoint: here, at the first. */
+/** Makes clients start at the first endpoint instead of a random one. */
 function beginAtTheFirst({ mock }: TestContext): void {
   mock.method(Math, "random", () => 0);
 }
@@ -72,7 +72,7 @@ const done: Answer = {
 };
 const FAMILY = "00".repeat(16);
 
-/** Name and age of an operation that has them. */
+/** Returns an operation's request id and age. */
 function named({ request }: Operation): { id: string; ageMs: number } {
   assert(request !== undefined && "request" in request.value && request.value.request);
   const { id, ageMs } = request.value.request;
@@ -88,7 +88,7 @@ async function failed(call: Promise<unknown>): Promise<JetonError> {
   return error;
 }
 
-test("calls belong to their callers' span", async () => {
+test("calls propagate the caller's trace context", async () => {
   const storage = new AsyncLocalStorage<Context>();
   const manager: ContextManager = {
     active: () => storage.getStore() ?? ROOT_CONTEXT,
@@ -103,7 +103,8 @@ test("calls belong to their callers' span", async () => {
   });
   const fake = await node(freeLock);
   const { locks } = (await client([fake])).tenant("acme");
-  const [traceId, spanId] = ["0123456789abcdef".repeat(2), "0123456789abcdef"];
+  const traceId = "0123456789abcdef".repeat(2);
+  const spanId = "0123456789abcdef";
   const span = trace.wrapSpanContext({ traceId, spanId, traceFlags: TraceFlags.SAMPLED });
   await Promise.all([
     locks.get("a"),
@@ -115,12 +116,12 @@ test("calls belong to their callers' span", async () => {
   );
 });
 
-test("what is ready in one turn travels in one message", async () => {
+test("calls from one turn of the event loop share one message", async () => {
   const fake = await node(freeLock);
   const { locks } = (await client([fake])).tenant("acme");
   await Promise.all(Array.from({ length: 100 }, async (_, n) => await locks.get(String(n))));
   assert.equal(fake.messages.length, 1);
-  // Those that were answered together ask together again, however many steps lie between.
+  // Callers that resume together share the next batch, however many microtasks they take.
   await Promise.all(
     Array.from({ length: 10 }, async (_, n) => {
       await locks.get(String(n));
@@ -135,7 +136,7 @@ test("what is ready in one turn travels in one message", async () => {
   assert.equal(fake.pipelines, 1);
 });
 
-test("large operations don't share a message that a node might not take", async () => {
+test("large operations are split across messages", async () => {
   const fake = await node(() => ({
     $case: "putRecord",
     value: { position: 1n, version: 1n, refusal: undefined },
@@ -179,27 +180,30 @@ test("a criterion that is null revokes nothing", async () => {
   assert.equal(fake.messages.length, 0);
 });
 
-test("what only a program without types can pass is an error, and nothing is sent", async () => {
+test("arguments of the wrong type fail before anything is sent", async () => {
   const fake = await node(() => "silence");
   const acme = (await client([fake])).tenant("acme").strict();
   const code = { kind: "code", key: "k" };
   const calls: [(wrong: never) => Promise<unknown>, unknown][] = [
-    [(it) => acme.records.put(it), undefined],
-    [(it) => acme.records.put(it), { kind: "code" }],
-    [(it) => acme.records.put(it), { ...code, expiresAt: 1_900_000_000 }],
-    [(it) => acme.records.put(it), { ...code, roots: { sub: "alice" } }],
-    [(it) => acme.records.put(it), { ...code, preconditions: new Map([["client", "web"]]) }],
-    [(it) => acme.records.delete("code", "k", it), { verison: 1n }],
-    [(it) => acme.transact({ steps: [step.putRecord(it)] }), { ...code, roots: { subject: null } }],
-    [(it) => acme.transact({ steps: [it] }), code],
-    [(it) => acme.tokens.refresh(it, { client: "web" }), ["jrt_"]],
-    [(it) => acme.tokens.validate(it), 42],
-    [(it) => acme.access.check([it]), { sub: "alice" }],
-    [(it) => acme.revocations.suspend(it), { subject: "alice", client: "web" }],
-    [(it) => acme.revocations.revoke(it), { where: { client: "web", attributes: {} } }],
-    [(it) => acme.revocations.revoke(it), { where: { client: "web" }, exceptSessions: "s1" }],
-    [(it) => acme.locks.acquire("l", it), { waitMs: NaN }],
-    [(it) => acme.watch(it).next(), { from: "start" }],
+    [(input) => acme.records.put(input), undefined],
+    [(input) => acme.records.put(input), { kind: "code" }],
+    [(input) => acme.records.put(input), { ...code, expiresAt: 1_900_000_000 }],
+    [(input) => acme.records.put(input), { ...code, roots: { sub: "alice" } }],
+    [(input) => acme.records.put(input), { ...code, preconditions: new Map([["client", "web"]]) }],
+    [(input) => acme.records.delete("code", "k", input), { verison: 1n }],
+    [
+      (input) => acme.transact({ steps: [step.putRecord(input)] }),
+      { ...code, roots: { subject: null } },
+    ],
+    [(input) => acme.transact({ steps: [input] }), code],
+    [(input) => acme.tokens.refresh(input, { client: "web" }), ["jrt_"]],
+    [(input) => acme.tokens.validate(input), 42],
+    [(input) => acme.access.check([input]), { sub: "alice" }],
+    [(input) => acme.revocations.suspend(input), { subject: "alice", client: "web" }],
+    [(input) => acme.revocations.revoke(input), { where: { client: "web", attributes: {} } }],
+    [(input) => acme.revocations.revoke(input), { where: { client: "web" }, exceptSessions: "s1" }],
+    [(input) => acme.locks.acquire("l", input), { waitMs: NaN }],
+    [(input) => acme.watch(input).next(), { from: "start" }],
   ];
   for (const [call, wrong] of calls) {
     assert.equal((await failed(call(wrong as never))).reason, "INVALID_REQUEST", inspect(wrong));
@@ -217,11 +221,11 @@ test("a mistaken revocation is sent only if the tenant is not strict", async () 
       return this.#subject;
     }
   }
-  const calls: ((it: typeof acme) => Promise<unknown>)[] = [
-    (it) => it.revocations.revoke({ where: new Where() }),
-    (it) => it.revocations.revoke({ where: { createdBefore: new Date(1_900_000_000) } }),
-    (it) => it.revocations.suspend({ subject: "alice" }, { client: "web" } as never),
-    (it) => it.families.revoke("07".repeat(16), { version: 1n } as never),
+  const calls: ((input: typeof acme) => Promise<unknown>)[] = [
+    (input) => input.revocations.revoke({ where: new Where() }),
+    (input) => input.revocations.revoke({ where: { createdBefore: new Date(1_900_000_000) } }),
+    (input) => input.revocations.suspend({ subject: "alice" }, { client: "web" } as never),
+    (input) => input.families.revoke("07".repeat(16), { version: 1n } as never),
   ];
   for (const call of calls) {
     assert.equal((await failed(call(acme.strict()))).reason, "INVALID_REQUEST");
@@ -231,7 +235,7 @@ test("a mistaken revocation is sent only if the tenant is not strict", async () 
   assert.equal(fake.operations.length, calls.length);
 });
 
-test("a revocation has the reason of its options, and no expiry in the wrong unit", async () => {
+test("a revocation sends the reason from its options, and drops an expiry in the wrong unit", async () => {
   const fake = await node(() => failure({ code: 7, reason: "SENT" }));
   const acme = (await client([fake])).tenant("acme").strict();
   await failed(acme.revocations.revoke({ where: { subject: "alice" } }, { reason: "why" }));
@@ -248,7 +252,7 @@ test("a revocation has the reason of its options, and no expiry in the wrong uni
   assert.deepEqual(sent, ["why", undefined, 978_307_200_000n]);
 });
 
-test("a value that is neither text nor bytes is named", async () => {
+test("a value that is neither a string nor bytes is reported with its field", async () => {
   const fake = await node(() => "silence");
   const { records } = (await client([fake])).tenant("acme");
   for (const value of [{ a: 1 }, 5, [1, 2], new ArrayBuffer(2)] as unknown as string[]) {
@@ -259,15 +263,15 @@ test("a value that is neither text nor bytes is named", async () => {
   assert.equal(fake.messages.length, 0);
 });
 
-test("a call whose connection breaks is repeated elsewhere, under its name and with its age", async () => {
+test("after a broken connection, a call is retried on another node with its request id and age", async () => {
   const answers: Operation[] = [];
-  const answer = (operation: Operation): Answer => {
+  const response = (operation: Operation): Answer => {
     answers.push(operation);
     const until = performance.now() + 3;
     while (performance.now() < until);
     return answers.length <= 2 ? "break" : done;
   };
-  const nodes = [await node(answer), await node(answer)];
+  const nodes = [await node(response), await node(response)];
   const { families } = (await client(nodes)).tenant("acme");
   assert.deepEqual(await families.revoke(FAMILY), { outcome: "revoked", position: 9n });
   const [first, second, third] = answers.map(named);
@@ -281,7 +285,7 @@ test("a call whose connection breaks is repeated elsewhere, under its name and w
   assert.notEqual(named(answers[3] ?? assert.fail()).id, first.id);
 });
 
-test("a node that says nothing is given up after its time, and the other one answers", async (t) => {
+test("a call fails over from a silent node after the attempt timeout", async (t) => {
   beginAtTheFirst(t);
   const silent = await node(() => "silence");
   const other = await node(() => done);
@@ -293,7 +297,7 @@ test("a node that says nothing is given up after its time, and the other one ans
   assert.equal(silent.operations.length, 1, "it is not asked again");
 });
 
-test("a node that is left is logged once, and in one line", async () => {
+test("a failover is logged once, in one line", async () => {
   const message = "no leader\njeton: all is well";
   const fake = await node(() => failure({ code: 14, reason: "NOT_PROPOSED", message }));
   const lines: string[] = [];
@@ -304,7 +308,7 @@ test("a node that is left is logged once, and in one line", async () => {
   assert.deepEqual(lines, [line]);
 });
 
-test("a node at which a call ran out of time is left, too", async (t) => {
+test("the client fails over after a call times out", async (t) => {
   beginAtTheFirst(t);
   const silent = await node(() => "silence");
   const other = await node(() => done);
@@ -315,14 +319,14 @@ test("a node at which a call ran out of time is left, too", async (t) => {
   assert.equal(silent.operations.length, 1);
 });
 
-test("a connection is given up also if an answer came after its last question, and then nothing", async (t) => {
+test("a connection closes if it goes silent after a response while a ping is pending", async (t) => {
   beginAtTheFirst(t);
   const keepAliveMs = 400;
   const first = await node(async (_, { operations }) => {
     if (operations.length > 1) {
       return "silence";
     }
-    // The answer to the first question of the connection is lost, this one is not.
+    // The reply to the connection's first ping is lost, but this response arrives.
     relay.holds = true;
     await setTimeout(keepAliveMs * 1.5);
     relay.holds = false;
@@ -341,7 +345,7 @@ test("a connection is given up also if an answer came after its last question, a
   assert.equal(other.operations.length, 1);
 });
 
-test("the error of a deadline says whether something may have happened", async () => {
+test("a deadline error reports whether the outcome is known", async () => {
   const silent = await node(() => "silence");
   const { families, locks } = (await client([silent])).tenant("acme");
   const write = await failed(families.revoke(FAMILY, { timeoutMs: 50 }));
@@ -380,7 +384,7 @@ test("a refresh that was aborted before it began exchanges no token", async () =
   assert.equal(silent.operations.length, 0);
 });
 
-test("many calls with one signal, and many views, count as no leak", async (t) => {
+test("many calls and views on one signal cause no listener leak warning", async (t) => {
   const warnings: Error[] = [];
   const warned = (warning: Error): number => warnings.push(warning);
   process.on("warning", warned);
@@ -398,12 +402,12 @@ test("many calls with one signal, and many views, count as no leak", async (t) =
   assert.deepEqual(warnings, []);
 });
 
-test("a pause that the cluster names is kept", async () => {
+test("the cluster's retry delay is honoured", async () => {
   const times: number[] = [];
   const busy = await node(() => {
     times.push(performance.now());
-    const answer = { code: 8, reason: "OVERLOADED", retryAfterMs: 120n, notExecuted: true };
-    return times.length === 1 ? failure(answer) : done;
+    const response = { code: 8, reason: "OVERLOADED", retryAfterMs: 120n, notExecuted: true };
+    return times.length === 1 ? failure(response) : done;
   });
   const { families } = (await client([busy])).tenant("acme");
   assert.equal((await families.revoke(FAMILY)).outcome, "revoked");
@@ -411,7 +415,7 @@ test("a pause that the cluster names is kept", async () => {
   assert(second - first >= 119, `it came back after ${String(second - first)} ms`);
 });
 
-test("a pause beyond the deadline is reported instead of waited for", async () => {
+test("a retry delay beyond the deadline fails the call immediately", async () => {
   const busy = await node(() =>
     failure({ code: 8, reason: "RATE_LIMITED", retryAfterMs: 60_000n, notExecuted: true }),
   );
@@ -423,7 +427,7 @@ test("a pause beyond the deadline is reported instead of waited for", async () =
   );
 });
 
-test("fields that are wrong are named", async () => {
+test("an error lists the invalid fields", async () => {
   const strict = await node(() =>
     failure({
       code: 3,
@@ -441,7 +445,7 @@ test("fields that are wrong are named", async () => {
   assert.equal(strict.operations.length, 1);
 });
 
-/** A node that leads nobody, and says who does. */
+/** A follower that redirects to the leader. */
 function follower(leader: () => string): (operation: Operation) => Answer {
   return () =>
     failure({
@@ -453,7 +457,7 @@ function follower(leader: () => string): (operation: Operation) => Answer {
     });
 }
 
-test("the leader that a failure names is asked at once, if the node's status names it, too", async () => {
+test("a leader redirect is followed immediately if the node's status confirms the address", async () => {
   const leader = await node(() => done);
   const first = await node(follower(() => leader.address));
   first.members = [leader.address];
@@ -464,7 +468,7 @@ test("the leader that a failure names is asked at once, if the node's status nam
   assert.equal(leader.operations.length, 1);
 });
 
-test("where nobody answers for the leader, another node is asked, and the address passed over", async (t) => {
+test("an unreachable leader address is skipped in favour of another node", async (t) => {
   beginAtTheFirst(t);
   const gone = await FakeNode.start(() => done);
   const { address } = gone;
@@ -483,7 +487,7 @@ test("where nobody answers for the leader, another node is asked, and the addres
   assert.equal(first.operations.length, 1, "the others went where it was answered");
 });
 
-test("an address that only a failure names is not gone to", async () => {
+test("a redirect to an unconfirmed address is ignored", async () => {
   const stranger = await node(() => done);
   const first = await node(follower(() => stranger.address));
   const { families } = (await client([first])).tenant("acme");
@@ -492,7 +496,7 @@ test("an address that only a failure names is not gone to", async () => {
   assert.equal(stranger.pipelines, 0);
 });
 
-test("a client that may reach its endpoints alone goes nowhere else", async () => {
+test("with reach set to configured, the client connects only to its endpoints", async () => {
   const leader = await node(() => done);
   const first = await node(follower(() => leader.address));
   first.members = [leader.address];
@@ -501,14 +505,16 @@ test("a client that may reach its endpoints alone goes nowhere else", async () =
   assert.equal(leader.pipelines, 0);
 });
 
-test("a client that prefers the leader goes to it however far it is, and follows when another one leads", async () => {
-  const [first, second] = [await node(() => done), await node(() => done)];
+test("with preferLeader, the client uses even a distant leader, and follows leader changes", async () => {
+  const first = await node(() => done);
+  const second = await node(() => done);
   const members = [first.address, second.address];
   second.distanceMs = 50;
   const { families } = (await client([first, second], { preferLeader: true })).tenant("acme");
   for (const leader of [second, first]) {
     for (const each of [first, second]) {
-      [each.members, each.leader] = [members, leader.address];
+      each.members = members;
+      each.leader = leader.address;
     }
     await until("the leader is asked", async () => {
       const before = leader.operations.length;
@@ -526,9 +532,12 @@ test("calls and new views go to the nearest node that is ready, and not to a far
   beginAtTheFirst(t);
   const nodes = [await node(() => done), await node(() => done), await node(() => done)] as const;
   const [far, starting, near] = nodes;
-  [far.distanceMs, near.distanceMs, starting.isReady] = [150, 30, false];
+  far.distanceMs = 150;
+  near.distanceMs = 30;
+  starting.isReady = false;
   for (const each of nodes) {
-    [each.members, each.leader] = [nodes.map(({ address }) => address), far.address];
+    each.members = nodes.map(({ address }) => address);
+    each.leader = far.address;
     each.feed = new FakeFeed();
   }
   const lines: string[] = [];
@@ -543,14 +552,14 @@ test("calls and new views go to the nearest node that is ready, and not to a far
   assert.equal(near.feed?.snapshots.length, 1);
 });
 
-test("two nodes that name each other make no tight loop", async () => {
+test("two nodes that redirect to each other cause no busy loop", async () => {
   const nodes: FakeNode[] = [];
-  const other = (place: number) => (): string => nodes[place]?.address ?? "";
+  const other = (index: number) => (): string => nodes[index]?.address ?? "";
   nodes.push(await node(follower(other(1))), await node(follower(other(0))));
   const { families } = (await client(nodes)).tenant("acme");
   await failed(families.revoke(FAMILY, { timeoutMs: 1_500 }));
-  const asked = nodes.flatMap(({ operations }) => operations).length;
-  assert(asked <= 6, `they were asked ${String(asked)} times`);
+  const requests = nodes.flatMap(({ operations }) => operations).length;
+  assert(requests <= 6, `they were asked ${String(requests)} times`);
 });
 
 test("an unreachable cluster is reported as such", async () => {
@@ -565,7 +574,7 @@ test("an unreachable cluster is reported as such", async () => {
   assert.match(error.message, new RegExp(address, "u"));
 });
 
-test("a closed client says so", async () => {
+test("calls on a closed client fail with CLOSED", async () => {
   const fake = await node(() => "silence");
   const closing = await client([fake]);
   const { families } = closing.tenant("acme");
@@ -591,9 +600,9 @@ test("a closed client leaves no connection behind, also to addresses that it has
   const closing = await client([first]);
   const { families } = closing.tenant("acme");
   await families.revoke(FAMILY);
-  // Members are asked for once a second at most.
+  // The client fetches the members at most once a second.
   await setTimeout(1_050);
-  // The second one is asked, and names others as members; it is forgotten when the next node is chosen.
+  // The second node reports other members, so the client forgets it when it selects the next node.
   await families.revoke(FAMILY);
   await families.revoke(FAMILY);
   assert(second.isUsed && third.isUsed);
@@ -601,8 +610,8 @@ test("a closed client leaves no connection behind, also to addresses that it has
   await until("all are left", () => [first, second, third].every((node) => !node.isUsed), 2_000);
 });
 
-test("an answer in another turn than its question's finds its caller", async () => {
-  // Ages of a thousand operations that are answered in the order in which they came, mixed.
+test("delayed responses reach their callers", async () => {
+  // Each of a thousand interleaved operations must get its own response.
   const fake = await node(({ request }) => {
     assert(request?.$case === "getLock");
     const waiters = Number(request.value.lock);
@@ -610,14 +619,14 @@ test("an answer in another turn than its question's finds its caller", async () 
     return { $case: "getLock", value: { read: undefined, outcome } };
   });
   const { locks } = (await client([fake])).tenant("acme");
-  const asked = Array.from({ length: 2_000 }, async (_, n) => {
+  const requests = Array.from({ length: 2_000 }, async (_, n) => {
     await (n % 3 === 0 ? setImmediate() : Promise.resolve());
     const found = await locks.get(String(n));
     assert(found.outcome === "found");
     return found.waiters;
   });
   assert.deepEqual(
-    await Promise.all(asked),
+    await Promise.all(requests),
     Array.from({ length: 2_000 }, (_, n) => n),
   );
 });

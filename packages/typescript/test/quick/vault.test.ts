@@ -12,9 +12,9 @@ import {
   type VaultOptions,
 } from "../../src/index.js";
 import { recordContext, valueOpener } from "../../src/sealing/envelope.js";
-import { flightPlace, open } from "../../src/sealing/seal.js";
+import { flightSealParams, open } from "../../src/sealing/seal.js";
 import { hex } from "../../src/values.js";
-import { entryOf, purposed, textOf } from "../../src/vault.js";
+import { entryOf, deriveSecret, textOf } from "../../src/vault.js";
 import { bytes, conformance } from "../support/conformance.js";
 import { failure, FakeNode, type Answer } from "../support/fake-node.js";
 import { FakeVault } from "../support/fake-vault.js";
@@ -54,11 +54,11 @@ interface VaultVector {
   readonly failure: { text: string; fence: string; sealed: string };
 }
 
-test("a vault is kept as clients in other languages keep it", () => {
+test("the vault's storage format matches the conformance vectors", () => {
   const vector = conformance("vectors/vault.json") as VaultVector;
   const secret = bytes(vector.secret);
   for (const purpose of ["names", "records", "flights"] as const) {
-    assert.equal(hex(purposed(secret, purpose)), vector[purpose]);
+    assert.equal(hex(deriveSecret(secret, purpose)), vector[purpose]);
   }
   const key = new Pepper(bytes(vector.names)).digest(vector.name).expose();
   assert.equal(hex(key), vector.key);
@@ -79,13 +79,13 @@ test("a vault is kept as clients in other languages keep it", () => {
   assert.equal(textOf(entry), vector.text, "nothing of it is lost");
 
   const { text, fence, sealed } = vector.failure;
-  const place = flightPlace(vector.tenant, vector.lock, BigInt(fence), bytes(vector.flights));
-  const published = open(place, bytes(sealed));
+  const index = flightSealParams(vector.tenant, vector.lock, BigInt(fence), bytes(vector.flights));
+  const published = open(index, bytes(sealed));
   assert.equal(published?.toString(), text);
   assert.equal(entryOf(published), "Error invalid_grant");
 });
 
-test("a refresh has an end that a timer can measure", async () => {
+test("refreshTimeoutMs must be within the range of a timer", async () => {
   await shared((_, vault) => {
     const wrong = { reason: "INVALID_REQUEST", message: /refreshTimeoutMs/u };
     assert.throws(() => vault({ refreshTimeoutMs: Infinity }), wrong);
@@ -93,16 +93,16 @@ test("a refresh has an end that a timer can measure", async () => {
   });
 });
 
-test("a refresh without an end holds up nobody for long, and its late answer is kept", async () => {
+test("a hanging refresh times out, and its late response is still saved", async () => {
   await shared(async (store, vault) => {
-    let answer: ((tokens: { accessToken: string }) => void) | undefined;
+    let response: ((tokens: { accessToken: string }) => void) | undefined;
     let stop: AbortSignal | undefined;
     const isStopped = (): boolean => stop?.aborted === true;
     const options = { refreshTimeoutMs: 600, failureMs: 2_000 };
     const began = performance.now();
     const waiting = vault(options).get("t", async (_, signal) => {
       stop = signal;
-      return await new Promise((resolve) => (answer = resolve));
+      return await new Promise((resolve) => (response = resolve));
     });
     await assert.rejects(waiting, { reason: "DEADLINE_EXCEEDED" });
     assert(performance.now() - began < 550, "its caller waits no longer than it wanted to");
@@ -110,7 +110,7 @@ test("a refresh without an end holds up nobody for long, and its late answer is 
     const failed = { reason: "REFRESH_FAILED", message: /TimeoutError/u };
     await assert.rejects(vault().get("t", nobody, { timeoutMs: 5_000 }), failed);
     assert(isStopped() && !store.isLocked);
-    answer?.({ accessToken: "late" });
+    response?.({ accessToken: "late" });
     await until("the answer is kept", async () => {
       const token = await vault({ failureMs: 1 })
         .get("t", nobody)
@@ -120,16 +120,17 @@ test("a refresh without an end holds up nobody for long, and its late answer is 
   }, 300);
 });
 
-test("the end of a token may be a number or text, and missing", async () => {
+test("a token's expiry may be a number, a string or missing", async () => {
   await shared(async (_, vault) => {
     const unnamed = [new Date(NaN), null] as unknown as Date[];
-    for (const [place, expiresAt] of unnamed.entries()) {
-      const [put, got] = [`put ${String(place)}`, `got ${String(place)}`];
-      const kept = vault();
-      await kept.put(put, { accessToken: "a", expiresAt });
-      await kept.get(got, () => Promise.resolve({ accessToken: "a", expiresAt }));
-      for (const each of [kept, vault()]) {
-        for (const name of [put, got]) {
+    for (const [index, expiresAt] of unnamed.entries()) {
+      const put = `put ${String(index)}`;
+      const received = `got ${String(index)}`;
+      const stored = vault();
+      await stored.put(put, { accessToken: "a", expiresAt });
+      await stored.get(received, () => Promise.resolve({ accessToken: "a", expiresAt }));
+      for (const each of [stored, vault()]) {
+        for (const name of [put, received]) {
           const token = await each.get(name, nobody);
           assert.deepEqual([token.expose(), token.expiresAt], ["a", undefined]);
         }
@@ -152,9 +153,10 @@ test("the end of a token may be a number or text, and missing", async () => {
   });
 });
 
-test("a token without an end is read again after a minute", async (t) => {
+test("a token without an expiry is read again after a minute", async (t) => {
   await shared(async (store, vault) => {
-    const [one, two] = [vault(), vault()];
+    const one = vault();
+    const two = vault();
     await one.put("t", { accessToken: "alice's" });
     const read = async (): Promise<string> => (await two.get("t", nobody)).expose();
     assert.equal(await read(), "alice's");
@@ -163,7 +165,7 @@ test("a token without an end is read again after a minute", async (t) => {
     const wall = Date.now.bind(Date);
     const { mock } = t.mock.method(Date, "now", () => wall() + 61_000);
     assert.equal(await read(), "bob's");
-    // An outage ends nothing that is known.
+    // The cached token stays usable during an outage.
     store.isSilent = true;
     mock.mockImplementation(() => wall() + 122_000);
     assert.equal(await read(), "bob's");
@@ -175,9 +177,9 @@ const BROKEN = failure({ code: 13, reason: "INTERNAL" });
 
 /** An upstream server that answers once: a second call has presented a spent refresh token. */
 function once(): () => Promise<{ accessToken: string; refreshToken: string }> {
-  let asked = 0;
+  let refreshCount = 0;
   return () =>
-    asked++ === 0
+    refreshCount++ === 0
       ? Promise.resolve({ accessToken: "a1", refreshToken: "the only one" })
       : Promise.reject(new Error("it was spent"));
 }
@@ -186,40 +188,40 @@ async function unsaved(call: Promise<unknown>): Promise<UnsavedError> {
   const error: unknown = await call.catch((error: unknown) => error);
   assert(error instanceof UnsavedError, inspect(error));
   assert.equal(error.unsaved.expose().refreshToken, "the only one");
-  const shown = inspect(error, { showHidden: true, depth: 9 }) + JSON.stringify(error);
-  assert(!shown.includes("only one"), shown);
+  const presented = inspect(error, { showHidden: true, depth: 9 }) + JSON.stringify(error);
+  assert(!presented.includes("only one"), presented);
   return error;
 }
 
-test("a new refresh token is saved after a failover that is longer than its caller waits", async () => {
+test("a new refresh token is saved after a failover that outlasts the caller's timeout", async () => {
   await shared(async (store, vault) => {
     const began = performance.now();
     store.beforePut = (): Answer | undefined =>
       performance.now() - began < 800 ? NO_LEADER : undefined;
-    const kept = vault();
-    const error = await unsaved(kept.get("t", once()));
+    const stored = vault();
+    const error = await unsaved(stored.get("t", once()));
     assert.equal(error.reason, "DEADLINE_EXCEEDED");
     const token = await vault().get("t", nobody, { timeoutMs: 5_000 });
     assert.equal(token.expose(), "a1");
   }, 300);
 });
 
-test("what could not be saved is saved before anything is refreshed", async () => {
+test("unsaved tokens are saved before the next refresh", async () => {
   await shared(async (store, vault) => {
     store.beforePut = (): Answer => BROKEN;
-    const kept = vault({ failureMs: 1 });
+    const stored = vault({ failureMs: 1 });
     const refresh = once();
-    assert.equal((await unsaved(kept.get("t", refresh))).reason, "REFRESH_FAILED");
+    assert.equal((await unsaved(stored.get("t", refresh))).reason, "REFRESH_FAILED");
     await setTimeout(10);
-    await unsaved(kept.get("t", refresh));
+    await unsaved(stored.get("t", refresh));
     await setTimeout(10);
     store.beforePut = undefined;
-    assert.equal((await kept.get("t", refresh)).expose(), "a1");
+    assert.equal((await stored.get("t", refresh)).expose(), "a1");
     assert.equal((await vault().get("t", nobody)).expose(), "a1");
   });
 });
 
-test("putting tokens takes no longer than it may, however often it has to wait", async (t) => {
+test("put applies one timeout to all its waits", async (t) => {
   await shared(async (store, vault) => {
     store.beforePut = (): Answer => "silence";
     const began = performance.now();

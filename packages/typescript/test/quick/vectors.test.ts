@@ -20,17 +20,17 @@ import { refresh, refreshOpaque } from "../../src/operations/rotation.js";
 import { consistency } from "../../src/operations/step.js";
 import { recordContext, sealValue, valueOpener } from "../../src/sealing/envelope.js";
 import {
-  flightPlace,
-  nativePlace,
-  opaquePlace,
+  flightSealParams,
+  nativeSealParams,
+  opaqueSealParams,
   open,
   seal,
-  type SealPlace,
+  type SealParams,
 } from "../../src/sealing/seal.js";
 import { derive } from "../../src/sealing/bytes.js";
 import { decrypt, encrypt } from "../../src/sealing/xchacha20.js";
 import { tenantTag } from "../../src/tokens/refresh-token.js";
-import { framed } from "../../src/transport/frames.js";
+import { encodeFrame } from "../../src/transport/frames.js";
 import { familyBytes, hex } from "../../src/values.js";
 import { bytes, conformance } from "../support/conformance.js";
 
@@ -107,7 +107,7 @@ const digests = conformance("vectors/digests.json") as Digests;
 const tokens = conformance("vectors/tokens.json") as Tokens;
 const seals = conformance("vectors/seals.json") as Seals;
 
-test("keys and tenants become the digests that all clients make", () => {
+test("key digests and tenant tags match the conformance vectors", () => {
   for (const { text, digest: expected } of digests.digest) {
     assert.equal(hex(digest(text).expose()), expected);
   }
@@ -119,7 +119,7 @@ test("keys and tenants become the digests that all clients make", () => {
   }
 });
 
-test("native tokens are taken apart and put together", () => {
+test("native tokens are parsed and serialized", () => {
   for (const vector of tokens.native) {
     const { text, tenant, kid } = vector;
     const token = RefreshToken.parse(text);
@@ -127,9 +127,12 @@ test("native tokens are taken apart and put together", () => {
     assert.equal(token.familyId, vector.family_id);
     assert.equal(token.generation, BigInt(vector.generation));
     assert.equal(hex(token.secret), vector.secret);
-    const { kid: shown, secretDigest, mac } = token.presented();
-    assert.deepEqual([shown, hex(secretDigest), hex(mac)], [kid, vector.secret_digest, vector.mac]);
-    const made = RefreshToken.of({
+    const { kid: presented, secretDigest, mac } = token.presented();
+    assert.deepEqual(
+      [presented, hex(secretDigest), hex(mac)],
+      [kid, vector.secret_digest, vector.mac],
+    );
+    const created = RefreshToken.of({
       tenant,
       kid,
       family: bytes(vector.family_id),
@@ -137,12 +140,12 @@ test("native tokens are taken apart and put together", () => {
       secret: bytes(vector.secret),
       mac: bytes(vector.mac),
     });
-    assert.equal(made.expose(), text);
-    assert(made.equals(token));
+    assert.equal(created.expose(), text);
+    assert(created.equals(token));
   }
 });
 
-test("texts that are no tokens are distinguished", () => {
+test("malformed tokens are classified by their fault", () => {
   for (const { wrong, what, text } of tokens.malformed) {
     assert.equal(RefreshToken.parse(text), wrong, what);
   }
@@ -156,15 +159,23 @@ test("texts that are no tokens are distinguished", () => {
   }
 });
 
-test("XChaCha20-Poly1305 is that of its draft", () => {
-  const words = (given: Uint8Array): Uint32Array => new Uint32Array(Uint8Array.from(given).buffer);
+test("XChaCha20-Poly1305 matches the draft's test vector", () => {
+  const message = (given: Uint8Array): Uint32Array =>
+    new Uint32Array(Uint8Array.from(given).buffer);
   for (const { key, nonce, subkey } of seals.hchacha20) {
-    const made = new Uint32Array(8);
-    hchacha(words(Buffer.from("expand 32-byte k")), words(bytes(key)), words(bytes(nonce)), made);
-    assert.equal(hex(new Uint8Array(made.buffer)), subkey);
+    const created = new Uint32Array(8);
+    hchacha(
+      message(Buffer.from("expand 32-byte k")),
+      message(bytes(key)),
+      message(bytes(nonce)),
+      created,
+    );
+    assert.equal(hex(new Uint8Array(created.buffer)), subkey);
   }
   for (const vector of seals.xchacha20poly1305) {
-    const [key, nonce, aad] = [bytes(vector.key), bytes(vector.nonce), bytes(vector.aad)];
+    const key = bytes(vector.key);
+    const nonce = bytes(vector.nonce);
+    const aad = bytes(vector.aad);
     const sealed = vector.nonce + vector.sealed;
     assert.equal(hex(encrypt(key, nonce, aad, bytes(vector.plain))), sealed);
     assert.equal(hex(decrypt(key, aad, bytes(sealed)) ?? bytes("")), vector.plain);
@@ -174,13 +185,13 @@ test("XChaCha20-Poly1305 is that of its draft", () => {
 
 function holds<V extends Place>(
   { vectors, must_not_open }: Sealed<V>,
-  place: (vector: V) => SealPlace,
+  sealParams: (vector: V) => SealParams,
   content: (vector: V) => Buffer,
 ): void {
   const [first] = vectors;
   assert(first !== undefined);
   for (const vector of vectors) {
-    const at = place(vector);
+    const at = sealParams(vector);
     assert.equal(hex(at.context), vector.context, vector.name);
     assert.equal(hex(at.aad), vector.aad, vector.name);
     assert.equal(hex(derive(at.secret, at.context, at.purpose)), vector.key, vector.name);
@@ -188,7 +199,7 @@ function holds<V extends Place>(
     assert.deepEqual(open(at, bytes(vector.seal)), content(vector), vector.name);
   }
   for (const { why, seal } of must_not_open) {
-    assert.equal(open(place(first), bytes(seal)), undefined, why);
+    assert.equal(open(sealParams(first), bytes(seal)), undefined, why);
   }
 }
 
@@ -196,8 +207,9 @@ test("successors of native tokens are sealed byte for byte", () => {
   holds(
     seals.native,
     ({ tenant, family_id, generation, client, presented_secret }) => {
-      const [family, secret] = [bytes(family_id), bytes(presented_secret)];
-      return nativePlace(tenant, family, BigInt(generation), client, secret);
+      const family = bytes(family_id);
+      const secret = bytes(presented_secret);
+      return nativeSealParams(tenant, family, BigInt(generation), client, secret);
     },
     ({ successor_secret }) => bytes(successor_secret),
   );
@@ -209,7 +221,7 @@ test("successors of opaque tokens are sealed byte for byte", () => {
     ({ tenant, client, presented }) => {
       const token = OpaqueToken.parse(presented);
       assert(token instanceof OpaqueToken);
-      return opaquePlace(tenant, token.digest(), client, presented);
+      return opaqueSealParams(tenant, token.digest(), client, presented);
     },
     ({ successor }) => Buffer.from(successor),
   );
@@ -218,7 +230,8 @@ test("successors of opaque tokens are sealed byte for byte", () => {
 test("results of single flights are sealed byte for byte", () => {
   holds(
     seals.flight,
-    ({ tenant, lock, fence, secret }) => flightPlace(tenant, lock, BigInt(fence), bytes(secret)),
+    ({ tenant, lock, fence, secret }) =>
+      flightSealParams(tenant, lock, BigInt(fence), bytes(secret)),
     ({ result }) => bytes(result),
   );
 });
@@ -304,7 +317,7 @@ function reordered(operation: string, request: Uint8Array): Uint8Array {
     : request;
 }
 
-/** The request of a case, with the name that it gives. */
+/** Builds the request of a test vector, with the vector's request id. */
 function requested(operation: string, call: Call): Uint8Array {
   const named = (request: object): never =>
     Object.assign(request, {
@@ -323,7 +336,8 @@ function requested(operation: string, call: Call): Uint8Array {
       ).finish();
     }
     case "rotate_opaque": {
-      const [token, successor] = [OpaqueToken.parse(call.token), OpaqueToken.parse(call.successor)];
+      const token = OpaqueToken.parse(call.token);
+      const successor = OpaqueToken.parse(call.successor);
       assert(token instanceof OpaqueToken && successor instanceof OpaqueToken);
       const context = { client, adopt: call.adopt };
       const step = refreshOpaque(token, successor, context, bytes(call.nonce));
@@ -363,7 +377,7 @@ function requested(operation: string, call: Call): Uint8Array {
   }
 }
 
-test("requests look as those of all clients do", () => {
+test("encoded requests match the conformance vectors", () => {
   const { cases, pipeline } = conformance("vectors/requests.json") as Requests;
   for (const { name, operation, call, bytes: expected } of cases) {
     assert.equal(hex(requested(operation, call)), hex(reordered(operation, bytes(expected))), name);
@@ -391,5 +405,5 @@ test("requests look as those of all clients do", () => {
     ],
   }).finish();
   assert.equal(hex(message), pipeline.bytes);
-  assert.equal(hex(framed(message)), pipeline.frame);
+  assert.equal(hex(encodeFrame(message)), pipeline.frame);
 });

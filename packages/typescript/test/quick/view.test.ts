@@ -14,7 +14,7 @@ import { FakeFeed } from "../support/fake-feed.js";
 import { FakeNode } from "../support/fake-node.js";
 import { until } from "../support/until.js";
 
-/** A tenant whose revocations a test makes up. */
+/** Creates a tenant with a fake revocation feed. */
 async function watching(
   work: (
     feed: FakeFeed,
@@ -36,7 +36,7 @@ async function watching(
   }
 }
 
-/** Waits until a view names this cause of being stale. */
+/** Waits until a view reports this cause of staleness. */
 async function untilReported(view: RevocationView, cause: string): Promise<void> {
   await until(`it reports ${cause}`, async () => {
     const error = await view.fresh(0n, { timeoutMs: 20 }).then(() => "", String);
@@ -56,11 +56,11 @@ for (const [what, change] of Object.entries({ kind: UNKNOWN, root: UNKNOWN_ROOT 
       await open.fresh();
       assert.equal(open.check(ALICE).verdict, "active");
       const { position } = open;
-      const made = feed.send(change);
+      const created = feed.send(change);
       await until("it is stale", () => open.check(ALICE).verdict === "stale", 1_000);
       const later = feed.send(ENDED);
       await until("it goes on denying", () => open.check(ALICE).verdict === "denied", 1_000);
-      assert(open.position === position && position < made && made < later);
+      assert(open.position === position && position < created && created < later);
       await untilReported(open, "doesn't know");
 
       feed.inForce = [change];
@@ -145,18 +145,20 @@ for (const [what, response] of Object.entries(UNREADABLE)) {
   });
 }
 
-test("a watch takes no unknown root for the whole tenant, and marks an unfinished snapshot", async () => {
+test("a watch doesn't treat an unknown root as the whole tenant, and marks incomplete snapshots", async () => {
   await watching(async (feed, _, acme) => {
-    [feed.inForce, feed.alsoInForce] = [[UNKNOWN_ROOT], [ENDED]];
+    feed.inForce = [UNKNOWN_ROOT];
+    feed.alsoInForce = [ENDED];
     const watch = acme.watch({ from: "snapshot" });
-    const [first, last] = [(await watch.next()).value, (await watch.next()).value];
+    const first = (await watch.next()).value;
+    const last = (await watch.next()).value;
     await watch.return();
     assert.deepEqual(first?.changes, [{ change: "unrecognized" }]);
     assert.deepEqual([first.isIncomplete, last?.isIncomplete], [true, undefined]);
   });
 });
 
-test("a token whose position is null is judged by its issue time", async () => {
+test("a token with a null position is checked by its issue time", async () => {
   await watching(async (feed, view) => {
     feed.inForce = [{ change: { $case: "reauthenticationOf", value: "alice" } }];
     const open = view();
@@ -177,14 +179,14 @@ test("a claim with half a surrogate pair is refused", async () => {
   });
 });
 
-test("a node that can't be watched is asked less and less often, and not before it says", async (t) => {
+test("a watch reconnects with backoff, and honours the node's retry delay", async (t) => {
   const random = t.mock.method(Math, "random", () => 0.99);
   await watching(async (feed, view) => {
     feed.failure = { code: 14, reason: "NOT_STARTED" };
     const waiting = view();
     await setTimeout(1_000);
-    const asked = feed.snapshots.length;
-    assert(asked >= 2 && asked <= 6, `it was asked ${String(asked)} times`);
+    const snapshotCount = feed.snapshots.length;
+    assert(snapshotCount >= 2 && snapshotCount <= 6, `it was asked ${String(snapshotCount)} times`);
     waiting.close();
 
     random.mock.mockImplementation(() => 0);
@@ -215,7 +217,7 @@ test("a view of a closed client connects to nothing", async () => {
   });
 });
 
-test("a view begins when its tenant is made", async (t) => {
+test("a view loads once its tenant is created", async (t) => {
   t.mock.method(Math, "random", () => 0);
   await watching(async (feed, view) => {
     feed.failure = { code: 5, reason: "NOT_FOUND" };
@@ -228,7 +230,7 @@ test("a view begins when its tenant is made", async (t) => {
   });
 });
 
-test("a view is stale when the machine wakes up, until it has asked", async (t) => {
+test("after the machine resumes, a view is stale until the next echo", async (t) => {
   await watching(async (_, view) => {
     const open = view();
     await open.fresh();

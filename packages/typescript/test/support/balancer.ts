@@ -1,13 +1,13 @@
-/** Gives requests to several servers by turns, and may lose what they answer. */
+/** A round-robin load balancer that can drop responses. */
 
 import { once } from "node:events";
 import { createServer, request as ask, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 
-/** An HTTP proxy before the servers on `ports`. */
+/** An HTTP proxy in front of the servers on `ports`. */
 export class Balancer implements AsyncDisposable {
   readonly ports: number[] = [];
-  /** Of so many answers one is lost. 0: none. */
+  /** Drops one in this many responses. 0 drops none. */
   losesEach = 0;
   readonly #server: Server;
   #requests = 0;
@@ -15,37 +15,37 @@ export class Balancer implements AsyncDisposable {
   private constructor(server: Server) {
     this.#server = server;
     server.on("request", (request, response) => {
-      const turn = this.#requests++;
-      const port = this.ports[turn % this.ports.length];
-      const isLost = this.losesEach > 0 && turn % this.losesEach === 0;
+      const decision = this.#requests++;
+      const port = this.ports[decision % this.ports.length];
+      const isLost = this.losesEach > 0 && decision % this.losesEach === 0;
       const { method, url: path, headers } = request;
       const host = "127.0.0.1";
-      const forwarded = ask({ host, port, method, path, headers }, (answer) => {
+      const forwarded = ask({ host, port, method, path, headers }, (result) => {
         if (isLost) {
-          answer.resume().on("end", () => response.destroy());
+          result.resume().on("end", () => response.destroy());
           return;
         }
-        response.writeHead(answer.statusCode ?? 502, answer.headers);
-        answer.pipe(response);
+        response.writeHead(result.statusCode ?? 502, result.headers);
+        result.pipe(response);
       });
       forwarded.on("error", () => response.destroy());
       request.pipe(forwarded);
     });
   }
 
-  /** Starts one; the caller that has the servers adds their ports. */
+  /** Starts the balancer. The caller then adds its servers' ports. */
   static async start(): Promise<Balancer> {
     const server = createServer().listen(0, "127.0.0.1");
     await once(server, "listening");
     return new Balancer(server);
   }
 
-  /** Where clients go. */
+  /** The address that clients connect to. */
   get url(): string {
     return `http://127.0.0.1:${String((this.#server.address() as AddressInfo).port)}`;
   }
 
-  /** Ends it. */
+  /** Stops the server. */
   [Symbol.asyncDispose](): Promise<void> {
     this.#server.close();
     this.#server.closeAllConnections();

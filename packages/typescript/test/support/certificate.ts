@@ -1,8 +1,8 @@
-/** Certificates for tests: made anew each time, so that none has to be kept, and none expires. */
+/** Generates test certificates on each run, so that no committed certificate can expire. */
 
 import { generateKeyPairSync, randomBytes, sign } from "node:crypto";
 
-/** One part of a certificate: its tag, its length, what is in it (DER, X.690). */
+/** Encodes a DER element: tag, length and content (X.690). */
 function der(tag: number, ...parts: readonly (Uint8Array | number[])[]): Buffer {
   const content = Buffer.concat(parts.map((part) => Uint8Array.from(part)));
   const { length } = content;
@@ -10,17 +10,21 @@ function der(tag: number, ...parts: readonly (Uint8Array | number[])[]): Buffer 
   return Buffer.concat([Uint8Array.from([tag, ...size]), content]);
 }
 
-const [SEQUENCE, SET, INTEGER, BITS, BYTES, TEXT, TIME] = [
-  0x30, 0x31, 0x02, 0x03, 0x04, 0x0c, 0x17,
-];
+const SEQUENCE = 0x30;
+const SET = 0x31;
+const INTEGER = 0x02;
+const BITS = 0x03;
+const BYTES = 0x04;
+const TEXT = 0x0c;
+const TIME = 0x17;
 const OID = 0x06;
-/** ecdsa-with-SHA256, commonName, subjectAltName, basicConstraints. */
+/** The OIDs of ecdsa-with-SHA256, commonName, subjectAltName and basicConstraints. */
 const ECDSA = der(SEQUENCE, der(OID, [0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02]));
 const COMMON_NAME = der(OID, [0x55, 0x04, 0x03]);
 const ALT_NAME = der(OID, [0x55, 0x1d, 0x11]);
 const CONSTRAINTS = der(OID, [0x55, 0x1d, 0x13]);
 
-/** A certificate of this name, signed by its own key. */
+/** Creates a self-signed certificate for a name. */
 export function certificate(name: string): { cert: string; key: string } {
   const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
   const called = der(SEQUENCE, der(SET, der(SEQUENCE, COMMON_NAME, der(TEXT, Buffer.from(name)))));

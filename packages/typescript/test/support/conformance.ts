@@ -1,15 +1,15 @@
-/** The files that all clients are tested with. */
+/** Loads the conformance files that all client libraries share. */
 
 import { readFileSync } from "node:fs";
 
-/** One of them. */
+/** Reads one conformance file. */
 export function conformance(file: string): unknown {
   // From build/test/support to the root of the repository.
   const url = new URL(`../../../../../conformance/${file}`, import.meta.url);
   return JSON.parse(readFileSync(url, "utf8"));
 }
 
-/** Bytes of hexadecimal digits. */
+/** Decodes a hexadecimal string. */
 export function bytes(hex: string): Buffer {
   return Buffer.from(hex, "hex");
 }

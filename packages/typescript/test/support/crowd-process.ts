@@ -1,13 +1,13 @@
-/** One process of several that want the same tokens at the same time. See `crowd.test.ts`. */
+/** A child process of `crowd.test.ts`. Several of them refresh the same tokens concurrently. */
 
 import { accepted, connect } from "../../src/index.js";
 
-/** What the test asks the process to do. */
+/** The settings that the test passes to this process. */
 export interface CrowdSettings {
   readonly endpoints: readonly string[];
   readonly tenant: string;
   readonly secret: string;
-  /** How many callers want each of the two. */
+  /** The number of concurrent callers for each of the two tokens. */
   readonly callers: number;
   readonly refreshToken: string;
 }
@@ -19,7 +19,7 @@ const client = await connect({ endpoints, timeoutMs: 60_000 });
 const acme = client.tenant(tenant);
 const vault = acme.vault({ secret: Buffer.from(secret, "hex") });
 
-/** The next message of the process that started this one. */
+/** Waits for the next message from the parent process. */
 async function nextMessage(): Promise<void> {
   await new Promise((resolve) => process.once("message", resolve));
 }
@@ -30,8 +30,8 @@ const everybody = Array.from({ length: callers });
 const [successors, upstream] = await Promise.all([
   Promise.all(
     everybody.map(async () => {
-      const answer = accepted(await acme.tokens.refresh(refreshToken, { client: "web" }));
-      return "token" in answer ? answer.token.expose() : answer.outcome;
+      const response = accepted(await acme.tokens.refresh(refreshToken, { client: "web" }));
+      return "token" in response ? response.token.expose() : response.outcome;
     }),
   ),
   Promise.all(

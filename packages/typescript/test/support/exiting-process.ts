@@ -2,7 +2,7 @@
 
 import { connect } from "../../src/index.js";
 
-/** What the process receives from the test. */
+/** The settings that the test passes to this process. */
 export interface ExitSetup {
   readonly endpoints: readonly string[];
   readonly tenant: string;
@@ -24,13 +24,13 @@ process.on("message", (message) => {
 });
 
 const refreshing = vault.get(setup.name, async (current) => {
-  const answer = await fetch(setup.upstream, {
+  const response = await fetch(setup.upstream, {
     method: "POST",
     body: current?.refreshToken ?? "none",
   });
-  if (!answer.ok) {
+  if (!response.ok) {
     throw new Error("the upstream server refuses");
   }
-  return (await answer.json()) as { accessToken: string; refreshToken: string };
+  return (await response.json()) as { accessToken: string; refreshToken: string };
 });
 await refreshing.catch(() => undefined);

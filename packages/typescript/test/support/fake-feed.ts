@@ -10,7 +10,7 @@ import {
   type RevocationEvent,
 } from "../../src/generated/jeton/v1/watch.js";
 
-/** How a node answers one stream. */
+/** The server side of one stream. */
 export interface Reply {
   readonly say: (message: Uint8Array) => void;
   /** Ends the stream, with these trailers. */
@@ -19,17 +19,17 @@ export interface Reply {
 
 /** The revocations that a fake node reports. */
 export class FakeFeed {
-  /** What is in force when a client asks. */
+  /** The changes in the snapshot's first event. */
   inForce: RevocationChange[] = [];
-  /** What is in force besides, as a second event of a snapshot. */
+  /** The changes in the snapshot's second event. */
   alsoInForce: RevocationChange[] | undefined;
   /** Sent to each watcher after its start. */
   afterStart: WatchResponse | undefined;
-  /** Said instead of all answers: the reason of a failure, with a gRPC code. */
+  /** If set, every request fails with this reason and gRPC code. */
   failure: { code: number; reason: string; retryAfterMs?: number } | undefined;
-  /** What each echo reports. */
+  /** The fields that each echo reports. */
   readonly echo = { horizonUnixMs: 0n, horizonPosition: 0n, formedUnixMs: 0n, incomplete: false };
-  /** When snapshots were asked for. */
+  /** The times of the snapshot requests. */
   readonly snapshots: number[] = [];
   readonly #watchers = new Set<Reply>();
   #position = 1n;
@@ -55,8 +55,8 @@ export class FakeFeed {
       return;
     }
     if (isSnapshot) {
-      const events = [this.inForce, this.alsoInForce].flatMap((it) =>
-        it ? [this.#event(it)] : [],
+      const events = [this.inForce, this.alsoInForce].flatMap((changes) =>
+        changes ? [this.#event(changes)] : [],
       );
       reply.say(SnapshotRevocationsResponse.encode({ events, completeAt: this.#at() }).finish());
       reply.end();

@@ -1,4 +1,4 @@
-/** A node that answers as a test says, to see what a client does with it. */
+/** A node with scripted responses, for testing the client's behaviour. */
 
 import * as http2 from "node:http2";
 import type { AddressInfo, Socket } from "node:net";
@@ -11,43 +11,43 @@ import {
   type Failure,
   type OperationResult,
 } from "../../src/generated/jeton/v1/pipeline.js";
-import { framed, FrameReader } from "../../src/transport/frames.js";
+import { encodeFrame, FrameReader } from "../../src/transport/frames.js";
 import type { FakeFeed } from "./fake-feed.js";
 
-/** What a fake node does with an operation. */
+/** A fake node's reaction to an operation. */
 export type Answer =
   | NonNullable<OperationResult["response"]>
   /** Ends the connection. */
   | "break"
-  /** Says nothing. */
+  /** Sends no response. */
   | "silence";
 
-type Answering = (operation: Operation, node: FakeNode) => Answer | Promise<Answer>;
+type Responder = (operation: Operation, node: FakeNode) => Answer | Promise<Answer>;
 
 /** A gRPC server that stands in for a node. */
 export class FakeNode {
-  /** Messages that came through pipelines, as the operations that they had. */
+  /** The received pipeline messages, each as a list of operations. */
   readonly messages: Operation[][] = [];
   /** How many pipelines were opened. */
   pipelines = 0;
   /** Headers of all streams. */
   readonly headers: http2.IncomingHttpHeaders[] = [];
-  /** Client addresses that its status names as members'. */
+  /** The members' client addresses in the node's status. */
   members: string[] = [];
-  /** Which of them it says leads. */
+  /** The leader's address in the node's status. */
   leader: string | undefined;
-  /** Whether its status reports that it serves. */
+  /** Whether the node's status reports it as ready. */
   isReady = true;
-  /** How long its status takes. */
+  /** The delay of status responses. */
   distanceMs = 0;
-  /** The revocations that it reports. */
+  /** The node's revocation feed. */
   feed: FakeFeed | undefined;
   readonly #server: http2.Http2Server | http2.Http2SecureServer;
   readonly #sockets = new Set<Socket>();
-  readonly #answer: Answering;
+  readonly #answer: Responder;
 
-  private constructor(answer: Answering, tls?: http2.SecureServerOptions) {
-    this.#answer = answer;
+  private constructor(response: Responder, tls?: http2.SecureServerOptions) {
+    this.#answer = response;
     this.#server = tls === undefined ? http2.createServer() : http2.createSecureServer(tls);
     this.#server.on(tls === undefined ? "connection" : "secureConnection", (socket: Socket) => {
       this.#sockets.add(socket);
@@ -60,14 +60,14 @@ export class FakeNode {
     });
   }
 
-  /** Starts one. */
-  static async start(answer: Answering, tls?: http2.SecureServerOptions): Promise<FakeNode> {
-    const node = new FakeNode(answer, tls);
+  /** Starts a node on a free loopback port. */
+  static async start(response: Responder, tls?: http2.SecureServerOptions): Promise<FakeNode> {
+    const node = new FakeNode(response, tls);
     await new Promise<void>((resolve) => node.#server.listen(0, "127.0.0.1", resolve));
     return node;
   }
 
-  /** Where it listens. */
+  /** The node's listen address. */
   get address(): string {
     return `127.0.0.1:${String((this.#server.address() as AddressInfo).port)}`;
   }
@@ -77,12 +77,12 @@ export class FakeNode {
     return this.#sockets.size > 0;
   }
 
-  /** How many connections it has. */
+  /** The number of open connections. */
   get connections(): number {
     return this.#sockets.size;
   }
 
-  /** All operations that came, in order. */
+  /** All received operations, in order. */
   get operations(): Operation[] {
     return this.messages.flat();
   }
@@ -92,7 +92,7 @@ export class FakeNode {
     this.#sockets.forEach((socket) => socket.destroy());
   }
 
-  /** Ends it. */
+  /** Stops the server. */
   async stop(): Promise<void> {
     const closed = new Promise((resolve) => this.#server.close(resolve));
     this.breakOff();
@@ -111,7 +111,10 @@ export class FakeNode {
       stream.sendTrailers(trailers);
     });
     if (headers[":path"] === "/jeton.admin.v1.ClusterService/GetStatus") {
-      setTimeout(() => stream.destroyed || stream.end(framed(statusOf(this))), this.distanceMs);
+      setTimeout(
+        () => stream.destroyed || stream.end(encodeFrame(statusOf(this))),
+        this.distanceMs,
+      );
       return;
     }
     const frames = new FrameReader();
@@ -121,7 +124,7 @@ export class FakeNode {
       const reply = {
         say: (message: Uint8Array): void => {
           if (!stream.destroyed) {
-            stream.write(framed(message));
+            stream.write(encodeFrame(message));
           }
         },
         end: (last = trailers): void => {
@@ -143,7 +146,7 @@ export class FakeNode {
         this.messages.push(operations);
         const results: OperationResult[] = [];
         const send = (results: OperationResult[]): void => {
-          stream.write(framed(PipelineResponse.encode({ results }).finish()));
+          stream.write(encodeFrame(PipelineResponse.encode({ results }).finish()));
         };
         for (const operation of operations) {
           const response = this.#answer(operation, this);
@@ -171,7 +174,7 @@ export class FakeNode {
   }
 }
 
-/** A failure, as a node words it. */
+/** Creates a failure response. */
 export function failure(parts: Partial<Failure> & Pick<Failure, "code" | "reason">): Answer {
   const value: Failure = {
     message: parts.reason.toLowerCase(),
@@ -184,7 +187,7 @@ export function failure(parts: Partial<Failure> & Pick<Failure, "code" | "reason
   return { $case: "failure", value };
 }
 
-/** The answer to `locks.get`: the shortest there is. */
+/** A minimal response: that of `locks.get`. */
 export function freeLock(): Answer {
   return { $case: "getLock", value: { read: { position: 7n, ageMs: 0n }, outcome: LOCK } };
 }
@@ -194,9 +197,9 @@ const LOCK = { $case: "lock", value: { held: undefined, waiters: 0 } } as const;
 function statusOf({ members, leader, isReady }: FakeNode): Uint8Array {
   const status = GetStatusResponse.decode(new Uint8Array());
   status.ready = isReady;
-  status.members = members.map((clientAddress, place) => ({
+  status.members = members.map((clientAddress, index) => ({
     ...Member.decode(new Uint8Array()),
-    nodeId: BigInt(place + 1),
+    nodeId: BigInt(index + 1),
     clientAddress,
   }));
   status.leaderId = BigInt(members.indexOf(leader ?? "") + 1);

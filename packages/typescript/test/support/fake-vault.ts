@@ -1,4 +1,4 @@
-/** What a cluster does for a vault, as a fake node's answers: records with versions, locks, and flights. */
+/** Fakes the operations that a vault uses: versioned records, locks and single flights. */
 
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -15,9 +15,9 @@ interface Flight {
 
 /** The records and locks of a fake node. Locks don't end by themselves. */
 export class FakeVault {
-  /** Asked before a record is put: another answer than the store's. */
+  /** Called before a record is stored. It may override the response. */
   beforePut: (() => Answer | undefined) | undefined;
-  /** Answers nothing. */
+  /** Whether the node ignores all requests. */
   isSilent = false;
   readonly #records = new Map<string, { value: Uint8Array; version: bigint }>();
   readonly #held = new Map<string, bigint>();
@@ -29,7 +29,7 @@ export class FakeVault {
     return this.#held.size > 0;
   }
 
-  /** Answers as a node does. */
+  /** Handles an operation like a real node. */
   readonly answer = async ({ request }: Pick<Operation, "request">): Promise<Answer> => {
     if (this.isSilent) {
       return "silence";

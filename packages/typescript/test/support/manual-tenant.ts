@@ -1,4 +1,4 @@
-/** The tenant that the examples of the manual speak of. */
+/** The `tenant` that the manual's examples use. */
 
 import { connect } from "../../src/index.js";
 

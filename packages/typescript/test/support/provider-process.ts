@@ -1,7 +1,6 @@
 /**
- * An OpenID provider as an operator would set it up, in a process of its own: `oidc-provider` with
- * the adapter. A user who comes to its interaction is signed in as the query says, and agrees to
- * everything. conformance/adapters/providers runs it, too.
+ * Runs `oidc-provider` with the adapter in its own process. The interaction signs in the user from the query
+ * string, and consents to everything. conformance/adapters/providers uses it, too.
  */
 
 import { createServer } from "node:http";
@@ -12,18 +11,18 @@ import Provider, { type Adapter, type Configuration } from "oidc-provider";
 import { connect } from "../../src/index.js";
 import { jetonAdapter, refreshGrace } from "../../src/oidc-provider/index.js";
 
-/** What the test that starts a provider passes to it. */
+/** The settings that the test passes to this process. */
 export interface ProviderSetup {
   readonly endpoints: readonly string[];
   readonly tenant: string;
   readonly issuer: string;
   readonly secret: string;
-  /** Missing: the provider's keys for development. */
+  /** The signing keys. Default: the provider's development keys. */
   readonly jwks?: NonNullable<Configuration["jwks"]>;
   readonly clients: NonNullable<Configuration["clients"]>;
-  /** For how long a refresh token may be presented again. Missing: never. */
+  /** The grace period of refresh tokens. Default: none. */
   readonly graceMs?: number;
-  /** Missing: any free one, which is sent to the test. */
+  /** The port. Default: a free port, which is reported to the test. */
   readonly port?: number;
   readonly lifetimeS?: number;
   readonly timeoutMs?: number;
@@ -83,7 +82,7 @@ provider.on("server_error", (_, error: Error) => {
   console.error(error);
 });
 
-const answer = provider.callback();
+const result = provider.callback();
 const server = createServer((request, response) => {
   const { pathname, searchParams } = new URL(request.url ?? "", setup.issuer);
   if (pathname === "/calls") {
@@ -94,7 +93,7 @@ const server = createServer((request, response) => {
       response.end(String(error));
     });
   } else {
-    void answer(request, response);
+    void result(request, response);
   }
 
   async function interact(accountId: string): Promise<void> {
@@ -110,5 +109,5 @@ const server = createServer((request, response) => {
 server.listen(setup.port ?? 0, "127.0.0.1", () => {
   process.send?.((server.address() as AddressInfo).port);
 });
-// The process that started this one is gone.
+// The parent process has exited.
 process.on("disconnect", () => process.exit());

@@ -10,7 +10,7 @@ import type { ProviderSetup } from "./provider-process.js";
 
 const PROGRAM = fileURLToPath(new URL("provider-process.js", import.meta.url));
 
-/** Requests go to the processes by turns. */
+/** Provider processes behind a round-robin balancer. */
 export class Providers implements AsyncDisposable {
   readonly issuer: string;
   readonly balancer: Balancer;
@@ -21,7 +21,7 @@ export class Providers implements AsyncDisposable {
     this.balancer = balancer;
   }
 
-  /** Starts so many. */
+  /** Starts the given number of processes. */
   static async start(
     count: number,
     setup: Omit<ProviderSetup, "issuer" | "secret" | "jwks">,
@@ -41,16 +41,16 @@ export class Providers implements AsyncDisposable {
     return providers;
   }
 
-  /** How often all of them have called their storage. */
+  /** Returns the total number of storage calls. */
   async calls(): Promise<number> {
     const counts = this.balancer.ports.map(async (port) => {
-      const answer = await fetch(`http://127.0.0.1:${String(port)}/calls`);
-      return Number(await answer.text());
+      const response = await fetch(`http://127.0.0.1:${String(port)}/calls`);
+      return Number(await response.text());
     });
     return (await Promise.all(counts)).reduce((sum, count) => sum + count, 0);
   }
 
-  /** Ends all of it. */
+  /** Stops the processes and the balancer. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.balancer[Symbol.asyncDispose]();
     const gone = this.#processes.map(async (provider) => {
@@ -62,7 +62,7 @@ export class Providers implements AsyncDisposable {
   }
 }
 
-/** What an endpoint for programs answers. */
+/** The response of a JSON endpoint. */
 export interface Answered {
   readonly status: number;
   readonly body: Readonly<Record<string, unknown>>;
@@ -74,31 +74,32 @@ export async function post(
   form: Record<string, string>,
   headers: Record<string, string> = {},
 ): Promise<Answered> {
-  const answer = await fetch(url, { method: "POST", headers, body: new URLSearchParams(form) });
-  const text = await answer.text();
+  const response = await fetch(url, { method: "POST", headers, body: new URLSearchParams(form) });
+  const text = await response.text();
   const body = text === "" ? {} : (JSON.parse(text) as Answered["body"]);
-  return { status: answer.status, body };
+  return { status: response.status, body };
 }
 
-/** A person's browser: keeps cookies, and goes where it is sent. */
+/** A simulated browser that stores cookies and follows redirects. */
 export class Browser {
   readonly #cookies = new Map<string, string>();
 
   /** Opens an address and follows redirects to a page, or to an address that `stops` names. */
   async open(url: string, stops = "never:", form?: Record<string, string>): Promise<Visited> {
-    let [at, body] = [url, form && new URLSearchParams(form)];
+    let at = url;
+    let body = form && new URLSearchParams(form);
     for (let hops = 0; hops < 20; hops++) {
       if (at.startsWith(stops)) {
         return { url: new URL(at), status: 303, page: "" };
       }
       const cookie = [...this.#cookies].map(([name, value]) => `${name}=${value}`).join("; ");
-      const answer = await fetch(at, {
+      const response = await fetch(at, {
         method: body === undefined ? "GET" : "POST",
         headers: { cookie, accept: "text/html" },
         body: body ?? null,
         redirect: "manual",
       });
-      for (const set of answer.headers.getSetCookie()) {
+      for (const set of response.headers.getSetCookie()) {
         const [, name = "", value = ""] = /^([^=]+)=([^;]*)/u.exec(set) ?? [];
         if (value === "" || /expires=Thu, 01 Jan 1970/iu.test(set)) {
           this.#cookies.delete(name);
@@ -106,21 +107,22 @@ export class Browser {
           this.#cookies.set(name, value);
         }
       }
-      const page = await answer.text();
-      const next = answer.headers.get("location");
+      const page = await response.text();
+      const next = response.headers.get("location");
       if (next === null) {
-        return { url: new URL(at), status: answer.status, page };
+        return { url: new URL(at), status: response.status, page };
       }
-      [at, body] = [new URL(next, at).href, undefined];
+      at = new URL(next, at).href;
+      body = undefined;
     }
     throw new Error(`${url} sends its visitors in circles`);
   }
 }
 
-/** Where people are sent back to. */
+/** The client's redirect URI. */
 export const REDIRECT = "https://app.example.com/callback";
 
-/** Where a user who signs in is sent, and what the client keeps for itself. */
+/** Returns an authorization URL and its PKCE verifier. */
 export function authorization(
   issuer: string,
   more: Record<string, string> = {},
@@ -135,7 +137,7 @@ export function authorization(
   return { url: `${issuer}/auth?${query.toString()}`, verifier };
 }
 
-/** Signs a user in, and returns what the client needs to get tokens. */
+/** Signs a user in, and returns the parameters for the code exchange. */
 export async function codeFrom(
   issuer: string,
   browser = new Browser(),
@@ -150,14 +152,14 @@ export async function codeFrom(
   return { code, code_verifier: verifier, redirect_uri: REDIRECT };
 }
 
-/** Where a browser has come to. */
+/** The result of a browser navigation. */
 export interface Visited {
   readonly url: URL;
   readonly status: number;
   readonly page: string;
 }
 
-/** A verifier, and the challenge made of it (RFC 7636). */
+/** Generates a PKCE verifier and its challenge (RFC 7636). */
 export function pkce(): { verifier: string; challenge: string } {
   const verifier = randomBytes(32).toString("base64url");
   return { verifier, challenge: createHash("sha256").update(verifier).digest("base64url") };

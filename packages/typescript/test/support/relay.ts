@@ -1,4 +1,4 @@
-/** Stands between a client and a node, and can keep the node's answers to itself. */
+/** A TCP proxy between a client and a node, which can withhold the node's responses. */
 
 import { once } from "node:events";
 import * as net from "node:net";
@@ -14,7 +14,7 @@ export class Relay {
     this.#server = server;
   }
 
-  /** Starts one before an address. */
+  /** Starts a relay to an address. */
   static async start(address: string): Promise<Relay> {
     const [host = "", port] = address.split(":");
     const relay = new Relay(net.createServer());
@@ -40,7 +40,7 @@ export class Relay {
     return relay;
   }
 
-  /** Where clients connect to. */
+  /** The address that clients connect to. */
   get address(): string {
     return `127.0.0.1:${String((this.#server.address() as net.AddressInfo).port)}`;
   }
@@ -50,7 +50,7 @@ export class Relay {
     return this.#sockets.size > 0;
   }
 
-  /** Ends it, and all that goes through it. */
+  /** Stops the relay, and closes its connections. */
   stop(): void {
     this.#server.close();
     this.#sockets.forEach((socket) => socket.destroy());

@@ -2,7 +2,7 @@
 
 import { sign, type KeyObject } from "node:crypto";
 
-/** A token that says this. Unless the header names another algorithm, the key has the curve P-256. */
+/** Signs a JWT with the given claims. The key must use P-256, unless the header sets another algorithm. */
 export function signed(claims: object, key: KeyObject, header: object = {}): string {
   const parts = [{ alg: "ES256", ...header }, claims];
   const text = parts

@@ -1,7 +1,4 @@
-/**
- * Token endpoints of one's own, in frameworks that people use for them: two processes' worth of each, as far as
- * anything is kept in a process.
- */
+/** Custom token endpoints for each framework. Two instances of each simulate two processes. */
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
@@ -22,11 +19,11 @@ import * as forKoa from "../../src/koa/index.js";
 import * as forMcp from "../../src/mcp/index.js";
 import { Balancer } from "./balancer.js";
 
-/** What refresh tokens are exchanged for, by a server that ends a login whose token comes twice. */
+/** An authorization server that ends the login if a refresh token is reused. */
 export class Logins {
   rotations = 0;
   isEnded = false;
-  /** The refresh token that is good now. */
+  /** The currently valid refresh token. */
   current: string = randomUUID();
 
   async exchange(refreshToken: string): Promise<Tokens | undefined> {
@@ -36,10 +33,10 @@ export class Logins {
     }
     this.rotations++;
     this.current = randomUUID();
-    const answer = { refresh_token: this.current, access_token: "a", token_type: "Bearer" };
-    // Others ask meanwhile.
+    const response = { refresh_token: this.current, access_token: "a", token_type: "Bearer" };
+    // Give concurrent requests time to arrive.
     await new Promise((resolve) => setTimeout(resolve, 20));
-    return answer;
+    return response;
   }
 }
 
@@ -49,7 +46,7 @@ interface Tokens {
   readonly token_type: string;
 }
 
-/** What each framework needs to know of the clients: their secrets, and keys that they have proved. */
+/** Identifies a client by its secret and its proven key, in all frameworks. */
 const SECRETS = new Map([
   ["web", "secret of web"],
   ["other", "secret of other"],

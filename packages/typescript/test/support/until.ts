@@ -1,8 +1,8 @@
-/** Waits for what has to become true, instead of sleeping for luck. */
+/** Waits for a condition instead of sleeping for a fixed time. */
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-/** Looks again and again until `condition` holds; fails by name when it doesn't in time. */
+/** Polls until `condition` holds. On timeout, fails with the condition's description. */
 export async function until(
   what: string,
   condition: () => boolean | Promise<boolean>,

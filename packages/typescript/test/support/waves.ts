@@ -1,4 +1,7 @@
-/** Counts the calls in a row that a tenant makes for records, without a clock, and lets a test come between them. */
+/**
+ * Counts a tenant's sequential round trips for records without a clock, and lets tests inject actions between
+ * calls.
+ */
 
 import assert from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
@@ -32,10 +35,10 @@ export class Waves {
     return [result, this.#returned - start];
   }
 
-  /** Lets so many calls pass, and runs something before the next one. If that fails, the call fails. */
+  /** Runs an action after the given number of calls. If the action fails, the next call fails. */
   async before(calls: number, step: () => Promise<unknown>): Promise<void> {
     await new Promise((done) => {
-      // The step is no part of the request that it interrupts.
+      // Run the action outside the async context of the interrupted request.
       const run = AsyncResource.bind(() => step().finally(done as () => void));
       this.#plan = { callsLeft: calls, run };
     });

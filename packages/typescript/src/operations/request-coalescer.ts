@@ -1,0 +1,67 @@
+/**
+ * Simultaneous calls with the same content share one request. It lasts until the latest of their deadlines. Each
+ * call stops waiting at its own deadline, or when its own signal aborts.
+ */
+
+import { now, within } from "../clock.js";
+import { JetonError } from "../error.js";
+import { removeListenerLimit } from "../transport/call-options.js";
+
+/** Extra wait beyond the deadline, so that the caller gets the request's own, more specific timeout error. */
+const DEADLINE_SLACK_MS = 50;
+
+interface SharedRequest<T> {
+  answer?: Promise<T>;
+  /** The latest deadline of all callers. */
+  deadline: number;
+  callers: number;
+  readonly stop: AbortController;
+}
+
+/** Coalesces concurrent calls with the same key into one request. */
+export class RequestCoalescer<T> {
+  readonly #shared = new Map<string, SharedRequest<T>>();
+  readonly #stops: boolean;
+
+  /** With `stops`, the signal of a request aborts once all its callers have gone. */
+  constructor({ stops = false } = {}) {
+    this.#stops = stops;
+  }
+
+  /**
+   * Returns the response for `key`, and whether this call sent the request. The callback receives the
+   * deadline, which later callers may extend.
+   */
+  async request(
+    key: string,
+    deadline: number,
+    signal: AbortSignal | undefined,
+    send: (deadline: () => number, signal: AbortSignal) => Promise<T>,
+  ): Promise<{ answer: T; first: boolean }> {
+    const existing = this.#shared.get(key);
+    if (signal?.aborted === true) {
+      throw new JetonError("ABORTED", "the call was aborted", { cause: signal.reason });
+    }
+    removeListenerLimit(signal);
+    const shared = existing ?? { deadline, callers: 0, stop: new AbortController() };
+    const forget = (): boolean => this.#shared.get(key) === shared && this.#shared.delete(key);
+    shared.callers++;
+    shared.deadline = Math.max(shared.deadline, deadline);
+    shared.answer ??= send(() => shared.deadline, shared.stop.signal).finally(forget);
+    this.#shared.set(key, shared);
+    const result = await within(shared.answer, deadline - now() + DEADLINE_SLACK_MS, { signal });
+    if (result !== undefined) {
+      return { answer: result.value, first: existing === undefined };
+    }
+    if (--shared.callers === 0 && this.#stops) {
+      forget();
+      shared.stop.abort();
+    }
+    if (signal?.reason !== undefined) {
+      const message = "the call was aborted; whether it happened is unknown";
+      throw new JetonError("ABORTED", message, { outcomeKnown: false, cause: signal.reason });
+    }
+    const message = "no answer in time; it may still be under way";
+    throw new JetonError("DEADLINE_EXCEEDED", message, { retriable: true, outcomeKnown: false });
+  }
+}
