@@ -22,7 +22,7 @@
   <properties>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <!-- The same archive from the same sources. -->
+    <!-- Makes the build reproducible. -->
     <project.build.outputTimestamp>2026-12-22T00:00:00Z</project.build.outputTimestamp>
     <!-- Tests with whole clusters: `check` without `quick` runs them, too. -->
     <excludedGroups>cluster</excludedGroups>
@@ -55,7 +55,7 @@
           <artifactId>maven-surefire-plugin</artifactId>
           <version>3.6.1</version>
           <configuration>
-            <!-- Tests see the client's internals. Most of their time is starting. -->
+            <!-- Tests see the client's internals. JVM startup dominates their run time. -->
             <useModulePath>false</useModulePath>
             <argLine>-XX:TieredStopAtLevel=1</argLine>
             <redirectTestOutputToFile>true</redirectTestOutputToFile>

@@ -14,7 +14,7 @@
   <description>Keeps Keycloak's sessions in Jeton</description>
 
   <properties>
-    <!-- Also the releases that JetonStoreFactory accepts. -->
+    <!-- Keep this in sync with TESTED_RELEASE in JetonStoreFactory. -->
     <keycloak.version>26.7.3</keycloak.version>
     <skipTests>false</skipTests>
   </properties>
@@ -42,7 +42,7 @@
       <artifactId>keycloak-model-storage-private</artifactId>
       <version>${keycloak.version}</version>
       <scope>provided</scope>
-      <!-- One of them is not on Maven Central. -->
+      <!-- One of the transitive dependencies is not on Maven Central. -->
       <exclusions>
         <exclusion>
           <groupId>*</groupId>
@@ -116,7 +116,7 @@
       <version>3.6.2.Final</version>
       <scope>provided</scope>
     </dependency>
-    <!-- Keycloak's interfaces have annotations of it, without which the compiler warns. -->
+    <!-- Keycloak's interfaces use this library's annotations. Without it, the compiler warns. -->
     <dependency>
       <groupId>org.infinispan.protostream</groupId>
       <artifactId>protostream</artifactId>

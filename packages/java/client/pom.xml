@@ -11,7 +11,7 @@
   <artifactId>jeton-client</artifactId>
   <name>Jeton client</name>
 
-  <!-- Nothing but the JDK is needed: the client fits into any class path. -->
+  <!-- The client requires only the JDK, so it causes no dependency conflicts. -->
   <dependencies>
     <dependency>
       <groupId>io.opentelemetry</groupId>
@@ -36,6 +36,11 @@
             <id>default-compile</id>
             <configuration>
               <useModulePath>true</useModulePath>
+              <!-- Requires complete Javadoc for the public API. -->
+              <compilerArgs combine.children="append">
+                <arg>-Xdoclint:all/protected</arg>
+                <arg>-Xdoclint/package:io.github.jetonstore</arg>
+              </compilerArgs>
             </configuration>
           </execution>
         </executions>
@@ -43,7 +48,7 @@
       <plugin>
         <artifactId>maven-jar-plugin</artifactId>
         <executions>
-          <!-- Nodes for the tests of other modules. -->
+          <!-- Shares the node launchers with the tests of other modules. -->
           <execution>
             <goals>
               <goal>test-jar</goal>

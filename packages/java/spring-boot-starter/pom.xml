@@ -44,7 +44,7 @@
       <artifactId>spring-boot-configuration-processor</artifactId>
       <optional>true</optional>
     </dependency>
-    <!-- What the application has decides which beans there are. -->
+    <!-- Optional: the application's dependencies determine which beans are created. -->
     <dependency>
       <groupId>org.springframework.boot</groupId>
       <artifactId>spring-boot-starter-security-oauth2-authorization-server</artifactId>
@@ -72,7 +72,7 @@
       <type>test-jar</type>
       <scope>test</scope>
     </dependency>
-    <!-- The manual's example for Spring Session compiles with it. Nothing runs. -->
+    <!-- Needed only to compile the manual's example for Spring Session. -->
     <dependency>
       <groupId>org.springframework.data</groupId>
       <artifactId>spring-data-redis</artifactId>

@@ -3,7 +3,7 @@
   xsi:schemaLocation="http://maven.apache.org/POM/4.0.0 https://maven.apache.org/xsd/maven-4.0.0.xsd">
   <modelVersion>4.0.0</modelVersion>
 
-  <!-- Only tests: Spring Session needs no code of ours. So this is no module of the parent, and isn't installed with it. -->
+  <!-- Spring Session needs no adapter. This project has only tests, so the parent doesn't build or install it. -->
   <parent>
     <groupId>io.github.jeton-store</groupId>
     <artifactId>jeton-parent</artifactId>

@@ -4,43 +4,49 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.Optional;
 
-/** Whether an access token is accepted. */
+/** The result of checking an access token against revocations and suspensions. */
 public sealed interface Access {
-  /** Whether it is accepted. */
+  /** {@return whether the token is accepted} */
   default boolean isActive() {
     return this instanceof Active;
   }
 
-  /** No revocation or suspension applies to it. */
+  /** No revocation or suspension applies to the token. */
   record Active() implements Access {}
 
   /**
-   * It was revoked or suspended.
+   * The token was revoked or is suspended.
    *
-   * @param basis the claim that decided
-   * @param cause what revoked or suspended it
-   * @param position of the revocation
-   * @param at when that was
+   * @param basis the claim that matched the revocation
+   * @param cause the cause of the revocation or suspension
+   * @param position the position of the revocation
+   * @param at the time of the revocation
    */
   record Denied(Basis basis, RevocationCause cause, long position, Instant at) implements Access {}
 
   /**
-   * Only from a {@link RevocationView}: it is too old to decide, or the token is older than the
-   * revocations that it has.
+   * A {@link RevocationView} can't decide: the view is out of date, or the token is older than the
+   * view's revocations. Don't accept the token.
    *
-   * @param age of the view. Empty: it never had data
+   * @param age the age of the view's data, or empty if it has none yet
    */
   record Stale(Optional<Duration> age) implements Access {}
 
-  /** The claim that decided. All but {@code IAT} are exact. */
+  /** The claim that matched a revocation. All matches except {@code IAT} are exact. */
   enum Basis {
+    /** The token was revoked by its id. */
     JTI,
+    /** The token's family has ended or is suspended. */
     FAMILY,
+    /** The token's position precedes a matching cutoff. */
     POSITION,
+    /** The token has no position, and may have been issued before a matching cutoff. */
     IAT,
+    /** The token's user, client or tenant is suspended. */
     SUSPENSION,
+    /** The token's session has ended. */
     SESSION,
-    /** A later release of the cluster has more. */
+    /** A value that was added in a later release of the cluster. */
     UNRECOGNIZED
   }
 }

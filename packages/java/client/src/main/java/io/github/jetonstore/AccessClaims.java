@@ -10,16 +10,17 @@ import java.util.regex.Pattern;
 import java.util.stream.Stream;
 
 /**
- * Claims of an access token whose signature and expiry you have checked. A missing claim matches
- * nothing: give all that the token has. A view needs each, and is exact only with the position.
+ * The claims of an access token whose signature and expiry you have verified. Pass every claim that
+ * the token has, because a missing claim matches no revocation. A view is exact only if the claims
+ * include the position.
  *
- * @param id {@code jti}. Empty: none
- * @param subject {@code sub}. Empty: none
- * @param client {@code client_id}. Empty: none
- * @param device the device that it was issued to. Empty: none
- * @param session {@code sid}. Empty: none
- * @param familyId the family of refresh tokens that it was issued with. Empty: none
- * @param position {@code jpos}: the position of the answer that it was issued with
+ * @param id {@code jti}, or empty if there is none
+ * @param subject {@code sub}, or empty if there is none
+ * @param client {@code client_id}, or empty if there is none
+ * @param device the device that it was issued to, or empty if there is none
+ * @param session {@code sid}, or empty if there is none
+ * @param familyId the family of refresh tokens that it was issued with, or empty if there is none
+ * @param position {@code jpos}: the position at which the token was issued
  * @param issuedAt {@code iat}
  */
 public record AccessClaims(
@@ -35,62 +36,112 @@ public record AccessClaims(
   private static final int ID_BYTES_MAX = 256;
   private static final Pattern FAMILY_ID = Pattern.compile("(\\p{XDigit}{32})?");
 
-  /** A control character, or half of a surrogate pair. */
-  private static final Pattern UNUSABLE = Pattern.compile("[\\p{Cc}\\p{Cs}]");
+  /** Matches a control character or an unpaired surrogate. */
+  private static final Pattern INVALID_CHARACTER = Pattern.compile("[\\p{Cc}\\p{Cs}]");
 
-  /** Rejects an unusable claim, which no revocation would match. */
+  /**
+   * Validates the claims, because no revocation would match an invalid one.
+   *
+   * @param id {@code jti}, or empty if there is none
+   * @param subject {@code sub}, or empty if there is none
+   * @param client {@code client_id}, or empty if there is none
+   * @param device the device that it was issued to, or empty if there is none
+   * @param session {@code sid}, or empty if there is none
+   * @param familyId the family of refresh tokens that it was issued with, or empty if there is none
+   * @param position {@code jpos}: the position at which the token was issued
+   * @param issuedAt {@code iat}
+   * @throws IllegalArgumentException if a claim is null, exceeds 256 bytes or has an invalid
+   *     character, the position is negative, or the family id is malformed
+   */
   public AccessClaims {
-    if (!Stream.of(id, subject, client, device, session, familyId).allMatch(AccessClaims::isId)) {
+    if (!Stream.of(id, subject, client, device, session, familyId)
+        .allMatch(AccessClaims::isValidClaim)) {
       throw new IllegalArgumentException("a claim is null, too long, or has an invalid character");
     }
     if (position.orElse(0) < 0 || !FAMILY_ID.matcher(familyId).matches()) {
-      throw new IllegalArgumentException("the claims have a negative position, or no family's id");
+      throw new IllegalArgumentException("the claims have a negative position, or a bad family id");
     }
     familyId = familyId.toLowerCase(Locale.ROOT);
   }
 
-  /** Of a user and a client. */
+  /**
+   * {@return claims with only a subject and a client}
+   *
+   * @param subject the user's id ({@code sub})
+   * @param client the OAuth client's id
+   * @throws IllegalArgumentException if either claim is invalid
+   */
   public static AccessClaims of(String subject, String client) {
     return new AccessClaims(
         "", subject, client, "", "", "", OptionalLong.empty(), Optional.empty());
   }
 
-  /** With its {@code jti}. */
+  /**
+   * {@return a copy with the given token id}
+   *
+   * @param id the {@code jti} claim
+   * @throws IllegalArgumentException if the id is invalid
+   */
   public AccessClaims withId(String id) {
     return new AccessClaims(id, subject, client, device, session, familyId, position, issuedAt);
   }
 
-  /** With its device. */
+  /**
+   * {@return a copy with the given device}
+   *
+   * @param device the device's id
+   * @throws IllegalArgumentException if the device is invalid
+   */
   public AccessClaims withDevice(String device) {
     return new AccessClaims(id, subject, client, device, session, familyId, position, issuedAt);
   }
 
-  /** With its {@code sid}. */
+  /**
+   * {@return a copy with the given session}
+   *
+   * @param session the session's id ({@code sid})
+   * @throws IllegalArgumentException if the session id is invalid
+   */
   public AccessClaims withSession(String session) {
     return new AccessClaims(id, subject, client, device, session, familyId, position, issuedAt);
   }
 
-  /** With its family. */
+  /**
+   * {@return a copy with the given family}
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   * @throws IllegalArgumentException if the family id is malformed
+   */
   public AccessClaims withFamily(String familyId) {
     return new AccessClaims(id, subject, client, device, session, familyId, position, issuedAt);
   }
 
-  /** With its {@code jpos}. */
+  /**
+   * {@return a copy with the given position}
+   *
+   * @param position the {@code jpos} claim
+   * @throws IllegalArgumentException if the position is negative
+   */
   public AccessClaims withPosition(long position) {
     return new AccessClaims(
         id, subject, client, device, session, familyId, OptionalLong.of(position), issuedAt);
   }
 
-  /** With its {@code iat}. */
+  /**
+   * {@return a copy with the given time of issue}
+   *
+   * @param issuedAt the time of issue ({@code iat})
+   * @throws IllegalArgumentException if the time is null
+   */
   public AccessClaims withIssuedAt(Instant issuedAt) {
-    Optional<Instant> at = Optional.of(JsonObject.given("issuedAt", issuedAt));
+    Optional<Instant> at = Optional.of(JsonObject.requireNonNull("issuedAt", issuedAt));
     return new AccessClaims(id, subject, client, device, session, familyId, position, at);
   }
 
-  private static boolean isId(String claim) {
+  private static boolean isValidClaim(String claim) {
     return claim != null
         && Hashes.utf8(claim).length <= ID_BYTES_MAX
-        && !UNUSABLE.matcher(claim).find();
+        && !INVALID_CHARACTER.matcher(claim).find();
   }
 
   JsonObject json() {

@@ -15,12 +15,24 @@ public final class AccessTokens {
     this.scope = scope;
   }
 
-  /** Checks one token. */
+  /**
+   * Checks whether an access token was revoked or is suspended.
+   *
+   * @param token the token's claims
+   * @return the decision, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Access> check(AccessClaims token) {
     return check(new AccessClaims[] {token}).map(answers -> answers.get(0));
   }
 
-  /** Checks 1 to 256 tokens: an answer for each, in their order. */
+  /**
+   * Checks several access tokens in one request.
+   *
+   * @param tokens the claims of 1 to 256 tokens
+   * @return one decision per token, in the same order, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<List<Access>> check(AccessClaims... tokens) {
     List<JsonObject> claims = Arrays.stream(tokens).map(AccessClaims::json).toList();
     return scope.read(
@@ -30,18 +42,31 @@ public final class AccessTokens {
   }
 
   /**
-   * Revokes a token by its {@code jti} (RFC 7009), until it has expired. An expiry before 2001
-   * stands for the latest one that the tenant allows.
+   * Revokes an access token until it expires (RFC 7009).
+   *
+   * @param id the token's {@code jti}
+   * @param client the OAuth client's id
+   * @param expiresAt the token's expiry. A time before 2001 is treated as the latest expiry that
+   *     the tenant allows
+   * @return the result of the revocation, or a refusal
+   * @throws JetonException if the request fails or times out
    */
   public Answer<RevocationResult> revoke(String id, String client, Instant expiresAt) {
     JsonObject request = new JsonObject().put("jti", id).put("client", client);
-    if (JsonObject.given("expiresAt", expiresAt).toEpochMilli() >= Scope.UNIX_MS_MIN) {
+    if (JsonObject.requireNonNull("expiresAt", expiresAt).toEpochMilli() >= Scope.UNIX_MS_MIN) {
       request.put("expiresAtUnixMs", expiresAt);
     }
     return scope.change("RevocationService/RevokeAccessToken", request, RevocationResult::of);
   }
 
-  /** Gives a token that you are about to issue its place in a status list, until it expires. */
+  /**
+   * Reserves a status list entry for an access token that you are about to issue.
+   *
+   * @param claims the access token's claims
+   * @param expiresAt the expiry of the token and its entry
+   * @return the entry's location, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<StatusPlace> track(AccessClaims claims, Instant expiresAt) {
     JsonObject request =
         new JsonObject().put("claims", claims.json()).put("expiresAtUnixMs", expiresAt);
@@ -50,7 +75,7 @@ public final class AccessTokens {
 
   private static List<Access> answers(List<JsonObject> answers, int tokens) {
     if (answers.size() != tokens) {
-      throw JetonException.malformed("not every token was judged");
+      throw JetonException.malformed("it lacks a result for some tokens");
     }
     return answers.stream().map(AccessTokens::access).toList();
   }

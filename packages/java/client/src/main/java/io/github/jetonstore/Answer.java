@@ -5,36 +5,52 @@ import java.util.Optional;
 import java.util.function.Function;
 
 /**
- * What the cluster answered: a value, or a {@link Refusal}.
+ * The cluster's response to a call: either a value or a {@link Refusal}.
  *
  * @param <T> the value's type
  */
 public sealed interface Answer<T> {
   /**
-   * The position at which this was decided or read: for reads that must see it, and for the claim
-   * {@code jpos} of access tokens.
+   * {@return the position at which the call was decided} Use it for reads that must see this call,
+   * and as the {@code jpos} claim of access tokens.
    */
   long position();
 
-  /** The value. Empty if the call was refused. */
+  /** {@return the value, or empty if the call was refused} */
   Optional<T> toOptional();
 
   /**
-   * The value.
+   * {@return the value of an accepted call}
    *
    * @throws RefusedException if the call was refused
    */
   T orElseThrow();
 
-  /** The answer with another value. */
+  /**
+   * Transforms the value of an accepted call.
+   *
+   * @param <R> the type of the new value
+   * @param change the function to apply
+   * @return an answer with the new value, or with the same refusal
+   */
   <R> Answer<R> map(Function<? super T, ? extends R> change);
 
-  /** Whether the call was refused with one of these codes. */
+  /**
+   * {@return whether the call was refused with one of the given codes}
+   *
+   * @param codes the codes to test for
+   */
   default boolean isRefusedWith(Refusal.Code... codes) {
-    return this instanceof Refused<T> no && List.of(codes).contains(no.refusal().code());
+    return this instanceof Refused<T> refused && List.of(codes).contains(refused.refusal().code());
   }
 
-  /** The call was accepted. */
+  /**
+   * The call was accepted.
+   *
+   * @param <T> the value's type
+   * @param value the call's result
+   * @param position the position of the decision
+   */
   record Accepted<T>(T value, long position) implements Answer<T> {
     @Override
     public Optional<T> toOptional() {
@@ -52,7 +68,13 @@ public sealed interface Answer<T> {
     }
   }
 
-  /** The call was refused. Repeating it doesn't help. */
+  /**
+   * The call was refused. A retry gets the same refusal.
+   *
+   * @param <T> the value's type
+   * @param refusal the reason for the refusal
+   * @param position the position of the decision
+   */
   record Refused<T>(Refusal refusal, long position) implements Answer<T> {
     @Override
     public Optional<T> toOptional() {

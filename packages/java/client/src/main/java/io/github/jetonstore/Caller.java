@@ -11,18 +11,18 @@ import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import java.util.function.LongFunction;
 
-/** Makes calls: at one node after the other, under one name, until one is answered. */
+/** Sends requests, and retries them at other nodes under the same request id. */
 final class Caller implements AutoCloseable {
-  /** Unanswered calls, and so connections. Further ones wait. */
-  private static final int CALLS_MAX = 256;
+  /** The maximum number of calls in flight, each with its own connection. Further calls wait. */
+  private static final int IN_FLIGHT_MAX = 256;
 
-  /** Beyond it the cluster no longer remembers a call's name. */
+  /** The longest allowed timeout. After this time, the cluster forgets a request id. */
   static final Duration TIMEOUT_MAX = Duration.ofMinutes(10);
 
   final Nodes nodes;
-  final Refreshes refreshes = new Refreshes();
-  private final long attemptMs;
-  private final Semaphore free = new Semaphore(CALLS_MAX, true);
+  final VaultRefreshes refreshes = new VaultRefreshes();
+  private final long attemptTimeoutMs;
+  private final Semaphore permits = new Semaphore(IN_FLIGHT_MAX, true);
   private final ExecutorService background =
       Executors.newCachedThreadPool(
           task -> {
@@ -34,21 +34,21 @@ final class Caller implements AutoCloseable {
 
   Caller(Nodes nodes, Duration attemptTimeout) {
     this.nodes = nodes;
-    this.attemptMs = attemptTimeout.toMillis();
+    this.attemptTimeoutMs = attemptTimeout.toMillis();
   }
 
   /**
-   * One call.
+   * A request with its time limits.
    *
-   * @param isRead whether repeating it is harmless in itself. Others have a name in their body
-   * @param waitMs how long the node may wait before it answers, besides the call's own time
-   * @param body makes the body of an attempt, so long after the first one
+   * @param isRead whether the request is idempotent without a request id
+   * @param waitMs how long the node may block the request, in addition to the timeout
+   * @param body builds an attempt's body from the milliseconds since the first attempt
    */
   record Call(
       String path, boolean isRead, long timeoutMs, long waitMs, LongFunction<byte[]> body) {}
 
-  /** Returns a time that a user has given for calls, if it is usable. */
-  static Duration checked(String name, Duration duration) {
+  /** Validates and returns a user-supplied timeout. */
+  static Duration checkTimeout(String name, Duration duration) {
     if (duration == null || duration.toMillis() < 1 || duration.compareTo(TIMEOUT_MAX) > 0) {
       throw new IllegalArgumentException(name + " is " + duration + ": give 1 ms to 10 min");
     }
@@ -64,12 +64,12 @@ final class Caller implements AutoCloseable {
     try {
       background.execute(task);
     } catch (RejectedExecutionException e) {
-      // The client was closed: nobody waits for it any more.
+      // The client is closed, so the task is no longer needed.
     }
   }
 
   /** Runs a task in the background, even if the client is closed. */
-  void runAlways(Runnable task) {
+  void runEvenIfClosed(Runnable task) {
     try {
       background.execute(task);
     } catch (RejectedExecutionException e) {
@@ -77,57 +77,57 @@ final class Caller implements AutoCloseable {
     }
   }
 
-  /** Runs a task after a while, unless the client is closed by then. */
-  void later(long ms, Runnable task) {
-    laterAlways(ms, () -> run(task));
+  /** Runs a task after a delay, unless the client is closed by then. */
+  void schedule(long ms, Runnable task) {
+    scheduleEvenIfClosed(ms, () -> run(task));
   }
 
-  /** Runs a task after a while, even if the client is closed. */
-  void laterAlways(long ms, Runnable task) {
-    CompletableFuture.delayedExecutor(Math.max(1, ms), TimeUnit.MILLISECONDS, this::runAlways)
+  /** Runs a task after a delay, even if the client is closed. */
+  void scheduleEvenIfClosed(long ms, Runnable task) {
+    CompletableFuture.delayedExecutor(Math.max(1, ms), TimeUnit.MILLISECONDS, this::runEvenIfClosed)
         .execute(task);
   }
 
   /**
-   * Calls until there is an answer.
+   * Sends a request, with retries, and returns the response.
    *
-   * @throws JetonException if there is none by the deadline, or repeating the call doesn't help
+   * @throws JetonException if the deadline passes, or the failure is not retriable
    */
   JsonObject call(Call call) {
     Retry retry = new Retry(call.isRead());
-    // The wait for a place counts: the cluster judges a refresh by when its caller began.
-    long firstAt = MonotonicClock.now();
+    // Queueing counts toward the request's age, because grace is measured from the call's start.
+    long startedAt = MonotonicClock.now();
     try {
       if (call.waitMs() > 0) {
-        // It may last for minutes: callers that could end it must not have to wait for its place.
-        return attempt(call, retry, firstAt);
+        // A blocking call takes no permit: it could starve the very calls that would unblock it.
+        return attempt(call, retry, startedAt);
       }
-      if (!free.tryAcquire(call.timeoutMs(), TimeUnit.MILLISECONDS)) {
-        String message = CALLS_MAX + " calls of this client are unanswered";
+      if (!permits.tryAcquire(call.timeoutMs(), TimeUnit.MILLISECONDS)) {
+        String message = IN_FLIGHT_MAX + " calls of this client are already in flight";
         throw new JetonException("OVERLOADED", message, true, true);
       }
       try {
-        return attempt(call, retry, firstAt);
+        return attempt(call, retry, startedAt);
       } finally {
-        free.release();
+        permits.release();
       }
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
-      throw retry.ended("ABORTED", "the thread was interrupted");
+      throw retry.cancellationError("ABORTED", "the thread was interrupted");
     }
   }
 
-  private JsonObject attempt(Call call, Retry retry, long firstAt) throws InterruptedException {
-    long deadline = firstAt + call.timeoutMs() + call.waitMs();
+  private JsonObject attempt(Call call, Retry retry, long startedAt) throws InterruptedException {
+    long deadline = startedAt + call.timeoutMs() + call.waitMs();
     while (true) {
       if (closed) {
-        throw retry.ended("CLOSED", "the client was closed");
+        throw retry.cancellationError("CLOSED", "the client was closed");
       }
       URI node = nodes.current(this::run);
-      // A short call still leaves time for a second node.
-      long firstMs = Math.min(attemptMs, call.timeoutMs() * 3 / 5) + call.waitMs();
-      long ms = Math.max(1, Math.min(retry.begin(firstMs), deadline - MonotonicClock.now()));
-      byte[] body = call.body().apply(MonotonicClock.now() - firstAt);
+      // Cap the attempt's timeout, so that even a short call can try a second node.
+      long baseTimeoutMs = Math.min(attemptTimeoutMs, call.timeoutMs() * 3 / 5) + call.waitMs();
+      long ms = Math.max(1, Math.min(retry.begin(baseTimeoutMs), deadline - MonotonicClock.now()));
+      byte[] body = call.body().apply(MonotonicClock.now() - startedAt);
       Transport.Reply reply = nodes.transport.post(node, call.path(), body, ms);
       if (reply.status() == 200) {
         return reply.body();
@@ -136,12 +136,12 @@ final class Caller implements AutoCloseable {
         continue;
       }
       URI leader = nodes.endpoint(reply.body().object("metadata").text("leader"));
-      // Any other failure, such as a limit, is the same everywhere.
+      // Fail over only if the node is unavailable. Other errors would recur at every node.
       if (reply.status() >= 502 && !closed) {
-        // Also after the last attempt: the next call would find the same silence.
-        nodes.leave(node, leader, reply.body().text("detail"));
+        // Fail over even after the last attempt, so that the next call avoids this node.
+        nodes.failOver(node, leader, reply.body().text("detail"));
       }
-      Thread.sleep(retry.pause(reply, leader != null, deadline - MonotonicClock.now()));
+      Thread.sleep(retry.backoffMs(reply, leader != null, deadline - MonotonicClock.now()));
     }
   }
 

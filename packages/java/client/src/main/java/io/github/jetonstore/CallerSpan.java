@@ -4,23 +4,23 @@ import io.opentelemetry.api.trace.Span;
 import io.opentelemetry.api.trace.SpanContext;
 import java.net.http.HttpRequest;
 
-/** The caller's current span, which becomes the parent of the node's spans. */
+/** Propagates the caller's OpenTelemetry span, which becomes the parent of the node's spans. */
 final class CallerSpan {
-  /** Programs need not have OpenTelemetry's API. */
-  private static final boolean IS_KNOWN = isKnown();
+  /** Whether the optional OpenTelemetry API is on the class path. */
+  private static final boolean HAS_OPEN_TELEMETRY = hasOpenTelemetry();
 
   private CallerSpan() {}
 
-  /** Names the span in a request, if there is one. */
+  /** Adds a {@code traceparent} header if there is a current span. */
   static void addTo(HttpRequest.Builder request) {
-    if (IS_KNOWN && Span.current().getSpanContext().isValid()) {
+    if (HAS_OPEN_TELEMETRY && Span.current().getSpanContext().isValid()) {
       SpanContext span = Span.current().getSpanContext();
       String ids = span.getTraceId() + "-" + span.getSpanId();
       request.header("traceparent", "00-" + ids + "-" + span.getTraceFlags().asHex());
     }
   }
 
-  private static boolean isKnown() {
+  private static boolean hasOpenTelemetry() {
     try {
       return Span.current() != null;
     } catch (LinkageError e) {

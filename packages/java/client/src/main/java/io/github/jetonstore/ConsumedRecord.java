@@ -6,13 +6,14 @@ import java.util.Optional;
 import java.util.OptionalLong;
 
 /**
- * A consumed record, which no other caller ever gets.
+ * A record that this caller has consumed. No other caller receives it.
  *
  * @param value its value
  * @param createdAt when it was created
- * @param originPosition what revocations are compared with, also for what is made from it
- * @param authenticatedAt where the user's password was checked, if known
- * @param expiresAt when it would have expired. Empty: never
+ * @param originPosition the position after which revocations apply to the record and to anything
+ *     derived from it
+ * @param authenticatedAt the position at which the user's password was checked, if known
+ * @param expiresAt when it would have expired, or empty if it has no expiry
  */
 public record ConsumedRecord(
     byte[] value,

@@ -2,36 +2,65 @@ package io.github.jetonstore;
 
 import io.github.jetonstore.json.JsonObject;
 
-/** A record to consume, such as a code, and what the caller presents for it. */
+/** A request to consume a record, such as an authorization code. */
 public final class Consumption extends Request<Consumption> {
 
-  /** The record. */
+  /**
+   * Creates a request to consume the record with the given key.
+   *
+   * @param key the record's kind and key
+   */
   public Consumption(RecordKey key) {
     json().putAll(key.json("key"));
   }
 
-  /** One of the record's preconditions. The cluster receives only the value's digest. */
+  /**
+   * Presents the value for one of the record's preconditions. The cluster receives only its digest.
+   *
+   * @param name the precondition's name
+   * @param value a value that can't be guessed
+   * @return this object, for chaining
+   */
   public Consumption precondition(String name, String value) {
     return precondition(name, Digest.of(value));
   }
 
-  /** The same with the digest of a value that could be guessed. */
+  /**
+   * Presents the digest of a guessable value for one of the record's preconditions.
+   *
+   * @param name the precondition's name
+   * @param value the result of {@link Pepper#digest}
+   * @return this object, for chaining
+   */
   public Consumption precondition(String name, Digest value) {
     return withItem(
         "preconditions", new JsonObject().put("name", name).put("digest", value.expose()));
   }
 
-  /** Who asks, for kinds that count misses: a session or an address. */
+  /**
+   * Identifies the requester, for record kinds that limit failed lookups.
+   *
+   * @param guesser the digest of the requester's session or IP address
+   * @return this object, for chaining
+   */
   public Consumption guesser(Digest guesser) {
     return with("guesser", guesser.expose());
   }
 
-  /** If the record was consumed before, this revokes what was made from it. */
+  /**
+   * Revokes everything derived from the record if the record was already consumed.
+   *
+   * @return this object, for chaining
+   */
   public Consumption revokeOnReplay() {
     return with("revokeOnReplay", true);
   }
 
-  /** Later reads still return the value. By default it is erased. */
+  /**
+   * Keeps the value readable after consumption. By default, the value is erased.
+   *
+   * @return this object, for chaining
+   */
   public Consumption keepValue() {
     return with("keepValue", true);
   }

@@ -14,8 +14,8 @@ import java.util.stream.Stream;
 import javax.net.ssl.SSLContext;
 
 /**
- * What a client presents to nodes, and trusts. Files are read again when a node rejects the client
- * or a connection fails: what was renewed in them counts from then on.
+ * The client's API key and TLS settings. Their files are reloaded when a node rejects the client or
+ * a connection fails, so renewals need no restart.
  */
 final class Credentials {
   private final Supplier<SSLContext> tls;
@@ -24,11 +24,11 @@ final class Credentials {
   private List<String> contents;
   private Optional<String> apiKey;
 
-  /** {@code tls} may be null: no encryption. */
+  /** Loads the credentials. If {@code tls} and {@code context} are null, TLS is disabled. */
   Credentials(Tls tls, SSLContext context, String apiKey, Path apiKeyFile) {
     this.tls = tls == null ? () -> context : tls::context;
     this.apiKeyFile = apiKeyFile;
-    this.apiKey = Optional.ofNullable(apiKey).map(Credentials::clean);
+    this.apiKey = Optional.ofNullable(apiKey).map(Credentials::normalizeApiKey);
     Tls pem = tls == null ? new Tls(null, null, null) : tls;
     files =
         Stream.of(apiKeyFile, pem.ca(), pem.certificate(), pem.key())
@@ -37,12 +37,12 @@ final class Credentials {
     read();
   }
 
-  /** What encrypts new connections; null: nothing. */
+  /** Returns the TLS context for new connections, or null if TLS is disabled. */
   SSLContext context() {
     return tls.get();
   }
 
-  /** Whether they may be sent to a node: a key passes no network unencrypted. */
+  /** Returns false if a request to the node would send the API key over a network unencrypted. */
   boolean maySendTo(URI node) {
     return apiKey().isEmpty() || Endpoint.isSecure(node.toString()) || Endpoint.isLocal(node);
   }
@@ -51,27 +51,27 @@ final class Credentials {
     return apiKey;
   }
 
-  /** Reads the files again. Returns whether anything in them is new. */
+  /** Reloads the files, and returns whether their contents have changed. */
   synchronized boolean renew() {
     List<String> before = contents;
     try {
       read();
       context();
     } catch (UncheckedIOException | IllegalArgumentException e) {
-      // A file is being replaced: what was read before still counts.
+      // A file is being replaced. Keep using the previous credentials.
       return false;
     }
     return !contents.equals(before);
   }
 
   private void read() {
-    contents = files.stream().map(Credentials::text).toList();
+    contents = files.stream().map(Credentials::readFile).toList();
     if (apiKeyFile != null) {
-      apiKey = Optional.of(clean(contents.get(0)));
+      apiKey = Optional.of(normalizeApiKey(contents.get(0)));
     }
   }
 
-  private static String text(Path file) {
+  private static String readFile(Path file) {
     try {
       return new String(Files.readAllBytes(file), StandardCharsets.UTF_8);
     } catch (IOException e) {
@@ -79,13 +79,13 @@ final class Credentials {
     }
   }
 
-  /** A key as it was pasted: perhaps with a line end, quotes, or the word before it. */
-  private static String clean(String text) {
+  /** Strips whitespace, quotes and a "Bearer" prefix from a pasted API key. */
+  private static String normalizeApiKey(String text) {
     String key = text.replace("\ufeff", "").strip().replaceAll("^([\"'`])(.*)\\1$", "$2");
     key = key.replaceFirst("(?i)^bearer\\s+", "");
     if (!key.matches("[!-~]+")) {
       throw new IllegalArgumentException(
-          key.isEmpty() ? "the API key is empty" : "the API key has characters that no key has");
+          key.isEmpty() ? "the API key is empty" : "the API key contains invalid characters");
     }
     return key;
   }

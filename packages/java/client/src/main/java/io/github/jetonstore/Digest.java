@@ -6,8 +6,8 @@ import java.util.Arrays;
 import java.util.HexFormat;
 
 /**
- * What the cluster knows a key by: 16 bytes. It never receives the key itself. For a key that could
- * be guessed, see {@link Pepper}.
+ * The 16-byte hash of a key. The cluster receives the digest, never the key. For guessable keys,
+ * use a {@link Pepper}.
  */
 public final class Digest {
   private static final int BYTES = 16;
@@ -18,12 +18,22 @@ public final class Digest {
     this.bytes = bytes;
   }
 
-  /** The digest of a key that nobody can guess: one with at least 128 random bits. */
+  /**
+   * {@return the digest of a key that can't be guessed}
+   *
+   * @param key a key with at least 128 random bits
+   * @throws IllegalArgumentException if the key has an unpaired surrogate
+   */
   public static Digest of(String key) {
-    return new Digest(Hashes.firstHalf(Hashes.strictUtf8(key)));
+    return new Digest(Hashes.truncatedSha256(Hashes.strictUtf8(key)));
   }
 
-  /** Wraps the 16 bytes of a digest. */
+  /**
+   * {@return a digest with the given bytes}
+   *
+   * @param bytes the raw digest
+   * @throws IllegalArgumentException if the length is not 16
+   */
   public static Digest ofBytes(byte[] bytes) {
     if (bytes.length != BYTES) {
       throw new IllegalArgumentException("a digest has " + BYTES + " bytes, not " + bytes.length);
@@ -31,12 +41,12 @@ public final class Digest {
     return new Digest(bytes.clone());
   }
 
-  /** Its bytes. */
+  /** {@return a copy of the digest's bytes} */
   public byte[] expose() {
     return bytes.clone();
   }
 
-  /** Its bytes in hexadecimal digits. */
+  /** Returns the digest in hexadecimal. */
   String hex() {
     return HexFormat.of().formatHex(bytes);
   }
@@ -51,7 +61,7 @@ public final class Digest {
     return Arrays.hashCode(bytes);
   }
 
-  /** Doesn't print its bytes. */
+  /** Returns a description that contains no secrets. */
   @Override
   public String toString() {
     return "Digest(…)";

@@ -1,7 +1,7 @@
 package io.github.jetonstore;
 
-/** The value of answers that say nothing but yes. */
+/** The result of an operation that returns no data. */
 public enum Done {
-  /** It is done. */
+  /** The operation succeeded. */
   DONE
 }

@@ -7,7 +7,7 @@ import java.util.Locale;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
-/** Client addresses of nodes, in the one form in which they are compared. */
+/** Parses and normalizes the client addresses of nodes. */
 final class Endpoint {
   private static final Pattern ADDRESS =
       Pattern.compile(
@@ -16,7 +16,7 @@ final class Endpoint {
 
   private Endpoint() {}
 
-  /** Whether an address asks for encryption. */
+  /** Returns whether the address has the scheme {@code https}. */
   static boolean isSecure(String address) {
     return address.toLowerCase(Locale.ROOT).startsWith("https:");
   }
@@ -26,7 +26,7 @@ final class Endpoint {
     Matcher parts = ADDRESS.matcher(address.strip());
     if (!parts.matches() || Integer.parseInt(parts.group(3)) > 65_535) {
       throw new IllegalArgumentException(
-          "the endpoint '" + address + "' is no address: write host:port, and IPv6 in brackets");
+          "the endpoint '" + address + "' is invalid: write host:port, and IPv6 in brackets");
     }
     String scheme = encrypted ? "https" : "http";
     if (parts.group(1) != null && !parts.group(1).equalsIgnoreCase(scheme)) {
@@ -38,23 +38,23 @@ final class Endpoint {
     return URI.create(scheme + "://" + host + ":" + Integer.parseInt(parts.group(3)));
   }
 
-  /** Whether an address is on this machine: there a key passes no network. */
+  /** Returns whether the endpoint is a loopback address. */
   static boolean isLocal(URI endpoint) {
     return endpoint.getAuthority().matches("(localhost|\\[::1\\]|127(\\.[0-9]+){3}):[0-9]+");
   }
 
   /**
-   * The endpoint as the JDK's HTTP client accepts it. That rejects names such as Docker Compose's
-   * {@code auth_jeton_1}, so it gets their present IP address.
+   * Returns a URI that the JDK's HTTP client accepts. Host names that the JDK rejects, such as
+   * Docker Compose's {@code auth_jeton_1}, are resolved to an IP address.
    */
   static URI resolved(URI endpoint) throws UnknownHostException {
     if (endpoint.getHost() != null) {
       return endpoint;
     }
     if (isSecure(endpoint.toString())) {
-      // A check of the IP address instead would trust whatever the name server reports.
+      // Verifying the certificate against the resolved IP address would trust DNS.
       throw new UnknownHostException(
-          "Java checks no certificate for a host with an underscore: use an alias");
+          "Java can't verify the certificate of a host with an underscore: use an alias");
     }
     String[] hostAndPort = endpoint.getAuthority().split(":");
     String ip = InetAddress.getByName(hostAndPort[0]).getHostAddress();

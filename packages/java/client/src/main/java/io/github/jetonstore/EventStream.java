@@ -11,24 +11,24 @@ import java.util.concurrent.Flow;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 
-/** Server-sent events (WHATWG HTML) of one node, until it ends the stream or falls silent. */
+/** Reads server-sent events (WHATWG HTML) from one node, until the stream ends or times out. */
 final class EventStream implements AutoCloseable, Flow.Subscriber<String> {
-  /** Lines that may wait here: a slow reader slows the node down. */
+  /** The maximum number of buffered lines. A slow reader applies backpressure to the node. */
   private static final int LINES_MAX = 1_000;
 
-  /** Stands for the end. No line has a line end. */
-  private static final String END = "\n";
+  /** Marks the end of the stream. No real line contains a newline. */
+  private static final String END_OF_STREAM = "\n";
 
   private final BlockingQueue<String> lines = new LinkedBlockingQueue<>();
-  private final CompletableFuture<?> sent;
+  private final CompletableFuture<?> pendingResponse;
   private volatile Flow.Subscription subscription;
   private volatile int status;
 
-  /** Why {@link #next} has returned null. */
-  volatile String trouble = "it is silent";
+  /** The reason why {@link #next} returned null. */
+  volatile String endReason = "the stream timed out";
 
   EventStream(Transport transport, URI node, String path) {
-    sent =
+    pendingResponse =
         transport.send(
             node,
             path,
@@ -37,30 +37,30 @@ final class EventStream implements AutoCloseable, Flow.Subscriber<String> {
               status = response.statusCode();
               return BodySubscribers.fromLineSubscriber(this);
             });
-    sent.whenComplete((response, error) -> end(error));
+    pendingResponse.whenComplete((response, error) -> end(error));
   }
 
   /** An event. Its id is empty if it has none. */
   record Event(String name, String id, JsonObject data) {}
 
   /**
-   * The next event; null if the stream has ended, or nothing comes for so long. Nodes say something
-   * at least once a second.
+   * Returns the next event, or null if the stream has ended or timed out. A healthy node sends an
+   * event at least once a second.
    */
-  Event next(long silenceMaxMs) throws InterruptedException {
+  Event next(long timeoutMs) throws InterruptedException {
     String name = "";
     String id = "";
     StringBuilder data = new StringBuilder();
-    // Comments don't count: a node that has lost its majority keeps sending them.
-    long silentAt = MonotonicClock.now() + silenceMaxMs;
+    // Comments don't reset the timeout: a node that has lost its majority keeps sending them.
+    long deadline = MonotonicClock.now() + timeoutMs;
     while (true) {
-      String line = lines.poll(silentAt - MonotonicClock.now(), TimeUnit.MILLISECONDS);
-      if (line == null || line.equals(END)) {
+      String line = lines.poll(deadline - MonotonicClock.now(), TimeUnit.MILLISECONDS);
+      if (line == null || line.equals(END_OF_STREAM)) {
         return null;
       }
       subscription.request(1);
       if (status != 200) {
-        // A problem instead of events: one object.
+        // An error response contains one JSON object instead of events.
         return event("problem", "", line);
       }
       int colon = line.indexOf(':');
@@ -76,30 +76,30 @@ final class EventStream implements AutoCloseable, Flow.Subscriber<String> {
           }
         }
         default -> {
-          // Such as "retry", which is for browsers.
+          // Ignore other fields, such as "retry".
         }
       }
     }
   }
 
   private void end(Throwable error) {
-    trouble = error == null ? "it has ended, with HTTP status " + status : error.toString();
-    lines.add(END);
+    endReason = error == null ? "the stream ended with HTTP status " + status : error.toString();
+    lines.add(END_OF_STREAM);
   }
 
   private Event event(String name, String id, String data) {
     try {
       return new Event(name, id, JsonObject.read(Hashes.utf8(data)));
     } catch (IllegalArgumentException e) {
-      // No node has said this, but a proxy on the way: the stream is of no use.
-      trouble = "it has no events, but HTTP status " + status;
+      // Nodes always send JSON, so this response came from a proxy.
+      endReason = "the response is not an event stream: HTTP status " + status;
       return null;
     }
   }
 
   @Override
   public void close() {
-    sent.cancel(true);
+    pendingResponse.cancel(true);
   }
 
   @Override

@@ -11,14 +11,26 @@ public final class Families {
     this.scope = scope;
   }
 
-  /** A family by its id, also after its end: see {@link Family#ended}. */
+  /**
+   * Reads a family by its id, even if it has {@linkplain Family#ended ended}.
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   * @return the family, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Family> get(String familyId) {
     return get(new JsonObject().putHex("familyId", familyId));
   }
 
-  /** The family of any of its tokens, the newest or an old one. */
+  /**
+   * Reads the family of a token, even if the token is spent.
+   *
+   * @param token the refresh token that the client presented
+   * @return the family, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Family> get(Token token) {
-    return get(new JsonObject().put("token", token.presented()));
+    return get(new JsonObject().put("token", token.toWireFormat()));
   }
 
   private Answer<Family> get(JsonObject request) {
@@ -27,21 +39,36 @@ public final class Families {
   }
 
   /**
-   * All families that match, in the order of their creation.
+   * {@return all matching families, in order of creation}
    *
+   * @param filter the criteria to match
    * @throws RefusedException if the tenant doesn't exist
+   * @throws JetonException if the request fails or times out
    */
   public Stream<Family> list(FamilyFilter filter) {
     return Page.all(next -> page(filter, next));
   }
 
-  /** One page of {@link #list}. {@code next}: from the page before, empty for the first one. */
+  /**
+   * Fetches one page of matching families.
+   *
+   * @param filter the criteria to match
+   * @param next the previous page's {@link Page#next}, or empty for the first page
+   * @return the page, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Page<Family>> page(FamilyFilter filter, String next) {
     JsonObject request = new JsonObject().put("filter", filter.json()).put("pageToken", next);
     return scope.read("TokenService/ListFamilies", request, Page.of("families", Family::of));
   }
 
-  /** How many families match: exact up to 10,000, beyond that a minimum. */
+  /**
+   * Counts the matching families. The count is exact up to 10,000, and a lower bound beyond.
+   *
+   * @param filter the criteria to match
+   * @return the count, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Long> count(FamilyFilter filter) {
     JsonObject request = new JsonObject().put("filter", filter.json());
     return scope.read(
@@ -50,17 +77,36 @@ public final class Families {
         json -> Step.outcome(json, "count").number("families"));
   }
 
-  /** Changes a family. Returns its new version. */
+  /**
+   * Updates a family.
+   *
+   * @param change the update to apply
+   * @return the new version, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Long> update(FamilyChange change) {
     return scope.perform(Step.updateFamily(change));
   }
 
-  /** Revokes a family. Later refusals contain the reason. */
+  /**
+   * Revokes a family and all its tokens.
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   * @param reason a description that later refusals include, or empty
+   * @return the result of the revocation, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<RevocationResult> revoke(String familyId, String reason) {
     return scope.perform(Step.revokeFamily(familyId, reason));
   }
 
-  /** The same without a reason. */
+  /**
+   * Revokes a family and all its tokens, without recording a reason.
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   * @return the result of the revocation, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<RevocationResult> revoke(String familyId) {
     return revoke(familyId, "");
   }

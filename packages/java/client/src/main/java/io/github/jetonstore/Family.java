@@ -8,7 +8,7 @@ import java.util.Optional;
 import java.util.OptionalLong;
 
 /**
- * A family of refresh tokens, without secrets. Texts are empty where there is nothing.
+ * A family of refresh tokens, without its secrets. Unset strings are empty.
  *
  * @param id 32 hexadecimal digits
  * @param subject the user who granted the authorization
@@ -18,20 +18,20 @@ import java.util.OptionalLong;
  * @param grant the grant that it belongs to
  * @param parentFamilyId the family whose token was exchanged for this one
  * @param ip the address last seen
- * @param attributes as you set them
- * @param payload as you set it. Empty in listings
- * @param version for {@link Families#update}
- * @param generation of its newest token
- * @param createdPosition where it was created
+ * @param attributes the application-defined names and values
+ * @param payload the application's data, which listings omit
+ * @param version the version as it was read, for conditional updates
+ * @param generation the generation of the newest token
+ * @param createdPosition the position of the creation
  * @param createdAt when it was created
- * @param originPosition what revocations are compared with
- * @param authenticatedAt where the user's password was checked, if known
- * @param rotatedAt its last rotation, else its creation
- * @param expiresAt when it ends in any case
- * @param idleExpiresAt when it ends if its token isn't exchanged before
+ * @param originPosition the position after which revocations apply
+ * @param authenticatedAt the position at which the user's password was checked, if known
+ * @param rotatedAt the time of the last rotation, or of the creation if there was none
+ * @param expiresAt the absolute expiry time
+ * @param idleExpiresAt the expiry time if there is no further activity
  * @param grace how long a spent token can still be exchanged for its successor
  * @param opaque whether your server generates its tokens
- * @param ended why it is not active. Empty: it is active
+ * @param ended why it is not active, or empty if it is active
  */
 public record Family(
     String id,

@@ -3,26 +3,26 @@ package io.github.jetonstore;
 import io.github.jetonstore.json.JsonObject;
 
 /**
- * A limit for active families, which parallel logins can't exceed either.
+ * A limit on the number of active families. It also holds for concurrent logins.
  *
- * @param max how many may be active, the new one included: 1 to 256
- * @param scope which are counted
- * @param policy what happens beyond it
+ * @param max the maximum, including the new family: 1 to 256
+ * @param scope the families that count toward the limit
+ * @param policy the action when the limit is exceeded
  */
 public record FamilyCap(int max, Scope scope, Policy policy) {
-  /** Which families are counted. */
+  /** The families that count toward the limit. */
   public enum Scope {
-    /** All of the subject. */
+    /** All of the subject's families. */
     SUBJECT,
     /** The subject's families at this client. */
     SUBJECT_CLIENT
   }
 
-  /** What happens if the new family would be one too many. */
+  /** The action when a new family would exceed the limit. */
   public enum Policy {
-    /** The oldest ones are revoked. */
+    /** The oldest families are revoked. */
     EVICT_OLDEST,
-    /** The new one is refused. */
+    /** The new family is refused. */
     DENY
   }
 

@@ -3,30 +3,59 @@ package io.github.jetonstore;
 import java.time.Duration;
 import java.util.Map;
 
-/** A change to a family, if it is still at the version that was read. What isn't named stays. */
+/**
+ * An update that applies only if the family still has the expected version. Fields that you don't
+ * set keep their values.
+ */
 public final class FamilyChange extends Request<FamilyChange> {
 
-  /** The family, and its version as it was read. */
+  /**
+   * Creates an empty update of a family.
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   * @param version the expected version
+   * @throws IllegalArgumentException if the id is not hexadecimal
+   */
   public FamilyChange(String familyId, long version) {
     withHex("familyId", familyId).with("version", version);
   }
 
-  /** New attributes, in place of all old ones. */
+  /**
+   * Replaces all attributes.
+   *
+   * @param attributes the application-defined names and values
+   * @return this object, for chaining
+   */
   public FamilyChange attributes(Map<String, String> attributes) {
     return withMember("attributes", "values", attributes);
   }
 
-  /** New data of your own. */
+  /**
+   * Replaces the payload.
+   *
+   * @param payload the application's data, at most 64 KiB
+   * @return this object, for chaining
+   */
   public FamilyChange payload(byte[] payload) {
     return with("payload", payload);
   }
 
-  /** A new grace. */
+  /**
+   * Sets the grace period. This turns {@link #graceUntilUsed} off, unless the update also sets it.
+   *
+   * @param grace how long a spent token can still be exchanged for its successor
+   * @return this object, for chaining
+   */
   public FamilyChange grace(Duration grace) {
     return with("graceMs", grace);
   }
 
-  /** Grace of the direct predecessor lasts until its successor is first used. */
+  /**
+   * Extends the grace of the latest spent token until its successor is first used. Unless the
+   * update also sets {@link #grace}, the grace period becomes 30 s.
+   *
+   * @return this object, for chaining
+   */
   public FamilyChange graceUntilUsed() {
     return with("graceUntilUsed", true);
   }

@@ -3,45 +3,84 @@ package io.github.jetonstore;
 import java.util.Map;
 
 /**
- * Selects families. All given criteria must match, and one of the first five must be given. None
- * may be empty.
+ * Selects the families that match all given criteria. A filter needs at least a subject, client,
+ * device, session or grant.
  */
 public final class FamilyFilter extends Request<FamilyFilter> {
 
-  /** Matches nothing yet: name a criterion. */
+  /** Creates a filter without criteria. Add at least one before you use it. */
   public FamilyFilter() {}
 
-  /** The user. */
+  /**
+   * Selects the families of a user.
+   *
+   * @param subject the user's id ({@code sub})
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the argument is null or empty
+   */
   public FamilyFilter subject(String subject) {
     return withCriterion("subject", subject);
   }
 
-  /** The client. */
+  /**
+   * Selects the families of an OAuth client.
+   *
+   * @param client the OAuth client's id
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the argument is null or empty
+   */
   public FamilyFilter client(String client) {
     return withCriterion("client", client);
   }
 
-  /** The device. */
+  /**
+   * Selects the families of a device.
+   *
+   * @param device the device's id
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the argument is null or empty
+   */
   public FamilyFilter device(String device) {
     return withCriterion("device", device);
   }
 
-  /** The session. */
+  /**
+   * Selects the families that are bound to a session.
+   *
+   * @param session the session's id ({@code sid})
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the argument is null or empty
+   */
   public FamilyFilter session(String session) {
     return withCriterion("session", session);
   }
 
-  /** The grant. */
+  /**
+   * Selects the families of a grant.
+   *
+   * @param grant the grant's id
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the argument is null or empty
+   */
   public FamilyFilter grant(String grant) {
     return withCriterion("grant", grant);
   }
 
-  /** Attributes with exactly these values. */
+  /**
+   * Selects the families whose attributes have the given values.
+   *
+   * @param attributes the application-defined names and values
+   * @return this object, for chaining
+   */
   public FamilyFilter attributes(Map<String, String> attributes) {
     return with("attributes", attributes);
   }
 
-  /** Also suspended families, and for 24 hours those that were revoked or have expired. */
+  /**
+   * Includes suspended families, and families that were revoked or expired in the last 24 hours.
+   *
+   * @return this object, for chaining
+   */
   public FamilyFilter includeEnded() {
     return with("includeDead", true);
   }

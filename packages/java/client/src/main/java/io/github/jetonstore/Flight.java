@@ -3,7 +3,7 @@ package io.github.jetonstore;
 import io.github.jetonstore.json.JsonObject;
 import java.time.Duration;
 
-/** Work that one caller does for all, under a lock. */
+/** The options of {@link Locks#singleFlight}, in which concurrent callers share one result. */
 public final class Flight {
   final String lock;
   final byte[] secret;
@@ -12,49 +12,72 @@ public final class Flight {
   long after;
 
   /**
-   * Work under this lock.
+   * Creates the default options for a lock.
    *
-   * @param secret at least 16 random bytes that only those know who may have the result
+   * @param lock the lock's name
+   * @param secret at least 16 random bytes that encrypt the result, the same for all callers
+   * @throws IllegalArgumentException if the secret is null
    */
   public Flight(String lock, byte[] secret) {
     this.lock = lock;
-    this.secret = JsonObject.given("secret", secret).clone();
+    this.secret = JsonObject.requireNonNull("secret", secret).clone();
   }
 
-  /** How long the others wait for a process that died at it. Default: 15 s. */
+  /**
+   * Sets the lease duration, which is how long other callers wait if the working process crashes.
+   *
+   * @param ttl the duration, 15 s by default
+   * @return this object, for chaining
+   */
   public Flight ttl(Duration ttl) {
     this.ttl = ttl;
     return this;
   }
 
-  /** How long the result is available: at most 1 h. Default: 30 s. */
+  /**
+   * Sets how long the result remains available to other callers.
+   *
+   * @param keep at most 1 h, and 30 s by default
+   * @return this object, for chaining
+   */
   public Flight keep(Duration keep) {
     this.keep = keep;
     return this;
   }
 
-  /** Accept only the result of a later flight than this one: {@link Result#fence}. */
+  /**
+   * Accepts only results that are newer than a previous result.
+   *
+   * @param fence the previous {@link Result#fence}
+   * @return this object, for chaining
+   */
   public Flight after(long fence) {
     this.after = fence;
     return this;
   }
 
   /**
-   * The work.
+   * The computation that one caller runs on behalf of all.
    *
-   * @param <E> what it may throw
+   * @param <E> the exception that it may throw
    */
   @FunctionalInterface
   public interface Work<E extends Exception> {
-    /** Returns the result: at most 64 KiB. Stop if the lease is lost. */
+    /**
+     * Computes the shared result.
+     *
+     * @param lease the lease of the lock. Stop if it is lost
+     * @return the result, at most 64 KiB
+     * @throws E if the computation fails
+     */
     byte[] run(Lease lease) throws E;
   }
 
   /**
-   * The result.
+   * The result of a single flight.
    *
-   * @param content what the work returned
-   * @param fence which flight it was of
+   * @param content the bytes that the work returned
+   * @param fence the fencing token of the lease under which the work ran
    * @param shared whether another caller did the work
    */
   public record Result(byte[] content, long fence, boolean shared) {}

@@ -4,16 +4,16 @@ import java.time.Instant;
 import java.util.List;
 
 /**
- * A token that was issued.
+ * A newly issued refresh token.
  *
- * @param token for the client. It exists nowhere else: if you lose it, it is lost
- * @param familyId its family, in hexadecimal digits
- * @param generation its place in the family's chain: 0 for the first one
- * @param position where it was issued: the claim {@code jpos} of access tokens that come with it
- * @param expiresAt when the family ends in any case
- * @param idleExpiresAt when the family ends if the token isn't exchanged before
- * @param evictedFamilyIds of a new family: those that its cap revoked, oldest first
  * @param <T> the token's class
+ * @param token the token to send to the client. It can't be read from the cluster later
+ * @param familyId its family, in hexadecimal digits
+ * @param generation the number of rotations before this token
+ * @param position the position of issue, for the {@code jpos} claim of accompanying access tokens
+ * @param expiresAt the family's absolute expiry
+ * @param idleExpiresAt when the family ends if the token isn't exchanged before
+ * @param evictedFamilyIds the families that a new family's cap revoked, oldest first
  */
 public record IssuedToken<T>(
     T token,

@@ -11,8 +11,8 @@ import java.util.stream.Stream;
 import javax.net.ssl.SSLContext;
 
 /**
- * A client of one cluster. Use one for the whole process, from any number of threads: it keeps
- * connections, and goes to another node if one fails.
+ * A thread-safe client of one cluster. Share one instance in the whole process: it pools
+ * connections, and fails over between nodes.
  *
  * <pre>{@code
  * try (JetonClient client = JetonClient.connect("127.0.0.1:7401")) {
@@ -31,40 +31,58 @@ public final class JetonClient implements AutoCloseable {
   }
 
   /**
-   * A client with default settings. Name all nodes, as {@code host:port}. It connects when called.
+   * {@return a client with default settings} It connects at its first call.
+   *
+   * @param endpoints the addresses of all nodes as {@code host:port}, separately or joined by
+   *     commas
+   * @throws IllegalArgumentException if there is no endpoint, or one is malformed
    */
   public static JetonClient connect(String... endpoints) {
     return builder(endpoints).build();
   }
 
-  /** A client with your settings. Endpoints may also be one text with commas between them. */
+  /**
+   * {@return a builder for a client with custom settings}
+   *
+   * @param endpoints the addresses of all nodes as {@code host:port}, separately or joined by
+   *     commas
+   */
   public static Builder builder(String... endpoints) {
     return new Builder(endpoints);
   }
 
-  /** The operations of one tenant. New programs use its {@link Tenant#strict} form. */
+  /**
+   * {@return a handle for the operations of one tenant} New programs should call {@link
+   * Tenant#strict} on it.
+   *
+   * @param name the tenant's name
+   */
   public Tenant tenant(String name) {
     Objects.requireNonNull(name, "name");
     return new Tenant(new Scope(caller, name, false, timeout, null, null));
   }
 
-  /** The level that is in force in the cluster: the features that all its members have. */
+  /**
+   * {@return the cluster's feature level, which all its members support}
+   *
+   * @throws JetonException if the request fails or times out
+   */
   public long level() {
     byte[] empty = {'{', '}'};
-    var status = new Caller.Call(Nodes.STATUS, true, timeout.toMillis(), 0, age -> empty);
+    var status = new Caller.Call(Nodes.STATUS_PATH, true, timeout.toMillis(), 0, age -> empty);
     return caller.call(status).number("level");
   }
 
   /**
-   * Waits until its vaults have stored the refreshes that they have begun, and then ends all calls
-   * and watches. Locks that it still holds end by themselves.
+   * Waits for vault refreshes in progress to be stored, and then cancels all calls and watches.
+   * Locks that the client still holds expire with their leases.
    */
   @Override
   public void close() {
     caller.close();
   }
 
-  /** Settings of a client. */
+  /** Configures and creates a {@link JetonClient}. */
   public static final class Builder {
     private final List<String> endpoints;
     private Duration timeout = Duration.ofSeconds(5);
@@ -86,27 +104,49 @@ public final class JetonClient implements AutoCloseable {
               .toList();
     }
 
-    /** How long a call may take, with all retries: at most 10 minutes. Default: 5 s. */
+    /**
+     * Sets the timeout of a call, including all retries. The default is 5 s.
+     *
+     * @param timeout 1 ms to 10 minutes
+     * @return this object, for chaining
+     * @throws IllegalArgumentException if the timeout is out of range
+     */
     public Builder timeout(Duration timeout) {
-      this.timeout = Caller.checked("timeout", timeout);
-      return this;
-    }
-
-    /** How long a node may take to accept a connection. Default: 1 s. */
-    public Builder connectTimeout(Duration connectTimeout) {
-      this.connectTimeout = Caller.checked("connectTimeout", connectTimeout);
-      return this;
-    }
-
-    /** How long the first attempt may take before another node is tried. Default: 3 s. */
-    public Builder attemptTimeout(Duration attemptTimeout) {
-      this.attemptTimeout = Caller.checked("attemptTimeout", attemptTimeout);
+      this.timeout = Caller.checkTimeout("timeout", timeout);
       return this;
     }
 
     /**
-     * Whether to use the leader, if it is an endpoint: {@code true} however far away it is, {@code
-     * false} never on purpose. By default, the client uses the leader only if it is near.
+     * Sets the timeout for connecting to a node. The default is 1 s.
+     *
+     * @param connectTimeout 1 ms to 10 minutes
+     * @return this object, for chaining
+     * @throws IllegalArgumentException if the timeout is out of range
+     */
+    public Builder connectTimeout(Duration connectTimeout) {
+      this.connectTimeout = Caller.checkTimeout("connectTimeout", connectTimeout);
+      return this;
+    }
+
+    /**
+     * Sets how long the first attempt may take before the client tries another node. The default is
+     * 3 s.
+     *
+     * @param attemptTimeout 1 ms to 10 minutes
+     * @return this object, for chaining
+     * @throws IllegalArgumentException if the timeout is out of range
+     */
+    public Builder attemptTimeout(Duration attemptTimeout) {
+      this.attemptTimeout = Caller.checkTimeout("attemptTimeout", attemptTimeout);
+      return this;
+    }
+
+    /**
+     * Sets whether the client prefers the leader among its endpoints. By default, it prefers the
+     * leader only if the leader is near.
+     *
+     * @param preferLeader true to prefer the leader at any distance, false for no preference
+     * @return this object, for chaining
      */
     public Builder preferLeader(boolean preferLeader) {
       this.preferLeader = preferLeader ? PreferLeader.ALWAYS : PreferLeader.NEVER;
@@ -114,42 +154,66 @@ public final class JetonClient implements AutoCloseable {
     }
 
     /**
-     * Whether to use no other members than the endpoints, as behind address translation. Default:
-     * {@code false}.
+     * Restricts the client to its configured endpoints, for example behind NAT.
+     *
+     * @param onlyEndpoints true to ignore other cluster members. The default is false
+     * @return this object, for chaining
      */
     public Builder onlyEndpoints(boolean onlyEndpoints) {
       this.onlyEndpoints = onlyEndpoints;
       return this;
     }
 
-    /** Encrypts, with these files. Endpoints with {@code https://} need no files. */
+    /**
+     * Enables TLS with PEM files. Without files, {@code https://} endpoints use the JDK's trust
+     * store.
+     *
+     * @param tls the certificate and key files
+     * @return this object, for chaining
+     */
     public Builder tls(Tls tls) {
       this.tls = Objects.requireNonNull(tls, "tls");
       return this;
     }
 
-    /** Encrypts, as your application does elsewhere. */
+    /**
+     * Enables TLS with an existing context.
+     *
+     * @param context the context for all connections
+     * @return this object, for chaining
+     */
     public Builder tls(SSLContext context) {
       this.context = Objects.requireNonNull(context, "context");
       return this;
     }
 
-    /** The client's API key. It is sent only over TLS or within this machine. */
+    /**
+     * Sets the API key, which is sent only over TLS or loopback.
+     *
+     * @param apiKey the key
+     * @return this object, for chaining
+     */
     public Builder apiKey(String apiKey) {
       this.apiKey = Objects.requireNonNull(apiKey, "apiKey");
       return this;
     }
 
-    /** The file with the API key. A new key in it needs no restart. */
+    /**
+     * Reads the API key from a file. Replacing the key needs no restart.
+     *
+     * @param apiKeyFile the file's path
+     * @return this object, for chaining
+     */
     public Builder apiKeyFile(Path apiKeyFile) {
       this.apiKeyFile = Objects.requireNonNull(apiKeyFile, "apiKeyFile");
       return this;
     }
 
     /**
-     * The client. It connects when called.
+     * {@return a new client} It connects at its first call.
      *
      * @throws IllegalArgumentException if a setting is wrong
+     * @throws java.io.UncheckedIOException if a credentials file can't be read
      */
     public JetonClient build() {
       if (endpoints.isEmpty()) {
@@ -163,7 +227,8 @@ public final class JetonClient implements AutoCloseable {
       List<URI> nodes =
           endpoints.stream().map(text -> Endpoint.of(text, encrypted)).distinct().toList();
       if (tls != null && context != null || apiKey != null && apiKeyFile != null) {
-        throw new IllegalArgumentException("give one tls, and one API key or its file");
+        throw new IllegalArgumentException(
+            "set only one form of tls, and either apiKey or apiKeyFile");
       }
       Credentials credentials = new Credentials(tls, context, apiKey, apiKeyFile);
       if (!nodes.stream().allMatch(credentials::maySendTo)) {

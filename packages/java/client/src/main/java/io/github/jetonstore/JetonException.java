@@ -6,8 +6,8 @@ import java.util.List;
 import java.util.Optional;
 
 /**
- * A call that got no usable answer. If the cluster refuses a call, that is an {@link Answer}
- * instead.
+ * Thrown when a call fails without a usable response. A refusal by the cluster is returned as an
+ * {@link Answer} instead.
  */
 public class JetonException extends RuntimeException {
   private static final long serialVersionUID = 1L;
@@ -22,7 +22,7 @@ public class JetonException extends RuntimeException {
     this(reason, message, retriable, outcomeKnown, new JsonObject());
   }
 
-  /** With the details of a node's problem (RFC 9457). */
+  /** Creates an exception from a node's problem details (RFC 9457). */
   JetonException(
       String reason, String message, boolean retriable, boolean outcomeKnown, JsonObject problem) {
     super(message);
@@ -33,66 +33,68 @@ public class JetonException extends RuntimeException {
     this.problem = problem;
   }
 
-  /** The same failure in other words. */
+  /** Wraps a failure with another reason and message. */
   JetonException(String reason, String message, JetonException cause) {
     this(reason, message, cause.retriable, cause.outcomeKnown, cause.problem);
     initCause(cause);
   }
 
-  /** The answer makes no sense: a bug, or versions that don't fit. */
-  static JetonException malformed(String what) {
-    String message = "the answer breaks the protocol: " + what;
+  /** Reports a response that violates the protocol, because of a bug or incompatible releases. */
+  static JetonException malformed(String detail) {
+    String message = "the response violates the protocol: " + detail;
     return new JetonException("MALFORMED_RESPONSE", message, false, false);
   }
 
-  /** The store has something that was sealed under another secret, or by a newer release. */
-  static JetonException unreadable(String what) {
-    return new JetonException("SEAL_UNREADABLE", what, false, true);
+  /** Reports a value that was sealed with another secret, or by a newer release. */
+  static JetonException unreadable(String detail) {
+    return new JetonException("SEAL_UNREADABLE", detail, false, true);
   }
 
   /**
-   * Why, for programs: a reason of the manual's list of failures, or {@code UNREACHABLE}, {@code
-   * ABORTED} (the thread was interrupted), {@code CLOSED}, {@code LEASE_LOST}, {@code
-   * REFRESH_FAILED}, {@code SEAL_UNREADABLE} or {@code MALFORMED_RESPONSE}.
+   * {@return the machine-readable reason} It is one of the failures listed in the manual, or {@code
+   * UNREACHABLE}, {@code ABORTED} (the thread was interrupted), {@code CLOSED}, {@code LEASE_LOST},
+   * {@code REFRESH_FAILED}, {@code SEAL_UNREADABLE} or {@code MALFORMED_RESPONSE}.
    */
   public String reason() {
     return reason;
   }
 
-  /** Whether the same call may succeed later. */
+  /** {@return whether the same call may succeed later} */
   public boolean retriable() {
     return retriable;
   }
 
   /**
-   * {@code true}: the call had no effect. {@code false}: it may have one, or still get one. Repeat
-   * it with the same {@link Tenant#withRequestId request id} then.
+   * {@return whether the call is known to have had no effect} If false, it may have taken effect or
+   * may still do so: retry it with the same {@linkplain Tenant#withRequestId request id}.
    */
   public boolean outcomeKnown() {
     return outcomeKnown;
   }
 
-  /** When to retry, if the cluster named a time. */
+  /** {@return the delay before a retry, if the cluster suggested one} */
   public Optional<Duration> retryAfter() {
     return Optional.of(Duration.ofMillis(retryAfterMs)).filter(wait -> !wait.isZero());
   }
 
-  /** Whether a node of an older release has rejected the request because it has this field. */
+  /**
+   * Returns whether a node of an older release has rejected the request because it has this field.
+   */
   boolean isAboutUnknownField(String name) {
     return reason.equals("UNDECODABLE_MESSAGE")
         && getMessage().contains("unrecognized field name '" + name + "'");
   }
 
-  /** Which fields were wrong. */
+  /** {@return the invalid fields of the request, if any} */
   public List<Violation> violations() {
     List<JsonObject> fields = problem == null ? List.of() : problem.objects("violations");
     return fields.stream()
-        .map(it -> new Violation(it.text("field"), it.text("description")))
+        .map(violation -> new Violation(violation.text("field"), violation.text("description")))
         .toList();
   }
 
   /**
-   * A field that was wrong.
+   * An invalid field of a request.
    *
    * @param field its path in the request
    * @param problem what was wrong, and what to do

@@ -6,8 +6,8 @@ import java.util.ArrayList;
 import java.util.List;
 
 /**
- * A lock that this process holds. The client renews it until you release it, and knows that it is
- * lost before another caller can get it:
+ * A lock that this process holds. The client renews the lease until you release it, and detects its
+ * loss before another caller can acquire the lock:
  *
  * <pre>
  * sent ─────────────── ttl × (1 − 2ε) ──────────▶ own deadline: it counts as lost
@@ -17,57 +17,59 @@ import java.util.List;
  * <p>The holder counts from when it <em>sent</em> the request, by its own monotonic clock.
  */
 public final class Lease implements AutoCloseable {
-  /** The error of two monotonic clocks' rates, the holder's and the leader's. */
-  private static final double RATE_ERRORS = 0.04;
+  /** The allowance for the combined drift of the holder's and the leader's monotonic clocks. */
+  private static final double CLOCK_DRIFT_MARGIN = 0.04;
 
-  /**
-   * Timers stop while the machine is suspended: the end is noticed after this time at the latest.
-   */
-  private static final long LOOK_EVERY_MS = 1_000;
+  /** The longest interval between expiry checks. Timers stop while the machine is suspended. */
+  private static final long EXPIRY_CHECK_INTERVAL_MS = 1_000;
 
-  /** Its lock, holder and fence. */
-  final JsonObject name;
+  /** Identifies the lease in requests, by lock, holder and fence. */
+  final JsonObject identity;
 
   private final Scope scope;
   private final long ttlMs;
   private final List<Runnable> listeners = new ArrayList<>();
-  private long until;
-  private long dueAt;
+  private long expiresAt;
+  private long renewAt;
   private boolean ended;
 
-  Lease(Scope scope, NewLease wanted, long fence, long ttlMs, long sentAt) {
+  Lease(Scope scope, NewLease options, long fence, long ttlMs, long sentAt) {
     this.scope = scope;
-    this.name = new JsonObject().put("lock", wanted.json().text("lock"));
-    name.put("holder", wanted.json().text("holder")).put("fence", fence);
+    this.identity = new JsonObject().put("lock", options.json().text("lock"));
+    identity.put("holder", options.json().text("holder")).put("fence", fence);
     this.ttlMs = ttlMs;
-    renewed(sentAt);
+    recordRenewal(sentAt);
   }
 
-  /** The lock's name. */
+  /** {@return the lock's name} */
   public String lock() {
-    return name.text("lock");
+    return identity.text("lock");
   }
 
   /**
-   * Larger than that of any earlier grant of this lock. Send it to whatever the lock guards, which
-   * should refuse smaller ones than it has seen: a process that was paused may act too late.
+   * {@return the fencing token, which grows with each grant of this lock} Send it to the guarded
+   * resource, which should reject a smaller token than it has seen: a paused process may act after
+   * its lease has expired.
    */
   public long fence() {
-    return name.number("fence");
+    return identity.number("fence");
   }
 
-  /** How long it lasts if nothing renews it. Zero: it was lost or released. */
+  /**
+   * {@return the time until the lease expires without a renewal, or zero if it was lost or
+   * released}
+   */
   public synchronized Duration remaining() {
-    return ended ? Duration.ZERO : Duration.ofMillis(Math.max(0, until - MonotonicClock.now()));
+    return ended ? Duration.ZERO : Duration.ofMillis(Math.max(0, expiresAt - MonotonicClock.now()));
   }
 
-  /** Whether this process still holds the lock. */
+  /** {@return whether this process still holds the lock} */
   public boolean isHeld() {
     return !remaining().isZero();
   }
 
   /**
-   * Call it before each thing that must not happen twice.
+   * Verifies that the lease is still held. Call it before each action that must not happen twice.
    *
    * @throws JetonException with the reason {@code LEASE_LOST} if another caller may hold the lock
    */
@@ -79,8 +81,10 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * Runs a task if the lease is lost before it is released, such as {@code
-   * Thread.currentThread()::interrupt}.
+   * Registers a callback for the loss of the lease. If the lease has already ended, the callback
+   * runs immediately.
+   *
+   * @param task the callback, such as {@code Thread.currentThread()::interrupt}
    */
   public void onLost(Runnable task) {
     synchronized (this) {
@@ -92,20 +96,25 @@ public final class Lease implements AutoCloseable {
     task.run();
   }
 
-  /** Releases the lock. Returns whether the lease had lasted until then. */
+  /**
+   * Releases the lock.
+   *
+   * @return whether the lease was still held
+   * @throws JetonException if the request fails or times out
+   */
   public boolean release() {
-    // From here on nobody may act on it, however long the call takes.
+    // End the lease locally first, because the request may take a long time.
     boolean wasHeld = isHeld();
     if (!end() || !wasHeld) {
       return false;
     }
-    JsonObject request = new JsonObject().put("lease", name);
+    JsonObject request = new JsonObject().put("lease", identity);
     Answer<Done> answer;
     try {
       answer = scope.change("LockService/Release", request, json -> Done.DONE);
     } catch (JetonException e) {
       if (e.reason().equals("ABORTED")) {
-        // This thread can't make calls. Others may be waiting for the lock.
+        // An interrupted thread can't send requests, so release the lock in the background.
         scope.caller().run(() -> scope.change("LockService/Release", request, Duration.ZERO));
       }
       throw e;
@@ -113,43 +122,45 @@ public final class Lease implements AutoCloseable {
     return !answer.isRefusedWith(Refusal.Code.LOST) && answer.orElseThrow() == Done.DONE;
   }
 
-  /** Releases the lock if the cluster can be reached. Otherwise it ends by itself. */
+  /** Releases the lock. If the cluster is unreachable, the lease expires instead. */
   @Override
   public void close() {
     try {
       release();
     } catch (JetonException e) {
-      // It ends by itself.
+      // The lease will expire.
     }
   }
 
-  /** The work is done: a later loss must not interrupt what its thread does next. */
-  synchronized void forgetListeners() {
+  /** Removes the callbacks, so that a loss after the work is done doesn't interrupt its thread. */
+  synchronized void clearListeners() {
     if (!ended) {
       listeners.clear();
     }
   }
 
-  /** Renews it when a third of its time has passed, for as long as it is held. */
-  void keep() {
+  /** Renews the lease after each third of its TTL, for as long as it is held. */
+  void keepAlive() {
     long now = MonotonicClock.now();
     long next;
     synchronized (this) {
       if (ended) {
         return;
       }
-      next = Math.min(dueAt, until) - now;
+      next = Math.min(renewAt, expiresAt) - now;
     }
     if (next > 0) {
-      scope.caller().laterAlways(Math.min(next, LOOK_EVERY_MS), this::keep);
+      scope
+          .caller()
+          .scheduleEvenIfClosed(Math.min(next, EXPIRY_CHECK_INTERVAL_MS), this::keepAlive);
     } else if (isHeld() && renew(now)) {
-      keep();
+      keepAlive();
     } else if (end()) {
       listeners.forEach(Runnable::run);
     }
   }
 
-  /** Returns whether it is not lost. */
+  /** Tries to renew the lease. Returns false if the cluster reports it as lost. */
   private boolean renew(long sentAt) {
     try {
       if (!renewWith(scope.withTimeout(remaining().plusMillis(1)))) {
@@ -158,32 +169,34 @@ public final class Lease implements AutoCloseable {
       synchronized (this) {
         // A late response must not revive the lease.
         check();
-        renewed(sentAt);
+        recordRenewal(sentAt);
       }
     } catch (JetonException e) {
-      // If it is still held, there may be time to try again.
+      // Retry soon, while the lease may still be valid.
       synchronized (this) {
-        dueAt = MonotonicClock.now() + Math.max(1, ttlMs / 30);
+        renewAt = MonotonicClock.now() + Math.max(1, ttlMs / 30);
       }
     }
     return true;
   }
 
-  /** Makes the call of a renewal. Returns whether the lease is not lost. */
+  /** Sends a renewal request. Returns false if the lease is lost. */
   boolean renewWith(Scope scope) {
-    JsonObject request = new JsonObject().put("leases", List.of(name));
+    JsonObject request = new JsonObject().put("leases", List.of(identity));
     return scope
         .change("LockService/Renew", request, json -> json.texts("lost"))
         .orElseThrow()
         .isEmpty();
   }
 
-  private synchronized void renewed(long sentAt) {
-    until = Math.max(until, sentAt + (long) (ttlMs * (1 - RATE_ERRORS)));
-    dueAt = sentAt + ttlMs / 3;
+  private synchronized void recordRenewal(long sentAt) {
+    expiresAt = Math.max(expiresAt, sentAt + (long) (ttlMs * (1 - CLOCK_DRIFT_MARGIN)));
+    renewAt = sentAt + ttlMs / 3;
   }
 
-  /** Returns whether this call has ended it. No listener is added from then on. */
+  /**
+   * Marks the lease as ended, which freezes its listeners. Returns false if it had already ended.
+   */
   synchronized boolean end() {
     boolean isFirst = !ended;
     ended = true;

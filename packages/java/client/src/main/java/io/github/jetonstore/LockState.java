@@ -4,11 +4,11 @@ import io.github.jetonstore.json.JsonObject;
 import java.time.Duration;
 
 /**
- * A lock as it is now.
+ * The current state of a lock.
  *
- * @param holder who holds it. Empty: it is free
- * @param fence of its current grant
- * @param remaining until its lease ends, unless it is renewed
+ * @param holder the holder's name, or empty if the lock is free
+ * @param fence the fencing token of the current lease
+ * @param remaining the time until the lease expires without a renewal
  * @param waiters how many callers wait for it
  */
 public record LockState(String holder, long fence, Duration remaining, long waiters) {

@@ -7,12 +7,12 @@ import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 
-/** Locks that end by themselves, and work that one caller does for all. */
+/** Distributed locks with leases, and single flight across processes. */
 public final class Locks {
   /** A grant that took longer than a tenth of its lease is renewed before it is used. */
-  private static final int OLD_PART = 10;
+  private static final int STALE_GRANT_DIVISOR = 10;
 
-  /** How long a caller waits for its result to be published. That continues in the background. */
+  /** How long a caller waits for its result to be published before that moves to the background. */
   private static final long PUBLISH_WAIT_MS = 5_000;
 
   private final Scope scope;
@@ -21,38 +21,64 @@ public final class Locks {
     this.scope = scope;
   }
 
-  /** Acquires a lock if it is free. Otherwise the call is refused with {@code HELD}. */
+  /**
+   * Acquires a lock without waiting. If the lock is taken, the refusal is {@code HELD}.
+   *
+   * @param lock the lock's name
+   * @return the lease, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Lease> acquire(String lock) {
     return acquire(new NewLease(lock));
   }
 
-  /** Acquires a lock, or waits for it: first come, first served. */
+  /**
+   * Acquires a lock, optionally waiting for it. Waiters are served in order of arrival.
+   *
+   * @param wanted the lock and its options
+   * @return the lease, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Lease> acquire(NewLease wanted) {
-    long endsAt = MonotonicClock.now() + wanted.wait.toMillis();
+    long deadline = MonotonicClock.now() + wanted.wait.toMillis();
     while (true) {
       long sentAt = MonotonicClock.now();
-      JsonObject response = ask(wanted, Duration.ofMillis(Math.max(0, endsAt - sentAt)));
+      JsonObject response = sendAcquire(wanted, Duration.ofMillis(Math.max(0, deadline - sentAt)));
       Answer<Lease> answer =
           Step.answer(response, json -> lease(wanted, Step.outcome(json, "granted"), sentAt));
       if (answer instanceof Answer.Accepted<Lease> granted && granted.value() == null) {
-        String message = "the lock was granted, and its lease ended before the answer came";
+        String message = "the lock was granted, but its lease expired before the response arrived";
         answer =
             new Answer.Refused<>(new Refusal.Other(Refusal.Code.LOST, message), answer.position());
       }
-      if (!answer.isRefusedWith(Refusal.Code.LOST) || MonotonicClock.now() >= endsAt) {
+      if (!answer.isRefusedWith(Refusal.Code.LOST) || MonotonicClock.now() >= deadline) {
         return answer;
       }
     }
   }
 
-  /** Who holds a lock, and how many wait for it. */
+  /**
+   * Reads a lock's holder and its number of waiters.
+   *
+   * @param lock the lock's name
+   * @return the lock's state, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<LockState> get(String lock) {
     return scope.read("LockService/GetLock", new JsonObject().put("lock", lock), LockState::of);
   }
 
   /**
-   * Of all callers in any processes, one does the work, and all get its result. If it fails, the
-   * next one tries. Callers wait as long as the tenant's timeout allows.
+   * Runs the work in one of all concurrent callers, across processes, and shares the result. If the
+   * work fails, the next caller runs it. Callers wait up to the tenant's timeout.
+   *
+   * @param <E> the exception that the work may throw
+   * @param flight the lock and its options
+   * @param work the computation
+   * @return the shared result
+   * @throws E if this caller's work fails
+   * @throws JetonException if the request fails or times out
+   * @throws IllegalArgumentException if the tenant is strict and the secret is too short
    */
   public <E extends Exception> Result singleFlight(Flight flight, Flight.Work<E> work) throws E {
     if (flight.secret.length < Pepper.BYTES_MIN) {
@@ -62,51 +88,53 @@ public final class Locks {
     while (true) {
       Answer<Lease> acquired = acquire(new NewLease(flight.lock).ttl(flight.ttl));
       if (acquired instanceof Answer.Accepted<Lease> granted) {
-        return fly(flight, granted.value(), work);
+        return runAndPublish(flight, granted.value(), work);
       }
       if (!acquired.isRefusedWith(Refusal.Code.HELD)) {
         acquired.orElseThrow();
       }
-      JsonObject seen =
+      JsonObject state =
           await(flight, Duration.ofMillis(Math.max(0, deadline - MonotonicClock.now())));
-      if (seen.has("landed")) {
-        return open(flight, seen);
+      if (state.has("landed")) {
+        return open(flight, state);
       }
-      if (seen.has("flying") || MonotonicClock.now() >= deadline) {
-        String message = "no caller was done with " + flight.lock + " in time";
+      if (state.has("flying") || MonotonicClock.now() >= deadline) {
+        String message = "no caller finished the work of " + flight.lock + " in time";
         throw new JetonException("DEADLINE_EXCEEDED", message, true, true);
       }
     }
   }
 
-  /** The lease of a grant, which is renewed from now on. Null: it has ended already. */
+  /**
+   * Creates the lease for a grant, and starts renewing it. Returns null if it has already expired.
+   */
   private Lease lease(NewLease wanted, JsonObject granted, long sentAt) {
     long ttlMs = granted.number("ttlMs");
-    // After a wait, nobody knows how much of the lease is left: it counts from a renewal.
+    // After a wait, the remaining lease time is unknown, so renew the lease first.
     long now = MonotonicClock.now();
-    boolean isOld = granted.flag("waited") || now - sentAt > ttlMs / OLD_PART;
+    boolean isOld = granted.flag("waited") || now - sentAt > ttlMs / STALE_GRANT_DIVISOR;
     Lease lease = new Lease(scope, wanted, granted.number("fence"), ttlMs, isOld ? now : sentAt);
     try {
       if (isOld && !lease.renewWith(scope)) {
         return null;
       }
     } catch (JetonException e) {
-      // Nobody will use this grant: the next caller may have the lock.
+      // Release the unused grant for the next caller.
       scope.caller().run(lease::close);
       throw e;
     }
-    lease.keep();
+    lease.keepAlive();
     return lease;
   }
 
-  private JsonObject ask(NewLease wanted, Duration wait) {
-    byte[] id = RandomBytes.draw(Scope.ID_BYTES);
+  private JsonObject sendAcquire(NewLease wanted, Duration wait) {
+    byte[] id = RandomBytes.generate(Scope.ID_BYTES);
     JsonObject request = wanted.json().copy().put("waitMs", wait);
     try {
       return scope.withRequestId(id).change("LockService/Acquire", request, wait);
     } catch (JetonException e) {
       if (!e.outcomeKnown()) {
-        // Nobody waits for it any more. Without this, its place or lease ends by itself.
+        // Withdraw the abandoned request, so that others need not wait for it to expire.
         JsonObject withdrawal =
             new JsonObject().put("lock", request.text("lock")).put("acquireId", id);
         scope.caller().run(() -> scope.change("LockService/Withdraw", withdrawal, Duration.ZERO));
@@ -115,23 +143,24 @@ public final class Locks {
     }
   }
 
-  private <E extends Exception> Result fly(Flight flight, Lease lease, Flight.Work<E> work)
-      throws E {
+  private <E extends Exception> Result runAndPublish(
+      Flight flight, Lease lease, Flight.Work<E> work) throws E {
     CompletableFuture<JetonException> publishing = null;
     try {
-      // Another flight may have landed between the question and the grant.
-      JsonObject landed = await(flight, Duration.ZERO);
-      if (landed.has("landed")) {
-        return open(flight, landed);
+      // Another caller may have published a result before this lock was granted.
+      JsonObject publication = await(flight, Duration.ZERO);
+      if (publication.has("landed")) {
+        return open(flight, publication);
       }
       byte[] result = work.run(lease);
-      lease.forgetListeners();
-      // Late work is published, too: the lease may have ended only by this process's clock.
+      lease.clearListeners();
+      // Publish even if the lease has expired locally: it may still be valid in the cluster.
       boolean isLate = !lease.isHeld();
-      JsonObject request = new JsonObject().put("lease", lease.name).put("ttlMs", flight.keep);
-      request.put("sealedResult", seal(flight, lease.fence()).seal(result, RandomBytes::draw));
+      JsonObject request = new JsonObject().put("lease", lease.identity).put("ttlMs", flight.keep);
+      request.put("sealedResult", seal(flight, lease.fence()).seal(result, RandomBytes::generate));
       publishing =
-          CompletableFuture.supplyAsync(() -> publish(lease, request), scope.caller()::runAlways);
+          CompletableFuture.supplyAsync(
+              () -> publish(lease, request), scope.caller()::runEvenIfClosed);
       JetonException e =
           publishing.copy().completeOnTimeout(null, PUBLISH_WAIT_MS, TimeUnit.MILLISECONDS).join();
       if (e != null && (e.reason().equals("INVALID_REQUEST") || e.reason().equals("TOO_LARGE"))) {
@@ -147,11 +176,13 @@ public final class Locks {
     }
   }
 
-  /** Keeps the lock until the others can have the result. Returns why they can't, or null. */
+  /** Publishes the result and releases the lock. Returns the failure, or null on success. */
   private JetonException publish(Lease lease, JsonObject request) {
     try (lease) {
-      Scope patient = scope.withTimeout(Caller.TIMEOUT_MAX);
-      patient.change("LockService/Publish", request.put("release", true), it -> it).orElseThrow();
+      Scope publishScope = scope.withTimeout(Caller.TIMEOUT_MAX);
+      publishScope
+          .change("LockService/Publish", request.put("release", true), response -> response)
+          .orElseThrow();
       lease.end();
       return null;
     } catch (JetonException e) {
@@ -166,17 +197,17 @@ public final class Locks {
             .put("afterFence", flight.after)
             .put("waitMs", wait);
     JsonObject response = scope.read("LockService/Await", request, wait);
-    return Step.answer(response, json -> Step.having(json, "landed", "flying", "grounded"))
+    return Step.answer(response, json -> Step.requireAnyField(json, "landed", "flying", "grounded"))
         .orElseThrow();
   }
 
   private Result open(Flight flight, JsonObject response) {
-    JsonObject landed = response.object("landed");
-    long fence = landed.number("fence");
+    JsonObject publication = response.object("landed");
+    long fence = publication.number("fence");
     String unreadable = "the result of " + flight.lock + " was sealed under another secret";
     byte[] result =
         seal(flight, fence)
-            .open(landed.bytes("sealedResult"))
+            .open(publication.bytes("sealedResult"))
             .orElseThrow(() -> JetonException.unreadable(unreadable));
     return new Result(result, fence, true);
   }

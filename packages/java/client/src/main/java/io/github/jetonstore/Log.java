@@ -10,7 +10,7 @@ final class Log {
 
   private Log() {}
 
-  /** Logs one line, whatever text from outside the message contains. */
+  /** Logs a warning, with line breaks and control characters replaced by spaces. */
   static void warn(String message) {
     LOGGER.log(System.Logger.Level.WARNING, message.replaceAll("\\R|\\p{Cc}", " "));
   }

@@ -1,7 +1,7 @@
 package io.github.jetonstore;
 
 /**
- * Milliseconds that deadlines, ages and leases go by.
+ * The millisecond clock for deadlines, ages and leases.
  *
  * <p>On many systems monotonic clocks stop while the machine is suspended, but the cluster keeps
  * running. A wall clock that is ahead by a second or more shows such a pause. If it was only set,

@@ -7,112 +7,192 @@ import java.util.Map;
 /** A family of refresh tokens to create: one authorization of a user for a client. */
 public final class NewFamily extends Request<NewFamily> {
 
-  /** The user who granted the authorization ({@code sub}), and the client that it is issued to. */
+  /**
+   * Creates a request for a family with the tenant's default settings.
+   *
+   * @param subject the user's id ({@code sub})
+   * @param client the OAuth client's id
+   */
   public NewFamily(String subject, String client) {
     with("subject", subject).with("client", client);
   }
 
-  /** The device that it is issued to. */
+  /**
+   * Sets the device that the family is issued to.
+   *
+   * @param device the device's id
+   * @return this object, for chaining
+   */
   public NewFamily device(String device) {
     return with("device", device);
   }
 
-  /** Binds the tokens to a DPoP key: its thumbprint (RFC 9449). */
+  /**
+   * Binds the tokens to a DPoP key (RFC 9449).
+   *
+   * @param jkt the key's JWK thumbprint
+   * @return this object, for chaining
+   */
   public NewFamily jkt(String jkt) {
     return withMember("binding", "jkt", jkt);
   }
 
-  /** Binds the tokens to a certificate: its thumbprint (RFC 8705). */
+  /**
+   * Binds the tokens to a client certificate (RFC 8705).
+   *
+   * @param thumbprint the certificate's SHA-256 thumbprint
+   * @return this object, for chaining
+   */
   public NewFamily certificateThumbprint(String thumbprint) {
     return withMember("binding", "x5tS256", thumbprint);
   }
 
-  /** The address that the request came from. */
+  /**
+   * Records the IP address that the login came from.
+   *
+   * @param ip the IP address
+   * @return this object, for chaining
+   */
   public NewFamily ip(String ip) {
     return with("ip", ip);
   }
 
   /**
-   * Attributes for your own use: at most 16, names of at most 64 and values of at most 256 bytes.
+   * Sets up to 16 attributes, with names of at most 64 bytes and values of at most 256 bytes.
+   *
+   * @param attributes the application-defined names and values
+   * @return this object, for chaining
    */
   public NewFamily attributes(Map<String, String> attributes) {
     return with("attributes", attributes);
   }
 
-  /** Your own data: at most 64 KiB. */
+  /**
+   * Attaches application data to the family.
+   *
+   * @param payload the application's data, at most 64 KiB
+   * @return this object, for chaining
+   */
   public NewFamily payload(byte[] payload) {
     return with("payload", payload);
   }
 
-  /** When it ends in any case: at most 400 days. Default: the tenant's maximum. */
+  /**
+   * Sets the absolute lifetime. The default is the tenant's maximum.
+   *
+   * @param lifetime the time until the expiry, at most 400 days
+   * @return this object, for chaining
+   */
   public NewFamily lifetime(Duration lifetime) {
     return with("lifetimeMs", lifetime);
   }
 
-  /** When it ends if its token isn't exchanged. Default: the tenant's. */
+  /**
+   * Sets the idle timeout. The default is the tenant's setting.
+   *
+   * @param idle how long the family lasts without a refresh
+   * @return this object, for chaining
+   */
   public NewFamily idle(Duration idle) {
     return with("idleMs", idle);
   }
 
   /**
-   * How long a spent token can still be exchanged for its successor: at most 1 h. Default: the
-   * tenant's.
+   * Sets the grace period, up to 1 h. This overrides the tenant's default grace, including its
+   * {@code grace_until_used} setting.
+   *
+   * @param grace how long a spent token can still be exchanged for its successor
+   * @return this object, for chaining
    */
   public NewFamily grace(Duration grace) {
     return with("graceMs", grace);
   }
 
-  /** The direct predecessor has grace until its successor is first used, however late. */
+  /**
+   * Extends the grace of the latest spent token until its successor is first used, however late.
+   * Without this call, the tenant's {@code grace_until_used} setting still applies. To opt out of
+   * that setting, call only {@link #grace}.
+   *
+   * @return this object, for chaining
+   */
   public NewFamily graceUntilUsed() {
     return with("graceUntilUsed", true);
   }
 
   /**
-   * The {@link Tenant#position} that you read when you checked the password: later revocations
-   * apply.
+   * Sets the position of the authentication, so that all later revocations apply.
+   *
+   * @param position the {@link Tenant#position} that you read before checking the password
+   * @return this object, for chaining
    */
   public NewFamily authenticatedAt(long position) {
     return with("authenticatedAtPosition", position);
   }
 
-  /** How many families may be active, this one included. */
+  /**
+   * Limits the number of active families, including this one.
+   *
+   * @param cap the limit and its policy
+   * @return this object, for chaining
+   */
   public NewFamily cap(FamilyCap cap) {
     return with("cap", cap.json());
   }
 
-  /** The session that it is bound to, and ends with at the latest. */
+  /**
+   * Binds the family to a session, so that ending the session also ends the family.
+   *
+   * @param session the session's id ({@code sid})
+   * @return this object, for chaining
+   */
   public NewFamily session(String session) {
     return with("session", session);
   }
 
   /**
-   * The code that it is made from: both happen, consuming the code and creating the family, or
-   * neither.
+   * Consumes an authorization code atomically with the creation of the family.
+   *
+   * @param code the code to consume
+   * @return this object, for chaining
    */
   public NewFamily code(Consumption code) {
     return with("code", code.json().copy());
   }
 
-  /** The grant that it belongs to. Default: the code's. */
+  /**
+   * Sets the grant that the family belongs to. The default is the code's grant.
+   *
+   * @param grant the grant's id
+   * @return this object, for chaining
+   */
   public NewFamily grant(String grant) {
     return with("grant", grant);
   }
 
   /**
-   * The family whose token is exchanged for this one (RFC 8693): this one ends with it at the
-   * latest.
+   * Sets the parent family in a token exchange (RFC 8693). Ending the parent also ends this family.
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the id is not hexadecimal
    */
   public NewFamily parent(String familyId) {
     return withHex("parentFamilyId", familyId);
   }
 
-  /** Its id: 16 bytes in hexadecimal digits that were never used. Default: random. */
+  /**
+   * Sets the family's id, which must never have been used. The default is random.
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the id is not hexadecimal
+   */
   public NewFamily id(String familyId) {
     return withHex("familyId", familyId);
   }
 
-  /** The request for one family: with a random id, unless it was given one. */
-  JsonObject identified() {
-    return new JsonObject().put("familyId", RandomBytes.draw(16)).putAll(json());
+  /** Returns the request body, with a random family id unless one was set. */
+  JsonObject toJsonWithId() {
+    return new JsonObject().put("familyId", RandomBytes.generate(16)).putAll(json());
   }
 }

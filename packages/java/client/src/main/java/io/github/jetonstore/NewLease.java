@@ -7,13 +7,23 @@ import java.util.HexFormat;
 public final class NewLease extends Request<NewLease> {
   Duration wait = Duration.ZERO;
 
-  /** The lock's name. */
+  /**
+   * Creates a request to acquire a lock.
+   *
+   * @param lock the lock's name
+   */
   public NewLease(String lock) {
     with("lock", lock).ttl(Duration.ofSeconds(15));
-    holder(HexFormat.of().formatHex(RandomBytes.draw(16)));
+    holder(HexFormat.of().formatHex(RandomBytes.generate(16)));
   }
 
-  /** How long to wait while others hold it: at most 10 minutes. Default: not at all. */
+  /**
+   * Sets how long to wait if the lock is taken. By default, the call doesn't wait.
+   *
+   * @param wait at most 10 minutes
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the duration is negative
+   */
   public NewLease waiting(Duration wait) {
     if (wait.isNegative()) {
       throw new IllegalArgumentException("the wait is " + wait + ": give 0 to 10 min");
@@ -22,12 +32,22 @@ public final class NewLease extends Request<NewLease> {
     return this;
   }
 
-  /** How long it stays taken if this process dies: 100 ms to 1 h. Default: 15 s. */
+  /**
+   * Sets the lease duration, which is how long the lock stays taken if this process crashes.
+   *
+   * @param ttl 100 ms to 1 h, and 15 s by default
+   * @return this object, for chaining
+   */
   public NewLease ttl(Duration ttl) {
     return with("ttlMs", ttl);
   }
 
-  /** This caller's name, for people who look at the lock. Default: random. */
+  /**
+   * Sets the holder's name. The default is random.
+   *
+   * @param holder a name that identifies this caller to operators
+   * @return this object, for chaining
+   */
   public NewLease holder(String holder) {
     return with("holder", holder);
   }

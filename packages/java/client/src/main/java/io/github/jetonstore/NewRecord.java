@@ -8,96 +8,175 @@ import java.time.Instant;
 /** A record to create or replace. */
 public final class NewRecord extends Request<NewRecord> {
 
-  /** Its kind and key. */
+  /**
+   * Creates a request to store a record under the given key.
+   *
+   * @param key the record's kind and key
+   */
   public NewRecord(RecordKey key) {
     json().putAll(key.json("key"));
   }
 
-  /** Its value: at most 256 KiB. To hide it from the store, see {@link Records#seal}. */
+  /**
+   * Sets the value. To hide it from the cluster, use {@link Records#seal}.
+   *
+   * @param value the value, at most 256 KiB
+   * @return this object, for chaining
+   */
   public NewRecord value(byte[] value) {
     return with("value", value);
   }
 
-  /** The same as text. */
+  /**
+   * Sets the value to a string, encoded as UTF-8.
+   *
+   * @param value the value, at most 256 KiB
+   * @return this object, for chaining
+   */
   public NewRecord value(String value) {
     return value(Hashes.utf8(value));
   }
 
-  /** Only if there is none yet. */
+  /**
+   * Stores the record only if it doesn't exist yet.
+   *
+   * @return this object, for chaining
+   */
   public NewRecord ifAbsent() {
     return with("absent", true);
   }
 
-  /** Only if it is still at the version that was read. */
+  /**
+   * Replaces the record only if it still has the given version.
+   *
+   * @param version the version as it was read, for conditional updates
+   * @return this object, for chaining
+   */
   public NewRecord ifVersion(long version) {
     return with("version", version);
   }
 
   /**
-   * Only the record that was created there ({@link StoredRecord#createdPosition}), not one that was
-   * created later under the same key. All nodes must have level 9.
+   * Replaces the record only if it has not been deleted and recreated. All nodes must have level 9.
+   *
+   * @param position the expected {@link StoredRecord#createdPosition}
+   * @return this object, for chaining
    */
   public NewRecord ifCreated(long position) {
     return with("createdPosition", position);
   }
 
   /**
-   * Its lifetime: at most 400 days. Default: it never expires, which needs a record without roots.
+   * Sets the lifetime. By default a record never expires, which is allowed only without roots.
+   *
+   * @param lifetime the time until the expiry, at most 400 days
+   * @return this object, for chaining
    */
   public NewRecord lifetime(Duration lifetime) {
     return with("lifetimeMs", lifetime);
   }
 
-  /** When it expires, instead of a lifetime. */
+  /**
+   * Sets an expiry time instead of a lifetime.
+   *
+   * @param expiresAt the absolute expiry time
+   * @return this object, for chaining
+   */
   public NewRecord expiresAt(Instant expiresAt) {
     return with("expiresAtUnixMs", expiresAt);
   }
 
-  /** It expires earlier if it is neither read nor changed for so long. */
+  /**
+   * Sets the idle timeout.
+   *
+   * @param idle how long the record lasts without being read or changed
+   * @return this object, for chaining
+   */
   public NewRecord idle(Duration idle) {
     return with("idleMs", idle);
   }
 
-  /** A further key to find it by: at most 8. */
+  /**
+   * Adds one of up to 8 index keys, by which the record can also be found.
+   *
+   * @param key the index key's digest
+   * @return this object, for chaining
+   */
   public NewRecord indexKey(Digest key) {
     return withItem("indexKeys", key.expose());
   }
 
-  /** The same for a key that nobody can guess. */
+  /**
+   * Hashes and adds one of up to 8 index keys.
+   *
+   * @param key an index key that can't be guessed
+   * @return this object, for chaining
+   */
   public NewRecord indexKey(String key) {
     return indexKey(Digest.of(key));
   }
 
-  /** What it belongs to, and ends with. */
+  /**
+   * Sets the record's owners. Revoking any of them ends the record.
+   *
+   * @param roots the owners whose revocation ends the record
+   * @return this object, for chaining
+   */
   public NewRecord roots(Roots roots) {
     return with("roots", roots.json());
   }
 
-  /** The family that it is about. */
+  /**
+   * Sets the family that the record refers to.
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the id is not hexadecimal
+   */
   public NewRecord familyId(String familyId) {
     return withHex("familyId", familyId);
   }
 
-  /** What a caller must present to consume it: at most 8. */
+  /**
+   * Adds one of up to 8 values that a caller must present to consume the record.
+   *
+   * @param name the precondition's name
+   * @param value a value that can't be guessed
+   * @return this object, for chaining
+   */
   public NewRecord precondition(String name, String value) {
     return precondition(name, Digest.of(value));
   }
 
-  /** The same with the digest of a value that could be guessed. */
+  /**
+   * Adds the digest of a guessable value that a caller must present to consume the record.
+   *
+   * @param name the precondition's name
+   * @param value the result of {@link Pepper#digest}
+   * @return this object, for chaining
+   */
   public NewRecord precondition(String name, Digest value) {
     return withItem(
         "preconditions", new JsonObject().put("name", name).put("digest", value.expose()));
   }
 
   /**
-   * The {@link Tenant#position} that you read when you checked the password: later revocations
-   * apply.
+   * Sets the position of the authentication, so that all later revocations apply.
+   *
+   * @param position the {@link Tenant#position} that you read before checking the password
+   * @return this object, for chaining
    */
   public NewRecord authenticatedAt(long position) {
     return with("authenticatedAtPosition", position);
   }
 
-  /** The record that it is made from: revocations since that one's creation apply to it, too. */
+  /**
+   * Derives the record from a source record, so that revocations since the source's creation apply
+   * to both.
+   *
+   * @param source the source record's key
+   * @return this object, for chaining
+   */
   public NewRecord madeFrom(RecordKey source) {
     return with("madeFrom", source.json("key"));
   }

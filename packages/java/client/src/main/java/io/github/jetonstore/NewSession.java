@@ -6,42 +6,82 @@ import java.util.Map;
 /** A single sign-on session to start. */
 public final class NewSession extends Request<NewSession> {
 
-  /** Its id ({@code sid}), which you choose so that nobody can guess it, and who signed in. */
+  /**
+   * Creates a request to start a user's session.
+   *
+   * @param session a session id ({@code sid}) that can't be guessed
+   * @param subject the user's id ({@code sub})
+   */
   public NewSession(String session, String subject) {
     with("session", session).with("subject", subject);
   }
 
-  /** The device. */
+  /**
+   * Sets the device on which the user signed in.
+   *
+   * @param device the device's id
+   * @return this object, for chaining
+   */
   public NewSession device(String device) {
     return with("device", device);
   }
 
-  /** Attributes for your own use: at most 16. */
+  /**
+   * Sets up to 16 attributes.
+   *
+   * @param attributes the application-defined names and values
+   * @return this object, for chaining
+   */
   public NewSession attributes(Map<String, String> attributes) {
     return with("attributes", attributes);
   }
 
-  /** Your own data: at most 64 KiB. */
+  /**
+   * Attaches application data to the session.
+   *
+   * @param payload the application's data, at most 64 KiB
+   * @return this object, for chaining
+   */
   public NewSession payload(byte[] payload) {
     return with("payload", payload);
   }
 
-  /** When it ends in any case: at most 400 days. Default: the tenant's maximum. */
+  /**
+   * Sets the absolute lifetime. The default is the tenant's maximum.
+   *
+   * @param lifetime the time until the expiry, at most 400 days
+   * @return this object, for chaining
+   */
   public NewSession lifetime(Duration lifetime) {
     return with("lifetimeMs", lifetime);
   }
 
-  /** When it ends if it isn't touched. Default: the tenant's. */
+  /**
+   * Sets the idle timeout. The default is the tenant's setting.
+   *
+   * @param idle how long the session lasts without being touched
+   * @return this object, for chaining
+   */
   public NewSession idle(Duration idle) {
     return with("idleMs", idle);
   }
 
-  /** The {@link Tenant#position} that you read when you checked the password. */
+  /**
+   * Sets the position of the authentication, so that all later revocations apply.
+   *
+   * @param position the {@link Tenant#position} that you read before checking the password
+   * @return this object, for chaining
+   */
   public NewSession authenticatedAt(long position) {
     return with("authenticatedAtPosition", position);
   }
 
-  /** How the user has signed in. */
+  /**
+   * Records how the user authenticated.
+   *
+   * @param signIn the authentication's methods and time
+   * @return this object, for chaining
+   */
   public NewSession signIn(SignIn signIn) {
     return with("proof", signIn.json());
   }

@@ -13,35 +13,33 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.ThreadLocalRandom;
 
 /**
- * The nodes that a client may use.
+ * Selects the node that receives the client's calls, and fails over to the next one.
  *
- * <p>One of them is current, and gets all calls. If it fails, the next one takes its place. Once a
- * second, a client that is in use asks for the cluster's status. It learns the members, which it
- * uses if its endpoints fail. It also goes to a near endpoint, and among those to the leader: this
- * spares a step between nodes.
+ * <p>An active client polls the cluster's status once a second to discover members, which it uses
+ * if its endpoints fail. It prefers near endpoints, and among those the leader, which saves a hop.
  */
 final class Nodes {
-  /** When the client goes to a leader that is one of its endpoints. */
+  /** The policy for switching to a leader that is one of the endpoints. */
   enum PreferLeader {
     ALWAYS,
     IF_NEAR,
     NEVER
   }
 
-  /** How long an address that didn't answer is avoided. */
-  private static final long AVOIDED_MS = 5_000;
+  /** How long the client avoids a node after a failure. */
+  private static final long FAILURE_COOLDOWN_MS = 5_000;
 
-  private static final long LOOK_EVERY_MS = 1_000;
-  private static final long LOOK_MS = 3_000;
-  static final String STATUS = "/admin/v1/ClusterService/GetStatus";
+  private static final long STATUS_POLL_INTERVAL_MS = 1_000;
+  private static final long STATUS_TIMEOUT_MS = 3_000;
+  static final String STATUS_PATH = "/admin/v1/ClusterService/GetStatus";
 
   final Transport transport;
   private final List<URI> endpoints;
   private final PreferLeader preferLeader;
   private final boolean onlyEndpoints;
   private final Map<URI, Long> avoidedUntil = new HashMap<>();
-  private final Distances distances = new Distances();
-  private long lookedAt = MonotonicClock.now() - LOOK_EVERY_MS;
+  private final Latencies latencies = new Latencies();
+  private long polledAt = MonotonicClock.now() - STATUS_POLL_INTERVAL_MS;
   private List<URI> members = List.of();
   private volatile URI current;
 
@@ -51,21 +49,21 @@ final class Nodes {
     this.preferLeader = endpoints.size() > 1 ? preferLeader : PreferLeader.NEVER;
     this.onlyEndpoints = onlyEndpoints;
     this.transport = transport;
-    // Clients of one cluster spread over its nodes.
+    // Start at a random node, to spread clients over the cluster.
     this.current = endpoints.get(ThreadLocalRandom.current().nextInt(endpoints.size()));
   }
 
-  /** The node to call now. What is due of looking around is begun in the background. */
+  /** Returns the node to call, and starts any due status poll or measurement in the background. */
   synchronized URI current(Executor background) {
     long now = MonotonicClock.now();
-    if (now - lookedAt >= LOOK_EVERY_MS && (endpoints.size() > 1 || !onlyEndpoints)) {
-      lookedAt = now;
-      URI asked = current;
-      background.execute(() -> learn(asked, status(asked)));
-      // At its only endpoint, a client has no choice.
+    if (now - polledAt >= STATUS_POLL_INTERVAL_MS && (endpoints.size() > 1 || !onlyEndpoints)) {
+      polledAt = now;
+      URI polledNode = current;
+      background.execute(() -> applyStatus(polledNode, status(polledNode)));
+      // A client that is using its only endpoint has nothing to compare.
       if (!endpoints.equals(List.of(current))) {
         endpoints.stream()
-            .filter(distances::begin)
+            .filter(latencies::begin)
             .forEach(node -> background.execute(() -> measure(node)));
       }
     }
@@ -73,33 +71,33 @@ final class Nodes {
   }
 
   /**
-   * Replaces a node that failed, unless that has happened already: by the leader that it named, if
-   * that is one of the endpoints, else by the next one.
+   * Fails over from a node, unless another call already has. The new node is the reported leader if
+   * that is an endpoint, and otherwise the next node.
    */
-  synchronized void leave(URI node, URI leader, String cause) {
+  synchronized void failOver(URI node, URI leader, String cause) {
     long now = MonotonicClock.now();
     avoidedUntil.values().removeIf(until -> until <= now);
-    if (avoidedUntil.putIfAbsent(node, now + AVOIDED_MS) == null) {
+    if (avoidedUntil.putIfAbsent(node, now + FAILURE_COOLDOWN_MS) == null) {
       Log.warn("leaving the node " + node.getAuthority() + ": " + cause);
     }
-    distances.set(node, Distances.NONE);
+    latencies.set(node, Latencies.NONE);
     if (node.equals(current)) {
-      current = leader == null || leader.equals(node) ? after(node) : leader;
+      current = leader == null || leader.equals(node) ? nextNode(node) : leader;
     }
   }
 
-  /** The next node in turn. Endpoints come first, since a member's address may be out of reach. */
-  private URI after(URI node) {
-    List<URI> turn = new ArrayList<>(endpoints);
-    members.stream().filter(member -> !endpoints.contains(member)).forEach(turn::add);
-    Collections.rotate(turn, -1 - turn.indexOf(node));
-    return turn.stream()
+  /** Returns the next node. Endpoints come first, since a discovered address may be unreachable. */
+  private URI nextNode(URI node) {
+    List<URI> candidates = new ArrayList<>(endpoints);
+    members.stream().filter(member -> !endpoints.contains(member)).forEach(candidates::add);
+    Collections.rotate(candidates, -1 - candidates.indexOf(node));
+    return candidates.stream()
         .filter(next -> !avoidedUntil.containsKey(next))
         .min(Comparator.comparing(next -> !endpoints.contains(next)))
-        .orElse(turn.get(0));
+        .orElse(candidates.get(0));
   }
 
-  /** The endpoint with this address; null if it is none. A failure could name any address. */
+  /** Returns the configured endpoint with this address, or null. Leader hints are not trusted. */
   URI endpoint(String address) {
     return endpoints.stream()
         .filter(endpoint -> endpoint.getAuthority().equalsIgnoreCase(address))
@@ -107,19 +105,23 @@ final class Nodes {
         .orElse(null);
   }
 
-  /** A node's status. It is empty if the node doesn't report it. */
+  /** Fetches a node's status. Returns an empty object on failure. */
   private JsonObject status(URI node) {
     try {
-      Transport.Reply reply = transport.post(node, STATUS, new JsonObject().write(), LOOK_MS);
+      Transport.Reply reply =
+          transport.post(node, STATUS_PATH, new JsonObject().write(), STATUS_TIMEOUT_MS);
       return reply.status() == 200 ? reply.body() : new JsonObject();
     } catch (InterruptedException | IllegalStateException e) {
       return new JsonObject();
     }
   }
 
-  /** The least of three times counts, since the first call may have to connect. */
+  /**
+   * Measures the round-trip time as the minimum of three calls, since the first may have to
+   * connect.
+   */
   private void measure(URI node) {
-    long leastNs = Distances.NONE;
+    long leastNs = Latencies.NONE;
     JsonObject status;
     int calls = 0;
     do {
@@ -127,38 +129,40 @@ final class Nodes {
       status = status(node);
       leastNs = Math.min(leastNs, System.nanoTime() - sentAt);
     } while (status.flag("ready") && ++calls < 3);
-    distances.finish(node, status.flag("ready") ? leastNs : Distances.NONE);
+    latencies.finish(node, status.flag("ready") ? leastNs : Latencies.NONE);
     if (!status.members().isEmpty() && !node.equals(current)) {
-      transport.hangUp(node, STATUS, LOOK_MS);
+      transport.closeIdleConnection(node, STATUS_PATH, STATUS_TIMEOUT_MS);
     }
   }
 
-  private synchronized void learn(URI asked, JsonObject status) {
-    List<URI> named = new ArrayList<>();
+  private synchronized void applyStatus(URI polledNode, JsonObject status) {
+    List<URI> reportedMembers = new ArrayList<>();
     URI leader = null;
     String id = status.hex("clusterId");
-    boolean isOwn = transport.expectedCluster.apply(asked).orElse(id).equals(id);
-    for (JsonObject member : isOwn ? status.objects("members") : List.<JsonObject>of()) {
+    boolean isSameCluster = transport.expectedCluster.apply(polledNode).orElse(id).equals(id);
+    for (JsonObject member : isSameCluster ? status.objects("members") : List.<JsonObject>of()) {
       try {
-        URI node = Endpoint.of(member.text("clientAddress"), Endpoint.isSecure(asked.toString()));
-        named.add(node);
-        boolean leads = member.number("nodeId") == status.number("leaderId");
-        if (leads && preferLeader != PreferLeader.NEVER && endpoints.contains(node)) {
+        URI node =
+            Endpoint.of(member.text("clientAddress"), Endpoint.isSecure(polledNode.toString()));
+        reportedMembers.add(node);
+        boolean isLeader = member.number("nodeId") == status.number("leaderId");
+        if (isLeader && preferLeader != PreferLeader.NEVER && endpoints.contains(node)) {
           leader = node;
         }
       } catch (IllegalArgumentException e) {
         // This member has no usable address.
       }
     }
-    if (!onlyEndpoints && !named.isEmpty()) {
-      // A learned address may pass to another cluster.
-      transport.expectedCluster = node -> Optional.of(id).filter(it -> !endpoints.contains(node));
-      members = named.stream().filter(transport.credentials::maySendTo).toList();
+    if (!onlyEndpoints && !reportedMembers.isEmpty()) {
+      // A discovered address may later be reassigned to another cluster.
+      transport.expectedCluster =
+          node -> Optional.of(id).filter(clusterId -> !endpoints.contains(node));
+      members = reportedMembers.stream().filter(transport.credentials::maySendTo).toList();
     }
-    // The client may have left that node since, for a reason that its status doesn't show.
-    if (current.equals(asked)) {
+    // Ignore the leader if the client has failed over since it requested this status.
+    if (current.equals(polledNode)) {
       boolean isForced = leader != null && preferLeader == PreferLeader.ALWAYS;
-      current = isForced ? leader : distances.choose(leader, current);
+      current = isForced ? leader : latencies.choose(leader, current);
     }
   }
 }

@@ -9,7 +9,7 @@ import java.util.function.IntFunction;
 
 /** A refresh token that your server generates. The cluster receives only its digest. */
 public final class OpaqueToken extends Token {
-  /** 128 bits in base64url. */
+  /** The length of 128 bits in base64url. */
   private static final int BYTES_MIN = 22;
 
   private static final int BYTES_MAX = 4_096;
@@ -20,22 +20,24 @@ public final class OpaqueToken extends Token {
     this.text = text;
   }
 
-  /** A new one, with 256 random bits. */
+  /** {@return a new token with 256 random bits} */
   public static OpaqueToken random() {
-    return random(RandomBytes::draw);
+    return random(RandomBytes::generate);
   }
 
-  /** Draws again if the text happens to begin like a native token. */
+  /** Generates a token, and retries if it happens to have the prefix of native tokens. */
   static OpaqueToken random(IntFunction<byte[]> random) {
-    byte[] drawn = random.apply(RefreshToken.SECRET_BYTES);
-    String text = Base64.getUrlEncoder().withoutPadding().encodeToString(drawn);
+    byte[] secret = random.apply(RefreshToken.SECRET_BYTES);
+    String text = Base64.getUrlEncoder().withoutPadding().encodeToString(secret);
     return read(text).orElseGet(() -> random(random));
   }
 
   /**
-   * Wraps a text with at least 128 random bits.
+   * {@return an opaque token with the given text}
    *
-   * @throws IllegalArgumentException if it is too short, too long, no Unicode, or a native token
+   * @param text 22 to 4,096 bytes with at least 128 random bits
+   * @throws IllegalArgumentException if the text has an invalid length, is not valid Unicode, or
+   *     begins with {@code jrt_}
    */
   public static OpaqueToken of(String text) {
     return read(text)
@@ -59,11 +61,11 @@ public final class OpaqueToken extends Token {
   }
 
   byte[] digest() {
-    return Hashes.firstHalf(Hashes.utf8(text));
+    return Hashes.truncatedSha256(Hashes.utf8(text));
   }
 
   @Override
-  JsonObject presented() {
+  JsonObject toWireFormat() {
     return new JsonObject().put("opaqueDigest", digest());
   }
 }

@@ -2,7 +2,7 @@ package io.github.jetonstore;
 
 import io.github.jetonstore.sealing.Hashes;
 
-/** Opens a sealed value: see {@link Records#seal}. */
+/** A key that decrypts a value encrypted by {@link Records#seal}. */
 public final class Opener {
   private final byte[] secret;
 
@@ -10,7 +10,13 @@ public final class Opener {
     this.secret = secret;
   }
 
-  /** A key that nobody can guess. For one that could be guessed, use {@link Pepper#opener}. */
+  /**
+   * {@return an opener for a key that can't be guessed} For guessable keys, use {@link
+   * Pepper#opener}.
+   *
+   * @param key the secret key
+   * @throws IllegalArgumentException if the key has an unpaired surrogate
+   */
   public static Opener of(String key) {
     return new Opener(Hashes.strictUtf8(key));
   }
@@ -19,7 +25,7 @@ public final class Opener {
     return secret;
   }
 
-  /** Doesn't print the key. */
+  /** Returns a description that contains no secrets. */
   @Override
   public String toString() {
     return "Opener(…)";

@@ -6,10 +6,11 @@ import java.util.function.Function;
 import java.util.stream.Stream;
 
 /**
- * A part of a listing. It can be short, or empty, although more follows.
+ * One page of a listing. A page can be short or empty even if more pages follow.
  *
+ * @param <T> the type of the items
  * @param items its items
- * @param next what gets the next page. Empty: this is the last one
+ * @param next the token of the next page, or empty on the last page
  */
 public record Page<T>(List<T> items, String next) {
   /** Reads a response whose page has its items in the member {@code name}. */
@@ -21,7 +22,7 @@ public record Page<T>(List<T> items, String next) {
     return new Page<>(items, Step.outcome(response, "page").text("nextPageToken"));
   }
 
-  /** All items of a listing. Pages are fetched when their first item is needed. */
+  /** Returns all items of a listing. Pages are fetched when their first item is needed. */
   static <T> Stream<T> all(Function<String, Answer<Page<T>>> fetch) {
     return Stream.iterate(
             fetch.apply("").orElseThrow(),

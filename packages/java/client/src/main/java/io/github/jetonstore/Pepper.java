@@ -4,16 +4,20 @@ import io.github.jetonstore.sealing.Hashes;
 import java.util.Arrays;
 
 /**
- * A secret of your servers that the cluster never receives. With it they make digests of keys that
- * could be guessed, such as the {@code user_code} of a device, so that a dump of the store can't be
- * searched for them.
+ * A secret for hashing guessable keys, such as a device's {@code user_code}. The cluster never
+ * receives the secret, so a dump of its data can't be searched for those keys.
  */
 public final class Pepper {
   static final int BYTES_MIN = 16;
 
   private final byte[] secret;
 
-  /** At least 16 random bytes, the same on all servers. */
+  /**
+   * Creates a pepper.
+   *
+   * @param secret at least 16 random bytes, the same on all servers
+   * @throws IllegalArgumentException if the secret is too short
+   */
   public Pepper(byte[] secret) {
     if (secret.length < BYTES_MIN) {
       throw tooShort(secret);
@@ -27,20 +31,33 @@ public final class Pepper {
   }
 
   /**
-   * The same from a text with as much randomness, such as {@code openssl rand -base64 32} prints.
+   * {@return a pepper with a string as its secret}
+   *
+   * @param secret a random string, such as the output of {@code openssl rand -base64 32}
+   * @throws IllegalArgumentException if the secret is shorter than 16 bytes
    */
   public static Pepper of(String secret) {
     return new Pepper(Hashes.utf8(secret));
   }
 
-  /** The digest of a key. */
+  /**
+   * {@return the peppered digest of a key}
+   *
+   * @param key the guessable key
+   * @throws IllegalArgumentException if the key has an unpaired surrogate
+   */
   public Digest digest(String key) {
     return Digest.ofBytes(Arrays.copyOf(derive(key), 16));
   }
 
-  /** What opens a value that was sealed for a key. */
+  /**
+   * {@return the opener for values that are sealed for a key}
+   *
+   * @param key the guessable key
+   * @throws IllegalArgumentException if the key has an unpaired surrogate
+   */
   public Opener opener(String key) {
-    // Not the digest's own bytes: the cluster holds half of those.
+    // The prefix separates the opener from the digest, which the cluster knows.
     return new Opener(derive("open:" + key));
   }
 
@@ -48,7 +65,7 @@ public final class Pepper {
     return Hashes.hmac(secret, Hashes.strictUtf8(text));
   }
 
-  /** Doesn't print the secret. */
+  /** Returns a description that contains no secrets. */
   @Override
   public String toString() {
     return "Pepper(…)";

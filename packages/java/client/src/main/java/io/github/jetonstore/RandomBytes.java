@@ -2,15 +2,15 @@ package io.github.jetonstore;
 
 import java.security.SecureRandom;
 
-/** Draws secrets, nonces and names. */
+/** Generates random secrets, nonces and ids. */
 final class RandomBytes {
   private static final SecureRandom RANDOM = new SecureRandom();
 
   private RandomBytes() {}
 
-  static byte[] draw(int count) {
-    byte[] drawn = new byte[count];
-    RANDOM.nextBytes(drawn);
-    return drawn;
+  static byte[] generate(int count) {
+    byte[] bytes = new byte[count];
+    RANDOM.nextBytes(bytes);
+    return bytes;
   }
 }

@@ -5,45 +5,88 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 
-/** A change to a record. What isn't named stays. It also restarts the idle lifetime. */
+/**
+ * An update of a record, which also resets its idle timeout. Fields that you don't set keep their
+ * values.
+ */
 public final class RecordChange extends Request<RecordChange> {
 
-  /** The record. */
+  /**
+   * Creates an empty update of a record.
+   *
+   * @param key the record's kind and key
+   */
   public RecordChange(RecordKey key) {
     json().putAll(key.json("key"));
   }
 
-  /** Only if it is still at the version that was read. */
+  /**
+   * Applies the update only if the record still has the given version.
+   *
+   * @param version the version as it was read, for conditional updates
+   * @return this object, for chaining
+   */
   public RecordChange ifVersion(long version) {
     return with("version", version);
   }
 
-  /** As {@link NewRecord#ifCreated}. */
+  /**
+   * Applies the update only if the record has not been deleted and recreated. All nodes must have
+   * level 9.
+   *
+   * @param position the expected {@link StoredRecord#createdPosition}
+   * @return this object, for chaining
+   */
   public RecordChange ifCreated(long position) {
     return with("createdPosition", position);
   }
 
-  /** Its new value. */
+  /**
+   * Replaces the value.
+   *
+   * @param value the value, at most 256 KiB
+   * @return this object, for chaining
+   */
   public RecordChange value(byte[] value) {
     return with("value", value);
   }
 
-  /** The same as text. */
+  /**
+   * Replaces the value with a string, encoded as UTF-8.
+   *
+   * @param value the value, at most 256 KiB
+   * @return this object, for chaining
+   */
   public RecordChange value(String value) {
     return value(Hashes.utf8(value));
   }
 
-  /** Its lifetime from now on. */
+  /**
+   * Sets a new lifetime, counted from now.
+   *
+   * @param lifetime the time until the expiry, at most 400 days
+   * @return this object, for chaining
+   */
   public RecordChange lifetime(Duration lifetime) {
     return with("lifetimeMs", lifetime);
   }
 
-  /** When it expires, instead of a lifetime. */
+  /**
+   * Sets an expiry time instead of a lifetime.
+   *
+   * @param expiresAt the absolute expiry time
+   * @return this object, for chaining
+   */
   public RecordChange expiresAt(Instant expiresAt) {
     return with("expiresAtUnixMs", expiresAt);
   }
 
-  /** Its index keys, in place of all old ones. */
+  /**
+   * Replaces all index keys.
+   *
+   * @param keys the digests of the new index keys
+   * @return this object, for chaining
+   */
   public RecordChange indexKeys(List<Digest> keys) {
     return withMember("indexKeys", "keys", keys.stream().map(Digest::expose).toList());
   }

@@ -4,23 +4,37 @@ import io.github.jetonstore.json.JsonObject;
 import java.util.Objects;
 
 /**
- * Where a record is found: by its own key, or by an index key. Kinds don't share keys.
+ * The primary key or an index key of a record. Each kind has its own key space.
  *
- * @param kind 1 to 256 bytes
- * @param digest what the cluster knows the key by
+ * @param kind the record kind, 1 to 256 bytes
+ * @param digest the hash of the key
  */
 public record RecordKey(String kind, Digest digest) {
+  /**
+   * Validates the key.
+   *
+   * @param kind the record kind, 1 to 256 bytes
+   * @param digest the hash of the key
+   * @throws NullPointerException if an argument is null
+   */
   public RecordKey {
     Objects.requireNonNull(kind, "kind");
     Objects.requireNonNull(digest, "digest");
   }
 
-  /** A key that nobody can guess. For one that could be guessed, pass {@link Pepper#digest}. */
+  /**
+   * {@return a record key with the hash of a string} For guessable keys, pass {@link Pepper#digest}
+   * to the constructor instead.
+   *
+   * @param kind the record kind, 1 to 256 bytes
+   * @param key a key that can't be guessed
+   * @throws IllegalArgumentException if the key has an unpaired surrogate
+   */
   public static RecordKey of(String kind, String key) {
     return new RecordKey(kind, Digest.of(key));
   }
 
-  /** As a message's members {@code kind} and {@code name}. */
+  /** Returns a JSON object with the kind, and with the digest in the field {@code name}. */
   JsonObject json(String name) {
     return new JsonObject().put("kind", kind).put(name, digest.expose());
   }

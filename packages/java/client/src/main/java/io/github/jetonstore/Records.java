@@ -26,9 +26,9 @@ public final class Records {
   }
 
   /**
-   * Makes {@link #get}, {@link #newest}, {@link #find} and {@link #page} also return what a
-   * suspension hides. Use it only to find what a logout must end, never to grant access. Such reads
-   * renew no idle lifetime. Nodes before release 0.4.0 still hide these records.
+   * {@return a handle whose {@link #get}, {@link #newest}, {@link #find} and {@link #page} include
+   * suspended records} Use it only to implement a logout, never to grant access. Its reads don't
+   * reset idle timeouts. Nodes before release 0.4.0 still hide suspended records.
    */
   public Records includingSuspended() {
     return new Records(scope, true);
@@ -47,72 +47,129 @@ public final class Records {
     return scope.read(method, request, value);
   }
 
-  /** Creates or replaces a record. Returns its version. */
+  /**
+   * Creates or replaces a record.
+   *
+   * @param record the record to store
+   * @return the new version, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Long> put(NewRecord record) {
     return scope.perform(Step.putRecord(record));
   }
 
-  /** Changes a record. Returns its version. */
+  /**
+   * Updates a record.
+   *
+   * @param change the update to apply
+   * @return the new version, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Long> update(RecordChange change) {
     return scope.perform(Step.updateRecord(change));
   }
 
-  /** A record by its key. */
+  /**
+   * Reads a record by its key.
+   *
+   * @param key the record's kind and key
+   * @return the record, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<StoredRecord> get(RecordKey key) {
     return get(key.json("key"));
   }
 
-  /** The newest record with an index key, which at most 1,000 records may have. */
+  /**
+   * Reads the newest record with an index key. At most 1,000 records may share that key.
+   *
+   * @param indexKey the record kind and the index key
+   * @return the record, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<StoredRecord> newest(RecordKey indexKey) {
     return get(indexKey.json("indexKey"));
   }
 
   private Answer<StoredRecord> get(JsonObject request) {
-    return read("RecordService/GetRecord", request, Records::found);
+    return read("RecordService/GetRecord", request, Records::decodeRecord);
   }
 
-  private static StoredRecord found(JsonObject response) {
+  private static StoredRecord decodeRecord(JsonObject response) {
     return StoredRecord.of(Step.outcome(response, "record"));
   }
 
   /**
-   * All records with an index key, in the order of their keys.
+   * {@return all records with an index key, ordered by their primary keys}
    *
+   * @param indexKey the record kind and the index key
    * @throws RefusedException if the tenant doesn't exist
+   * @throws JetonException if the request fails or times out
    */
   public Stream<StoredRecord> find(RecordKey indexKey) {
     return Page.all(next -> page(indexKey, next));
   }
 
-  /** One page of {@link #find}. {@code next}: from the page before, empty for the first one. */
+  /**
+   * Fetches one page of the records with an index key.
+   *
+   * @param indexKey the record kind and the index key
+   * @param next the previous page's {@link Page#next}, or empty for the first page
+   * @return the page, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Page<StoredRecord>> page(RecordKey indexKey, String next) {
     JsonObject request = indexKey.json("indexKey").put("pageToken", next);
     return read("RecordService/FindRecords", request, Page.of("records", StoredRecord::of));
   }
 
-  /** A record of a kind that counts misses. {@code guesser}: a session or an address. */
+  /**
+   * Reads a record of a kind that limits failed lookups.
+   *
+   * @param key the record's kind and key
+   * @param guesser the digest of the requester's session or IP address
+   * @return the record, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<StoredRecord> lookUp(RecordKey key, Digest guesser) {
     return lookUp(key.json("key"), guesser);
   }
 
-  /** The same by an index key. */
+  /**
+   * Reads a record by an index key, for a kind that limits failed lookups.
+   *
+   * @param indexKey the record kind and the index key
+   * @param guesser the digest of the requester's session or IP address
+   * @return the record, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<StoredRecord> lookUpByIndex(RecordKey indexKey, Digest guesser) {
     return lookUp(indexKey.json("indexKey"), guesser);
   }
 
   private Answer<StoredRecord> lookUp(JsonObject request, Digest guesser) {
     request.put("guesser", guesser.expose());
-    return scope.change("RecordService/LookUpRecord", request, Records::found);
+    return scope.change("RecordService/LookUpRecord", request, Records::decodeRecord);
   }
 
-  /** Deletes a record. Returns whether there was one. The store remembers if it was consumed. */
+  /**
+   * Deletes a record. The cluster still remembers whether it was consumed.
+   *
+   * @param key the record's kind and key
+   * @return whether the record existed, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Boolean> delete(RecordKey key) {
     return scope.perform(Step.deleteRecord(key));
   }
 
   /**
-   * Deletes a record only as it was read: not one that was changed, or created again, since. All
-   * nodes must have level 9.
+   * Deletes a record, unless it was changed or recreated since it was read. All nodes must have
+   * level 9.
+   *
+   * @param read the record as it was read
+   * @return whether the record existed, or a refusal
+   * @throws JetonException if the request fails or times out
    */
   public Answer<Boolean> delete(StoredRecord read) {
     return scope.perform(Step.deleteRecord(read));
@@ -124,6 +181,10 @@ public final class Records {
    *
    * <p>It refuses a consumed record with {@code ALREADY}, and an expired record that its kind keeps
    * with {@code EXPIRED}. It ignores preconditions, so redeem codes with {@link #consume}.
+   *
+   * @param key the record's kind and key
+   * @return the deleted record, or a refusal
+   * @throws JetonException if the request fails or times out
    */
   public Answer<StoredRecord> take(RecordKey key) {
     while (true) {
@@ -132,30 +193,49 @@ public final class Records {
       if (!(read instanceof Answer.Accepted<StoredRecord> found)) {
         return read;
       }
-      StoredRecord it = found.value();
-      if (it.consumedAt().isPresent() || it.expired()) {
-        return new Answer.Refused<>(it.whyEnded(), read.position());
+      StoredRecord stored = found.value();
+      if (stored.consumedAt().isPresent() || stored.expired()) {
+        return new Answer.Refused<>(stored.endRefusal(), read.position());
       }
-      Answer<Boolean> deleted = delete(it);
+      Answer<Boolean> deleted = delete(stored);
       if (!deleted.isRefusedWith(Refusal.Code.VERSION_MISMATCH)) {
-        return deleted.map(existed -> it);
+        return deleted.map(existed -> stored);
       }
-      // It has changed in between, and is still there.
+      // The record changed after the read, so try again.
     }
   }
 
-  /** Deletes all records with an index key at once, however many there are. */
+  /**
+   * Atomically deletes all records with an index key, however many there are.
+   *
+   * @param indexKey the record kind and the index key
+   * @return {@link Done#DONE}, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Done> deleteAll(RecordKey indexKey) {
     return scope.perform(Step.deleteRecords(indexKey));
   }
 
-  /** Deletes up to 1,000 records that their kind kept after they expired. Returns how many. */
+  /**
+   * Deletes up to 1,000 expired records of a kind that retains them.
+   *
+   * @param kind the record kind, 1 to 256 bytes
+   * @param before only records that expired before this time are deleted
+   * @return the number of deleted records, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Long> collectExpired(String kind, Instant before) {
     JsonObject request = new JsonObject().put("kind", kind).put("beforeUnixMs", before);
     return scope.change("RecordService/CollectExpired", request, json -> json.number("count"));
   }
 
-  /** Consumes a record, such as a code: exactly one caller in the world gets it. */
+  /**
+   * Consumes a record, such as an authorization code. Exactly one caller succeeds.
+   *
+   * @param consumption the record's key and preconditions
+   * @return the record, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<ConsumedRecord> consume(Consumption consumption) {
     return scope.perform(Step.consume(consumption));
   }
@@ -165,16 +245,25 @@ public final class Records {
    * time. Otherwise it is refused with {@code REPLAY}.
    *
    * @param id the kind of proof, and its id ({@code jti})
-   * @param issuer who chose the id ({@code iss})
+   * @param issuer the proof's issuer ({@code iss})
    * @param expiresAt when the proof expires ({@code exp})
+   * @return {@link Done#DONE}, or a refusal
+   * @throws JetonException if the request fails or times out
    */
   public Answer<Done> seenOnce(RecordKey id, String issuer, Instant expiresAt) {
     return scope.perform(Step.seenOnce(id, issuer, expiresAt));
   }
 
   /**
-   * Accepts a proof once, as {@link #seenOnce(RecordKey, String, Instant)} does. Prefer this form:
-   * with the time of issue ({@code iat}), a restored cluster can tell new proofs from old ones.
+   * Accepts a proof the first time, and refuses it with {@code REPLAY} afterwards. Prefer this
+   * overload: the time of issue lets a restored cluster distinguish new proofs from old ones.
+   *
+   * @param id the kind of proof, and its id ({@code jti})
+   * @param issuer the proof's issuer ({@code iss})
+   * @param expiresAt the absolute expiry time
+   * @param issuedAt the time of issue ({@code iat})
+   * @return {@link Done#DONE}, or a refusal
+   * @throws JetonException if the request fails or times out
    */
   public Answer<Done> seenOnce(RecordKey id, String issuer, Instant expiresAt, Instant issuedAt) {
     try {
@@ -187,14 +276,27 @@ public final class Records {
     }
   }
 
-  /** Seals a value for the record with this key, so that the store can't read it. */
+  /**
+   * Encrypts a record's value, so that the cluster can't read it.
+   *
+   * @param key the record's kind and key
+   * @param value the plaintext
+   * @param openers the keys that can each decrypt the value
+   * @return the ciphertext
+   * @throws IllegalArgumentException if the number of openers is not 1 to 9
+   */
   public byte[] seal(RecordKey key, byte[] value, Opener... openers) {
     return envelope(key)
-        .seal(value, Arrays.stream(openers).map(Opener::expose).toList(), RandomBytes::draw);
+        .seal(value, Arrays.stream(openers).map(Opener::expose).toList(), RandomBytes::generate);
   }
 
   /**
-   * Opens a sealed value. Empty: this opener doesn't open it, or not in the place of this record.
+   * Decrypts a value that {@link #seal} encrypted.
+   *
+   * @param key the record's kind and key
+   * @param sealed the ciphertext
+   * @param opener one of the value's openers
+   * @return the plaintext, or empty if the opener is wrong or the value belongs to another record
    */
   public Optional<byte[]> open(RecordKey key, byte[] sealed, Opener opener) {
     return envelope(key).open(sealed, opener.expose());

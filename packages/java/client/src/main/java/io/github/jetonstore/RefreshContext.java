@@ -1,37 +1,63 @@
 package io.github.jetonstore;
 
-/** Who presents a refresh token, and what that client has proved. */
+/** The OAuth client that presents a refresh token, and its proof of possession. */
 public final class RefreshContext extends Request<RefreshContext> {
   boolean adopts;
 
-  /** The client that presents it: another client's token is refused. */
+  /**
+   * Creates the context for an OAuth client. Tokens of other clients are refused.
+   *
+   * @param client the OAuth client's id
+   */
   public RefreshContext(String client) {
     with("client", client);
   }
 
-  /** Thumbprint of a DPoP key that the client has proved to hold (RFC 9449). */
+  /**
+   * Sets the DPoP key whose possession the client has proved (RFC 9449).
+   *
+   * @param jkt the key's JWK thumbprint
+   * @return this object, for chaining
+   */
   public RefreshContext jkt(String jkt) {
     return withMember("binding", "jkt", jkt);
   }
 
-  /** Thumbprint of the client's certificate (RFC 8705). */
+  /**
+   * Sets the certificate that the client has presented (RFC 8705).
+   *
+   * @param thumbprint the certificate's SHA-256 thumbprint
+   * @return this object, for chaining
+   */
   public RefreshContext certificateThumbprint(String thumbprint) {
     return withMember("binding", "x5tS256", thumbprint);
   }
 
-  /** Where the request came from. It appears in events, and decides nothing. */
+  /**
+   * Records the requesting device in events. It doesn't affect the decision.
+   *
+   * @param device the device's id
+   * @return this object, for chaining
+   */
   public RefreshContext device(String device) {
     return withMember("origin", "device", device);
   }
 
-  /** The address that the request came from. It appears in events, and decides nothing. */
+  /**
+   * Records the request's IP address in events. It doesn't affect the decision.
+   *
+   * @param ip the IP address
+   * @return this object, for chaining
+   */
   public RefreshContext ip(String ip) {
     return withMember("origin", "ip", ip);
   }
 
   /**
-   * If another caller has rotated an opaque token: keep your own successor, which becomes as valid
-   * as that caller's. For frameworks that generate tokens before they ask.
+   * Makes your successor of an opaque token valid even if another caller rotated the token first.
+   * Use it with frameworks that generate tokens before they call the store.
+   *
+   * @return this object, for chaining
    */
   public RefreshContext adopt() {
     adopts = true;

@@ -30,7 +30,7 @@ public final class RefreshToken extends Token {
     this.bytes = bytes;
   }
 
-  /** Checks only the form: the cluster finds out whether the token is genuine. */
+  /** Parses a token. Only the cluster can verify that the token is authentic. */
   static Optional<RefreshToken> read(String text) {
     if (!text.startsWith(PREFIX) || text.length() != CHARACTERS) {
       return Optional.empty();
@@ -38,7 +38,7 @@ public final class RefreshToken extends Token {
     try {
       RefreshToken token =
           new RefreshToken(Base64.getUrlDecoder().decode(text.substring(PREFIX.length())));
-      // There is one spelling: decoders also accept others.
+      // Require the canonical encoding, because the decoder also accepts others.
       boolean isValid = token.bytes[0] == VERSION && token.expose().equals(text);
       return isValid ? Optional.of(token) : Optional.empty();
     } catch (IllegalArgumentException e) {
@@ -53,7 +53,7 @@ public final class RefreshToken extends Token {
     return new RefreshToken(bytes.array());
   }
 
-  /** Four bytes that name a tenant inside its tokens: neither secret nor unique. */
+  /** Returns the four-byte tenant tag of a token, which is neither secret nor unique. */
   static byte[] tenantTag(String tenant) {
     return Arrays.copyOf(Hashes.sha256(Hashes.utf8("jeton/tenant-tag/1"), Hashes.utf8(tenant)), 4);
   }
@@ -63,12 +63,12 @@ public final class RefreshToken extends Token {
     return PREFIX + Base64.getUrlEncoder().withoutPadding().encodeToString(bytes);
   }
 
-  /** The family that it belongs to, in hexadecimal digits. */
+  /** {@return the id of the token's family, in hexadecimal} */
   public String familyId() {
     return HexFormat.of().formatHex(family());
   }
 
-  /** Its place in the family's chain: 0 for the first one. */
+  /** {@return the token's generation, which is 0 for the first token of a family} */
   public long generation() {
     return ByteBuffer.wrap(bytes).getLong(23);
   }
@@ -82,12 +82,12 @@ public final class RefreshToken extends Token {
   }
 
   @Override
-  JsonObject presented() {
+  JsonObject toWireFormat() {
     return new JsonObject()
         .put("kid", ByteBuffer.wrap(bytes).getShort(1) & 0xffffL)
         .put("familyId", family())
         .put("generation", generation())
-        .put("secretDigest", Hashes.firstHalf(secret()))
+        .put("secretDigest", Hashes.truncatedSha256(secret()))
         .put("mac", Arrays.copyOfRange(bytes, 63, BYTES));
   }
 }

@@ -9,68 +9,108 @@ import java.util.Optional;
  * Each operation's page in the manual lists its refusals.
  */
 public sealed interface Refusal {
-  /** The reason, for programs. */
+  /** {@return the machine-readable reason} */
   Code code();
 
-  /** For people: what was wrong, and what to do. */
+  /** {@return a human-readable description of the problem and its remedy} */
   String message();
 
   /** The reason of a refusal. */
   enum Code {
+    /** The target doesn't exist, or the token is not authentic. */
     NOT_FOUND,
+    /** The target was revoked. */
     REVOKED,
+    /** The target has expired. */
     EXPIRED,
+    /** The token was issued to another client. */
     CLIENT_MISMATCH,
+    /** The token is bound to another key or certificate. */
     BINDING_MISMATCH,
+    /**
+     * The token is authentic, but this cluster never issued it: its data was rolled back or forked.
+     */
     INTEGRITY,
+    /** A spent token was presented outside its grace period. */
     REUSED,
+    /** The request is too old to be recognized as a retry. */
     STALE_REQUEST,
+    /** The request id was already used for a different request. */
     NAME_REUSED,
+    /** The id or key is already in use. */
     ALREADY_EXISTS,
+    /** The target has changed since it was read. */
     VERSION_MISMATCH,
+    /** The tenant doesn't exist. */
     TENANT_UNKNOWN,
+    /** The call would exceed a limit. */
     LIMIT_REACHED,
+    /** The token has already been rotated. */
     SPENT,
+    /** The new family would exceed its {@link FamilyCap}. */
     CAP_REACHED,
+    /** The session has ended or doesn't exist. */
     SESSION_DEAD,
+    /** The target is suspended. */
     SUSPENDED,
+    /** The new opaque token is already in use. */
     DIGEST_IN_USE,
+    /** Another caller holds the lock. */
     HELD,
+    /** The lease has ended. */
     LOST,
+    /** The presented values don't match the record's preconditions. */
     PRECONDITION_FAILED,
+    /** The record was already consumed. */
     ALREADY,
+    /** There were too many failed attempts. */
     ATTEMPTS_EXCEEDED,
+    /** The proof was presented before. */
     REPLAY,
+    /** The new family's code doesn't exist. */
     CODE_NOT_FOUND,
+    /** The presented values don't match the preconditions of the new family's code. */
     CODE_PRECONDITION_FAILED,
+    /** The new family's code was already consumed. */
     CODE_ALREADY,
+    /** The new family's code has expired. */
     CODE_EXPIRED,
-    /** A later release of the cluster has more reasons: see {@link #message}. */
+    /** A reason that was added in a later release. See {@link Refusal#message}. */
     UNRECOGNIZED
   }
 
   /**
-   * {@code REVOKED}, {@code SUSPENDED} or {@code SESSION_DEAD}.
+   * The target was revoked or is suspended, or its session has ended.
    *
-   * @param cause what revoked, ended or suspended it
-   * @param position of the revocation; 0 if a session or family has expired, or there is no session
-   * @param at when that was
-   * @param reason as given with the revocation. Empty: none
+   * @param code {@code REVOKED}, {@code SUSPENDED} or {@code SESSION_DEAD}
+   * @param message a human-readable description
+   * @param cause the cause of the revocation or suspension
+   * @param position the position of the revocation, or 0 if a session or family has expired or the
+   *     session doesn't exist
+   * @param at the time of the revocation
+   * @param reason the reason given with the revocation, or empty
    */
   record Revoked(
       Code code, String message, RevocationCause cause, long position, Instant at, String reason)
       implements Refusal {}
 
   /**
-   * {@code EXPIRED} or {@code CODE_EXPIRED}: the ends of its absolute and idle lifetimes, if known.
+   * The target has expired.
+   *
+   * @param code {@code EXPIRED} or {@code CODE_EXPIRED}
+   * @param message a human-readable description
+   * @param expiresAt the absolute expiry, if known
+   * @param idleExpiresAt the idle expiry, if known
    */
   record Expired(
       Code code, String message, Optional<Instant> expiresAt, Optional<Instant> idleExpiresAt)
       implements Refusal {}
 
   /**
-   * {@code REUSED}: a spent token was presented again.
+   * A spent token was presented again.
    *
+   * @param code {@code REUSED}
+   * @param message a human-readable description
    * @param age time since it was rotated, if still known
    * @param generationGap generations between it and the newest token
    * @param sameDevice whether it came from the family's device, if both are known
@@ -87,32 +127,69 @@ public sealed interface Refusal {
       boolean revoked)
       implements Refusal {}
 
-  /** {@code VERSION_MISMATCH}: it has changed since it was read. */
+  /**
+   * The target has changed since it was read.
+   *
+   * @param code {@code VERSION_MISMATCH}
+   * @param message a human-readable description
+   * @param currentVersion the stored version
+   */
   record VersionMismatch(Code code, String message, long currentVersion) implements Refusal {}
 
-  /** {@code SPENT} or {@code INTEGRITY}: the generation of the newest token. */
+  /**
+   * The token is not the newest of its family.
+   *
+   * @param code {@code SPENT} or {@code INTEGRITY}
+   * @param message a human-readable description
+   * @param headGeneration the generation of the family's newest token
+   */
   record NotNewest(Code code, String message, long headGeneration) implements Refusal {}
 
   /**
-   * {@code LIMIT_REACHED} or {@code CAP_REACHED}: the limit's name, if it has one, and its value.
+   * The call would exceed a limit.
+   *
+   * @param code {@code LIMIT_REACHED} or {@code CAP_REACHED}
+   * @param message a human-readable description
+   * @param limit the limit's name, or empty
+   * @param max the limit's value
    */
   record LimitReached(Code code, String message, String limit, long max) implements Refusal {}
 
   /**
-   * {@code ALREADY} or {@code CODE_ALREADY}.
+   * The record was already consumed.
    *
+   * @param code {@code ALREADY} or {@code CODE_ALREADY}
+   * @param message a human-readable description
    * @param at when it was consumed
-   * @param familyId the family that was made from it. Empty: unknown
+   * @param familyId the family that was made from it, or empty if unknown
    */
   record Already(Code code, String message, Optional<Instant> at, String familyId)
       implements Refusal {}
 
-  /** {@code ATTEMPTS_EXCEEDED}: when to try again. */
+  /**
+   * There were too many failed attempts.
+   *
+   * @param code {@code ATTEMPTS_EXCEEDED}
+   * @param message a human-readable description
+   * @param retryAfter the delay before the next attempt
+   */
   record AttemptsExceeded(Code code, String message, Duration retryAfter) implements Refusal {}
 
-  /** {@code HELD}: who holds the lock, and until when unless it is renewed. */
+  /**
+   * Another caller holds the lock.
+   *
+   * @param code {@code HELD}
+   * @param message a human-readable description
+   * @param holder the holder's name
+   * @param remaining the time until the lease expires without a renewal
+   */
   record Held(Code code, String message, String holder, Duration remaining) implements Refusal {}
 
-  /** All others: the code says everything. */
+  /**
+   * A refusal without further details.
+   *
+   * @param code the machine-readable reason
+   * @param message a human-readable description
+   */
   record Other(Code code, String message) implements Refusal {}
 }

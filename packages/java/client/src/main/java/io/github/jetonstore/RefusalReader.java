@@ -3,7 +3,7 @@ package io.github.jetonstore;
 import io.github.jetonstore.json.JsonObject;
 import java.util.Optional;
 
-/** Reads a refusal as answers have it. */
+/** Decodes refusals from JSON responses. */
 final class RefusalReader {
   private RefusalReader() {}
 

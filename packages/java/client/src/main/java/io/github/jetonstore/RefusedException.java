@@ -1,18 +1,22 @@
 package io.github.jetonstore;
 
-/** A refusal where the caller expected none: see {@link Answer#orElseThrow}. */
+/** Thrown for an unexpected refusal, for example by {@link Answer#orElseThrow}. */
 public final class RefusedException extends JetonException {
   private static final long serialVersionUID = 1L;
 
   private final transient Refusal refusal;
 
-  /** For adapters, which pass refusals on. */
+  /**
+   * Wraps a refusal, so that an adapter can throw it.
+   *
+   * @param refusal the reason for the refusal
+   */
   public RefusedException(Refusal refusal) {
     super(refusal.code().name(), "refused: " + refusal.message(), false, true);
     this.refusal = refusal;
   }
 
-  /** The refusal. */
+  /** {@return the refusal that caused this exception} */
   public Refusal refusal() {
     return refusal;
   }

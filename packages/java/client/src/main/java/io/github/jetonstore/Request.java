@@ -5,7 +5,7 @@ import java.util.ArrayList;
 import java.util.List;
 
 /**
- * A request that a user puts together with a chain of calls.
+ * The base class of fluent request builders.
  *
  * @param <T> the subclass, which each call returns
  */
@@ -16,7 +16,7 @@ abstract class Request<T extends Request<T>> {
     return json;
   }
 
-  @SuppressWarnings("unchecked") // each subclass names itself
+  @SuppressWarnings("unchecked") // T is always the subclass itself
   T with(String name, Object value) {
     json.put(name, value);
     return (T) this;

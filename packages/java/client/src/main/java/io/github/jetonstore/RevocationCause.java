@@ -1,29 +1,29 @@
 package io.github.jetonstore;
 
-/** What revoked, ended or suspended something. */
+/** The cause of a revocation or suspension. */
 public enum RevocationCause {
-  /** The family itself, by {@link Families#revoke}. */
+  /** The family was revoked by {@link Families#revoke}. */
   FAMILY,
-  /** The family itself, by {@link Tokens#revoke}. */
+  /** The family was revoked by {@link Tokens#revoke}. */
   TOKEN,
-  /** The family itself: a spent token was presented again. */
+  /** The family was revoked because a spent token was presented again. */
   REUSE,
-  /** {@link Revocations#revoke} by exact keys. */
+  /** A call of {@link Revocations#revoke} matched by exact keys. */
   CUTOFF,
-  /** {@link Revocations#requireReauthentication}. */
+  /** The user must log in again, because of {@link Revocations#requireReauthentication}. */
   REAUTHENTICATION,
-  /** A newer family replaced it, under a cap. */
+  /** A newer family evicted the family under a {@link FamilyCap}. */
   EVICTED,
   /** The session has ended. */
   SESSION,
-  /** Not permanent: {@link Revocations#suspend}. */
+  /** The target is temporarily blocked by {@link Revocations#suspend}. */
   SUSPENSION,
-  /** The access token itself, by {@link AccessTokens#revoke}. */
+  /** The access token was revoked by {@link AccessTokens#revoke}. */
   ACCESS_TOKEN,
   /** The code that the family was made from was presented again. */
   CODE_REPLAY,
-  /** {@link Revocations#revoke} by other criteria than exact keys. */
+  /** A call of {@link Revocations#revoke} matched by criteria other than exact keys. */
   PREDICATE,
-  /** A later release of the cluster knows more causes. */
+  /** A value that was added in a later release of the cluster. */
   UNRECOGNIZED
 }

@@ -2,15 +2,33 @@ package io.github.jetonstore;
 
 import java.util.List;
 
-/** One thing that was revoked, suspended or resumed. */
+/** A single revocation, suspension or resumption. */
 public sealed interface RevocationChange {
-  /** A family was revoked. */
+  /**
+   * A family was revoked.
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   * @param cause the cause of the revocation or suspension
+   */
   record FamilyRevoked(String familyId, RevocationCause cause) implements RevocationChange {}
 
-  /** A session ended. */
+  /**
+   * A session ended.
+   *
+   * @param session the session's id ({@code sid})
+   */
   record SessionEnded(String session) implements RevocationChange {}
 
-  /** Everything older that matches all given names is revoked. Empty names match anything. */
+  /**
+   * All older tokens that match every field were revoked. An empty field matches any value.
+   *
+   * @param subject the user's id ({@code sub})
+   * @param client the OAuth client's id
+   * @param device the device's id
+   * @param session the session's id ({@code sid})
+   * @param exceptFamilyIds the families that stay active
+   * @param exceptSessions the sessions that stay active
+   */
   record Cutoff(
       String subject,
       String client,
@@ -20,18 +38,35 @@ public sealed interface RevocationChange {
       List<String> exceptSessions)
       implements RevocationChange {}
 
-  /** A user has to log in again: all older tokens are refused. */
+  /**
+   * A user has to log in again: all older tokens are refused.
+   *
+   * @param subject the user's id ({@code sub})
+   */
   record ReauthenticationRequired(String subject) implements RevocationChange {}
 
-  /** An access token was revoked. */
+  /**
+   * An access token was revoked.
+   *
+   * @param id the token's {@code jti}
+   * @param client the OAuth client's id
+   */
   record AccessTokenRevoked(String id, String client) implements RevocationChange {}
 
-  /** Something was suspended. */
+  /**
+   * A suspension has begun.
+   *
+   * @param what the target of the suspension
+   */
   record Suspended(Suspendable what) implements RevocationChange {}
 
-  /** Something is no longer suspended. */
+  /**
+   * A suspension was lifted.
+   *
+   * @param what the target of the suspension
+   */
   record Resumed(Suspendable what) implements RevocationChange {}
 
-  /** A later release of the cluster has more kinds. It may concern any token. */
+  /** A kind of change that was added in a later release. It may affect any token. */
   record Unrecognized() implements RevocationChange {}
 }

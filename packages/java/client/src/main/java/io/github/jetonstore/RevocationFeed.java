@@ -11,58 +11,63 @@ import java.util.List;
 import java.util.concurrent.ThreadLocalRandom;
 
 /**
- * All revocations of a tenant, from one node after the other, without a gap, a repetition or a
- * change of order. It never gives up: if a stream breaks or falls silent, it continues at another
- * node.
+ * Streams a tenant's revocations in order, without gaps or duplicates. If a stream breaks or times
+ * out, the feed resumes at another node, and retries indefinitely.
  */
 final class RevocationFeed implements AutoCloseable {
-  /** Begins with what happens from now on. */
+  /** The cursor that starts with the next revocation. */
   static final String NOW = "";
 
-  /** Begins with everything that is in force. */
+  /** The cursor that starts with a snapshot of all revocations in force. */
   static final String SNAPSHOT = "snapshot";
 
-  private static final long SILENCE_MAX_MS = 3_000;
-  private static final long PAUSE_FIRST_MS = 50;
-  private static final long PAUSE_MAX_MS = 5_000;
+  private static final long STREAM_IDLE_TIMEOUT_MS = 3_000;
+  private static final long BACKOFF_FIRST_MS = 50;
+  private static final long BACKOFF_MAX_MS = 5_000;
 
   private final Scope scope;
   private final Nodes nodes;
-  private String place;
+  private String cursor;
   private URI node;
   private volatile EventStream stream;
   private List<JsonObject> snapshot;
   private int failures;
   private volatile boolean closed;
 
-  RevocationFeed(Scope scope, String place) {
+  RevocationFeed(Scope scope, String cursor) {
     this.scope = scope;
     this.nodes = scope.caller().nodes;
-    this.place = place;
+    this.cursor = cursor;
   }
 
   /**
-   * News of the feed.
+   * A snapshot, a single notice or a heartbeat.
    *
-   * @param notices of a whole snapshot, or one. Empty: there is nothing new
-   * @param position everything up to here has arrived
-   * @param at the time of that position, by the cluster's clock. That of a revocation may be too
-   *     late, if the clock has jumped
+   * @param notices the notices, which a heartbeat lacks
+   * @param position the position up to which all revocations have arrived
+   * @param at the cluster's time at that position. A revocation's time may be ahead after a clock
+   *     jump
    * @param isSnapshot whether these notices replace all earlier ones
-   * @param echo what the node reports about the feed. Null unless there are no notices
+   * @param heartbeat the heartbeat, or null if the update has notices
    */
   record Update(
-      List<RevocationNotice> notices, long position, Instant at, boolean isSnapshot, Echo echo) {}
+      List<RevocationNotice> notices,
+      long position,
+      Instant at,
+      boolean isSnapshot,
+      Heartbeat heartbeat) {}
 
   /**
-   * What the feed can't decide.
+   * A heartbeat, which reports the limits of the feed's coverage.
    *
    * @param horizonUnixMs the feed may lack the revocations of tokens that were issued earlier
-   * @param horizonPosition that limit for tokens without a time of issue
-   * @param formedUnixMs a token with a position that was issued earlier may be a lost cluster's
+   * @param horizonPosition the horizon for tokens without a time of issue
+   * @param formedUnixMs when the cluster was formed. An older token's position may belong to a lost
+   *     cluster
    * @param isIncomplete whether a sweep has yet to write the events of a revocation
    */
-  record Echo(long horizonUnixMs, long horizonPosition, long formedUnixMs, boolean isIncomplete) {
+  record Heartbeat(
+      long horizonUnixMs, long horizonPosition, long formedUnixMs, boolean isIncomplete) {
     boolean isBehindHorizon(AccessClaims claims) {
       if (claims.issuedAt().isPresent()) {
         long limitMs = Math.max(horizonUnixMs, claims.position().isPresent() ? formedUnixMs : 0);
@@ -74,9 +79,10 @@ final class RevocationFeed implements AutoCloseable {
   }
 
   /**
-   * Waits for the next news; null once the feed or the client is closed.
+   * Blocks until the next update. Returns null once the feed or the client is closed.
    *
-   * @throws JetonException if there is no such tenant, the place is none, or the caller is rejected
+   * @throws JetonException if the tenant doesn't exist, the cursor is invalid, or the credentials
+   *     are rejected
    */
   Update next() throws InterruptedException {
     while (isOpen()) {
@@ -84,15 +90,15 @@ final class RevocationFeed implements AutoCloseable {
         node = nodes.current(scope.caller()::run);
         stream = new EventStream(nodes.transport, node, path());
       }
-      EventStream.Event event = stream.next(SILENCE_MAX_MS);
+      EventStream.Event event = stream.next(STREAM_IDLE_TIMEOUT_MS);
       if (event == null) {
-        leave(stream.trouble);
+        failOver(stream.endReason);
         continue;
       }
-      Update update = take(event);
+      Update update = handleEvent(event);
       if (update != null) {
         failures = 0;
-        // A client that only watches must look around, too.
+        // Keep discovering members even if the client makes no other calls.
         nodes.current(scope.caller()::run);
         return update;
       }
@@ -105,82 +111,83 @@ final class RevocationFeed implements AutoCloseable {
     return !closed && !scope.caller().isClosed();
   }
 
-  private Update take(EventStream.Event event) throws InterruptedException {
+  private Update handleEvent(EventStream.Event event) throws InterruptedException {
     JsonObject data = event.data();
-    String before = place;
+    String before = cursor;
     if (!event.id().isEmpty()) {
-      place = event.id();
+      cursor = event.id();
     }
     switch (event.name()) {
       case "snapshot" -> snapshot = new ArrayList<>();
       case "revocation" -> {
         if (snapshot == null) {
-          RevocationNotice notice = RevocationNotice.of(data, Snapshot.NONE, place);
+          RevocationNotice notice = RevocationNotice.of(data, Snapshot.NONE, cursor);
           return new Update(List.of(notice), notice.position(), notice.at(), false, null);
         }
         snapshot.add(data);
       }
       case "complete" -> {
-        return complete(data.number("position"));
+        return finishSnapshot(data.number("position"));
       }
       case "fresh" -> {
-        Echo echo =
-            new Echo(
+        Heartbeat heartbeat =
+            new Heartbeat(
                 data.number("horizonUnixMs"),
                 data.number("horizonPosition"),
                 data.number("formedUnixMs"),
                 data.flag("incomplete"));
-        return new Update(List.of(), data.number("position"), time(), false, echo);
+        return new Update(List.of(), data.number("position"), cursorTime(), false, heartbeat);
       }
       case "problem" -> {
-        // A full node is left for another one. Rejected callers may have a new key by now.
+        // Fail over from an overloaded node. After a rejection, retry only with new credentials.
         long status = data.number("status");
         if (status < 500 && status != 429 && !nodes.transport.renewCredentials()) {
           disconnect();
-          // The tenant is all that a watch looks up.
+          // For a watch, NOT_FOUND can only refer to the tenant.
           String reason = data.text("reason").replace("NOT_FOUND", "TENANT_UNKNOWN");
           throw new JetonException(reason, data.text("detail"), false, true);
         }
-        leave(data.text("detail"));
+        failOver(data.text("detail"));
       }
-      case "end" -> leave(data.text("detail"));
+      case "end" -> failOver(data.text("detail"));
       case "started", "compacted" -> {
-        // "started" has only a place. After "compacted" comes a snapshot.
+        // "started" carries only a cursor, and "compacted" is followed by a snapshot.
       }
       default -> {
-        // It may have revoked anything, so the feed must not get past it.
-        place = before;
-        leave("it has sent the unknown event " + event.name());
+        // An unknown event may be a revocation, so the cursor must not advance past it.
+        cursor = before;
+        failOver("it has sent the unknown event " + event.name());
       }
     }
     return null;
   }
 
-  private Update complete(long position) {
+  private Update finishSnapshot(long position) {
     if (snapshot.isEmpty()) {
       // An empty snapshot also replaces all earlier notices.
-      JsonObject at = new JsonObject().put("position", position).put("atUnixMs", time());
+      JsonObject at = new JsonObject().put("position", position).put("atUnixMs", cursorTime());
       snapshot.add(new JsonObject().put("at", at));
     }
-    List<RevocationNotice> whole = new ArrayList<>();
+    List<RevocationNotice> notices = new ArrayList<>();
     for (JsonObject event : snapshot) {
-      // Without the rest, a process that continues at an earlier notice would miss revocations.
-      String next = whole.size() == snapshot.size() - 1 ? place : SNAPSHOT;
-      whole.add(RevocationNotice.of(event, whole.isEmpty() ? Snapshot.FIRST : Snapshot.MORE, next));
+      // Resuming in the middle of a snapshot would miss revocations, so restart the snapshot.
+      String next = notices.size() == snapshot.size() - 1 ? cursor : SNAPSHOT;
+      notices.add(
+          RevocationNotice.of(event, notices.isEmpty() ? Snapshot.FIRST : Snapshot.MORE, next));
     }
     snapshot = null;
-    return new Update(whole, position, time(), true, null);
+    return new Update(notices, position, cursorTime(), true, null);
   }
 
-  /** A place consists of the cluster's id, a position and its time. */
-  private Instant time() {
-    String[] parts = place.split("\\.");
+  /** Returns the cursor's time. A cursor consists of the cluster's id, a position and a time. */
+  private Instant cursorTime() {
+    String[] parts = cursor.split("\\.");
     return parts.length == 3 ? Instant.ofEpochMilli(Long.parseLong(parts[2])) : Instant.EPOCH;
   }
 
   private String path() {
-    String from = place.equals(NOW) ? "" : "&from=" + encoded(place);
-    String query = place.equals(SNAPSHOT) ? "&snapshot=true" : from;
+    String from = cursor.equals(NOW) ? "" : "&from=" + encoded(cursor);
+    String query = cursor.equals(SNAPSHOT) ? "&snapshot=true" : from;
     return "/v1/WatchService/Watch?tenant=" + encoded(scope.tenant()) + query;
   }
 
@@ -188,12 +195,12 @@ final class RevocationFeed implements AutoCloseable {
     return URLEncoder.encode(text, StandardCharsets.UTF_8);
   }
 
-  /** The pause is random, so that the watchers of a failed node don't return together. */
-  private void leave(String cause) throws InterruptedException {
+  /** Fails over after a backoff with jitter, so that watchers don't reconnect together. */
+  private void failOver(String cause) throws InterruptedException {
     disconnect();
     if (isOpen()) {
-      nodes.leave(node, null, "a watch lost its stream: " + cause);
-      long bound = Math.min(PAUSE_FIRST_MS << Math.min(failures++, 10), PAUSE_MAX_MS);
+      nodes.failOver(node, null, "a watch lost its stream: " + cause);
+      long bound = Math.min(BACKOFF_FIRST_MS << Math.min(failures++, 10), BACKOFF_MAX_MS);
       Thread.sleep(ThreadLocalRandom.current().nextLong(bound));
     }
   }

@@ -6,16 +6,16 @@ import java.util.List;
 import java.util.Optional;
 
 /**
- * What one command revoked, suspended or resumed.
+ * The revocations, suspensions and resumptions made by one command.
  *
- * @param position of the command
- * @param at when that was
- * @param until when all access tokens that it affects have expired. Empty: it has no such end
- * @param changes in their order. Only the one notice of an empty snapshot has none
+ * @param position the command's position
+ * @param at the command's time
+ * @param until the time by which all affected access tokens have expired, if there is one
+ * @param changes the changes in order. The list is empty only for an empty snapshot
  * @param snapshot whether it belongs to a snapshot of all that is in force. The first notice of a
  *     snapshot replaces all earlier ones
- * @param place to continue after this notice, also in another process, for 24 hours. It is {@code
- *     "snapshot"} in all notices of a snapshot except the last one
+ * @param place the cursor from which {@link Tenant#watch(String)} resumes, in any process, for 24
+ *     hours. It is {@code "snapshot"} in all notices of a snapshot except the last
  */
 public record RevocationNotice(
     long position,
@@ -27,11 +27,11 @@ public record RevocationNotice(
 
   /** Whether a notice belongs to a snapshot. */
   public enum Snapshot {
-    /** It has just happened. */
+    /** The notice is not part of a snapshot. */
     NONE,
-    /** The first one of a snapshot. */
+    /** The first notice of a snapshot. */
     FIRST,
-    /** A further one. */
+    /** A subsequent notice of a snapshot. */
     MORE
   }
 

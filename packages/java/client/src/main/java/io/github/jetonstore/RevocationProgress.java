@@ -3,7 +3,14 @@ package io.github.jetonstore;
 import io.github.jetonstore.json.JsonObject;
 import java.time.Instant;
 
-/** A revocation by criteria. It is in force even while its sweep still marks what it revoked. */
+/**
+ * The progress of a revocation by criteria. The revocation is in force even before its sweep
+ * finishes.
+ *
+ * @param at the time of the revocation
+ * @param reason a description that later refusals include, or empty
+ * @param sweeping whether the sweep is still marking the revoked items
+ */
 public record RevocationProgress(Instant at, String reason, boolean sweeping) {
   static RevocationProgress of(JsonObject response) {
     JsonObject json = Step.outcome(response, "revocation");

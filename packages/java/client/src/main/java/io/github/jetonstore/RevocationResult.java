@@ -2,19 +2,19 @@ package io.github.jetonstore;
 
 import io.github.jetonstore.json.JsonObject;
 
-/** What a revocation did. */
+/** The outcome of a revocation. */
 public enum RevocationResult {
-  /** It is revoked from the answer's position on. */
+  /** The target is revoked as of the answer's position. */
   REVOKED,
-  /** It was revoked before. */
+  /** The target was already revoked. */
   ALREADY,
   /** There was nothing to revoke, which is a success, too (RFC 7009). */
   UNKNOWN,
-  /** A later release of the cluster has more results. */
+  /** A value that was added in a later release of the cluster. */
   UNRECOGNIZED;
 
   static RevocationResult of(JsonObject response) {
-    return Step.having(response, "result")
+    return Step.requireAnyField(response, "result")
         .constant("result", RevocationResult.class, "REVOCATION_RESULT_");
   }
 }

@@ -5,10 +5,11 @@ import java.util.List;
 import java.util.Optional;
 
 /**
- * A revocation by criteria, in force since the answer's position, which is also its id.
+ * The result of a revocation by criteria. The answer's position is both the revocation's id and the
+ * point from which it applies.
  *
- * @param matched how much it has revoked. Empty: it could not be counted in time
- * @param predicate whether a sweep will mark what was revoked. It is in force without it
+ * @param matched the numbers of revoked items, or empty if counting timed out
+ * @param predicate whether a sweep will mark the revoked items. The revocation doesn't wait for it
  * @param keptFamilyIds excepted families that stay active
  * @param keptSessions excepted sessions that stay active
  */
@@ -19,10 +20,15 @@ public record RevocationSummary(
     List<String> keptSessions) {
 
   /**
-   * How much matches.
+   * The numbers of items that a revocation matches.
    *
-   * @param exact if not, families are an estimate, and sessions a minimum
-   * @param othersExact if not, records and keys of the Redis protocol are minimums
+   * @param families the number of families
+   * @param sessions the number of sessions
+   * @param exact false if the number of families is an estimate, and the number of sessions a lower
+   *     bound
+   * @param records the number of records
+   * @param redisKeys the number of Redis keys
+   * @param othersExact false if the numbers of records and Redis keys are lower bounds
    */
   public record Matched(
       long families,
@@ -31,7 +37,14 @@ public record RevocationSummary(
       long records,
       long redisKeys,
       boolean othersExact) {
-    /** A count without records and keys. */
+    /**
+     * Creates a count with no records and no Redis keys.
+     *
+     * @param families the number of families
+     * @param sessions the number of sessions
+     * @param exact false if the number of families is an estimate, and the number of sessions a
+     *     lower bound
+     */
     public Matched(long families, long sessions, boolean exact) {
       this(families, sessions, exact, 0, 0, true);
     }

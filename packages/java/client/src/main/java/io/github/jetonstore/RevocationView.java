@@ -6,72 +6,73 @@ import java.util.Deque;
 import java.util.Optional;
 
 /**
- * All revocations of a tenant in memory, for servers that check every request: {@link #check} makes
- * no call.
+ * An in-memory copy of a tenant's revocations, with which {@link #check} needs no network call.
  *
- * <p>Twice a second the view reads the cluster's position. Once it has received everything up to
- * there, its data is as old as the time since it <em>asked</em>, by this process' monotonic clock.
- * So it notices if a node is cut off, or the process was paused.
+ * <p>Twice a second, the view probes the cluster's position. Once the feed has reached that
+ * position, the view's age is the time since the probe was sent, by the local monotonic clock. The
+ * view thus detects a partitioned node or a paused process.
  */
 public final class RevocationView implements AutoCloseable {
-  private static final long PROBE_EVERY_MS = 500;
-  private static final long FORGET_EVERY_MS = 60_000;
+  private static final long PROBE_INTERVAL_MS = 500;
+  private static final long PRUNE_INTERVAL_MS = 60_000;
   private static final int PROBES_MAX = 32;
 
-  /** An idle feed reports once a second, so data that waits for the feed gets almost this old. */
+  /** The age that an idle view can approach, because heartbeats arrive only once a second. */
   private static final long IDLE_AGE_MS = 2_000;
 
   private final Scope scope;
   private final Duration maxStaleness;
   private final Deque<Probe> probes = new ArrayDeque<>();
-  private volatile Marks marks = new Marks();
+  private volatile RevocationIndex index = new RevocationIndex();
   private volatile RevocationFeed feed;
   private long confirmedAt = -1;
   private long position;
 
-  /** The latest echo. Null: there was none, so the view is not fresh. */
-  private volatile RevocationFeed.Echo echo;
+  /** The latest heartbeat. It is null until the first one, and the view is stale until then. */
+  private volatile RevocationFeed.Heartbeat heartbeat;
 
-  // Only a complete echo shows that nothing is missing: a notice may be the first of a sweep.
+  // Only a complete heartbeat proves that nothing is missing: a notice may be the first of a sweep.
   private long completePosition;
   private long completeAt = Long.MIN_VALUE;
   private JetonException failure;
   private volatile boolean closed;
 
-  /** What the cluster had when it was asked. */
+  /** The cluster's position, and the time at which it was requested. */
   private record Probe(long sentAt, long position) {}
 
   RevocationView(Scope scope, Duration maxStaleness) {
     this.scope = scope;
     this.maxStaleness = maxStaleness;
     scope.caller().run(this::probe);
-    scope.caller().run(this::follow);
+    scope.caller().run(this::followFeed);
   }
 
   /**
-   * Whether a token is accepted, from memory. Check its signature and expiry first. Known
-   * revocations are always {@link Access.Denied}; other tokens are {@link Access.Stale} if the view
-   * is too old, or if they are older than the revocations that it has. Don't accept those.
+   * Checks an access token in memory. Verify its signature and expiry first, and accept it only if
+   * the result is active.
    *
-   * @throws IllegalArgumentException if the claims have an id, but not the client that it is
-   *     revoked for
+   * @param claims the access token's claims
+   * @return {@link Access.Denied} for a known revocation; otherwise {@link Access.Stale} if the
+   *     view is out of date or the token is older than the view's revocations; otherwise {@link
+   *     Access.Active}
+   * @throws IllegalArgumentException if the claims have an id but no client
    */
   public Access check(AccessClaims claims) {
     if (!claims.id().isEmpty() && claims.client().isEmpty()) {
       throw new IllegalArgumentException("the claims have a jti: give its client, too");
     }
-    // Read before the marks, which are then at least as new.
+    // Read the age before the index, so that the index is at least that fresh.
     Optional<Duration> age = staleness();
-    Marks judged = marks;
-    Access access = judged.judge(claims);
+    RevocationIndex currentIndex = index;
+    Access access = currentIndex.check(claims);
     if (!access.isActive()) {
       return access;
     }
-    if (!isFresh(judged, age)) {
+    if (!isFresh(currentIndex, age)) {
       return new Access.Stale(staleness());
     }
-    // Read after the marks, so that the horizon covers all that they have forgotten.
-    if (echo.isBehindHorizon(claims)) {
+    // Read the horizon after the index, so that it covers every pruned revocation.
+    if (heartbeat.isBehindHorizon(claims)) {
       Log.warnOnce(
           "horizon",
           "only the cluster can check an access token that is older than the view's revocations:"
@@ -82,9 +83,11 @@ public final class RevocationView implements AutoCloseable {
   }
 
   /**
-   * Checks a token in memory, and asks the cluster if the view can't decide.
+   * Checks an access token in memory, and calls the cluster if the view can't decide.
    *
-   * @throws JetonException if that fails: then the token must not be accepted
+   * @param claims the access token's claims
+   * @return the decision, which is never {@link Access.Stale}
+   * @throws JetonException if the call fails. Don't accept the token in that case
    */
   public Access checkOrAsk(AccessClaims claims) {
     Access access = check(claims);
@@ -93,19 +96,28 @@ public final class RevocationView implements AutoCloseable {
         : access;
   }
 
-  /** How old the data is at most. Empty: there was none yet. */
+  /**
+   * {@return an upper bound on the age of the view's data, or empty if it has no confirmed data
+   * yet}
+   */
   public synchronized Optional<Duration> staleness() {
     return confirmedAt < 0
         ? Optional.empty()
         : Optional.of(Duration.ofMillis(MonotonicClock.now() - confirmedAt));
   }
 
-  /** How many revocations it has. */
+  /** {@return the number of revocations in the view} */
   public int size() {
-    return marks.size();
+    return index.size();
   }
 
-  /** Waits until the data is fresh. */
+  /**
+   * Waits until the data is fresh.
+   *
+   * @param timeout the maximum wait
+   * @throws JetonException if the wait times out, the tenant doesn't exist, or the credentials are
+   *     rejected
+   */
   public void awaitFresh(Duration timeout) {
     awaitFresh(0, timeout);
   }
@@ -113,21 +125,23 @@ public final class RevocationView implements AutoCloseable {
   /**
    * Waits until the data is fresh, and includes a position.
    *
-   * @throws JetonException if that takes too long, the tenant doesn't exist, or the client is
+   * @param position the position that the view must reach
+   * @param timeout the maximum wait
+   * @throws JetonException if the wait times out, the tenant doesn't exist, or the credentials are
    *     rejected
    */
   public synchronized void awaitFresh(long position, Duration timeout) {
-    long until = MonotonicClock.now() + timeout.toMillis();
-    while (!isFresh(marks, staleness()) || Long.compareUnsigned(this.position, position) < 0) {
-      long left = until - MonotonicClock.now();
+    long deadline = MonotonicClock.now() + timeout.toMillis();
+    while (!isFresh(index, staleness()) || Long.compareUnsigned(this.position, position) < 0) {
+      long remainingMs = deadline - MonotonicClock.now();
       if (failure != null) {
         throw failure;
       }
-      if (left <= 0) {
+      if (remainingMs <= 0) {
         throw new JetonException("DEADLINE_EXCEEDED", "the view has no fresh data", true, true);
       }
       try {
-        wait(left);
+        wait(remainingMs);
       } catch (InterruptedException e) {
         Thread.currentThread().interrupt();
         throw new JetonException("ABORTED", "the thread was interrupted", false, true);
@@ -135,43 +149,44 @@ public final class RevocationView implements AutoCloseable {
     }
   }
 
-  private boolean isFresh(Marks marks, Optional<Duration> staleness) {
-    return marks.isWhole() && staleness.filter(age -> age.compareTo(maxStaleness) <= 0).isPresent();
+  private boolean isFresh(RevocationIndex index, Optional<Duration> staleness) {
+    return index.isComplete()
+        && staleness.filter(age -> age.compareTo(maxStaleness) <= 0).isPresent();
   }
 
   private void probe() {
     long sentAt = MonotonicClock.now();
     try {
-      long asked = new Tenant(scope.withTimeout(maxStaleness)).position();
+      long clusterPosition = new Tenant(scope.withTimeout(maxStaleness)).position();
       synchronized (this) {
         if (probes.size() < PROBES_MAX) {
-          probes.add(new Probe(sentAt, asked));
+          probes.add(new Probe(sentAt, clusterPosition));
         }
-        confirm();
+        confirmProbes();
       }
     } catch (JetonException e) {
-      // The view gets older until the cluster answers again.
+      // The view ages until a later probe succeeds.
     }
     if (!closed) {
-      scope.caller().later(PROBE_EVERY_MS, this::probe);
+      scope.caller().schedule(PROBE_INTERVAL_MS, this::probe);
     }
   }
 
-  private void follow() {
-    long anewAt = MonotonicClock.now() + FORGET_EVERY_MS;
-    try (RevocationFeed opened = new RevocationFeed(scope, RevocationFeed.SNAPSHOT)) {
-      feed = opened;
-      for (var update = opened.next(); update != null && !closed; update = opened.next()) {
-        take(update);
-        // Only an echo, which has no notices, has a time that the cluster is sure of. The time of a
-        // revocation may come from a clock that has jumped ahead.
-        if (update.notices().isEmpty() && MonotonicClock.now() > anewAt) {
-          if (!marks.isWhole()) {
-            // What this release doesn't know may be over.
+  private void followFeed() {
+    long pruneAt = MonotonicClock.now() + PRUNE_INTERVAL_MS;
+    try (RevocationFeed newFeed = new RevocationFeed(scope, RevocationFeed.SNAPSHOT)) {
+      feed = newFeed;
+      for (var update = newFeed.next(); update != null && !closed; update = newFeed.next()) {
+        apply(update);
+        // Prune only by a heartbeat's time, which the cluster has confirmed. A revocation's time
+        // may come from a clock that jumped ahead.
+        if (update.notices().isEmpty() && MonotonicClock.now() > pruneAt) {
+          if (!index.isComplete()) {
+            // Fetch a new snapshot, because the unrecognized change may have expired.
             break;
           }
-          anewAt = MonotonicClock.now() + FORGET_EVERY_MS;
-          marks.forget(update.at());
+          pruneAt = MonotonicClock.now() + PRUNE_INTERVAL_MS;
+          index.prune(update.at());
         }
       }
     } catch (JetonException e) {
@@ -180,42 +195,44 @@ public final class RevocationView implements AutoCloseable {
       closed = true;
     }
     if (!closed) {
-      // Also if there is no such tenant: it may be created yet.
-      scope.caller().later(1_000, this::follow);
+      // Retry even if the tenant doesn't exist, because it may be created later.
+      scope.caller().schedule(1_000, this::followFeed);
     }
   }
 
-  private synchronized void take(RevocationFeed.Update update) {
+  private synchronized void apply(RevocationFeed.Update update) {
     if (update.isSnapshot()) {
-      // They may have asked another cluster, whose positions this one never reaches.
+      // Pending probes may hold another cluster's positions, which this feed never reaches.
       probes.clear();
-      // Only the next echo has this snapshot's horizon.
+      // The snapshot's horizon is unknown until the next heartbeat.
       completeAt = Long.MIN_VALUE;
       confirmedAt = -1;
     }
-    Marks taken = update.isSnapshot() ? new Marks() : marks;
-    update.notices().forEach(notice -> notice.changes().forEach(it -> taken.take(notice, it)));
-    marks = taken;
-    if (update.echo() == null) {
+    RevocationIndex updatedIndex = update.isSnapshot() ? new RevocationIndex() : index;
+    update
+        .notices()
+        .forEach(notice -> notice.changes().forEach(change -> updatedIndex.apply(notice, change)));
+    index = updatedIndex;
+    if (update.heartbeat() == null) {
       position = update.position();
     } else {
-      echo = update.echo();
-      if (!echo.isIncomplete()) {
+      heartbeat = update.heartbeat();
+      if (!heartbeat.isIncomplete()) {
         position = update.position();
         completePosition = position;
         completeAt = MonotonicClock.now();
       }
     }
     failure = null;
-    confirm();
+    confirmProbes();
   }
 
   /**
-   * Everything up to a probe's position has arrived: the data is as old as that probe. The feed
-   * must also have reported since the probe was sent, or the position may be another cluster's. A
-   * view whose limit is too short to wait for that accepts a slightly earlier report.
+   * Advances the view's freshness to the latest probe whose position the feed has reached. A
+   * heartbeat must also have arrived since the probe was sent, or the position may be another
+   * cluster's. If maxStaleness is too short to wait for one, a slightly earlier heartbeat suffices.
    */
-  private synchronized void confirm() {
+  private synchronized void confirmProbes() {
     long sentBy = completeAt + Math.max(0, IDLE_AGE_MS - maxStaleness.toMillis());
     while (!probes.isEmpty()
         && probes.peek().sentAt() <= sentBy
@@ -230,7 +247,7 @@ public final class RevocationView implements AutoCloseable {
     notifyAll();
   }
 
-  /** Stops watching. From then on the view gets older. */
+  /** Stops following revocations, after which the view becomes stale. */
   @Override
   public void close() {
     closed = true;

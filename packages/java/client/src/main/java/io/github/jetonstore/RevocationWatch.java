@@ -6,30 +6,34 @@ import java.util.NoSuchElementException;
 import java.util.Queue;
 
 /**
- * Revocations as they happen: each once, in order, also if nodes fail. Iterating blocks until there
- * is one, and ends when the watch or the client is closed, or the thread interrupted.
+ * A stream that delivers each revocation once and in order, even if nodes fail. Iteration blocks
+ * until the next notice. It ends when the watch or the client is closed, or the thread is
+ * interrupted.
  */
 public final class RevocationWatch implements Iterable<RevocationNotice>, AutoCloseable {
   private final RevocationFeed feed;
-  private final Queue<RevocationNotice> waiting = new ArrayDeque<>();
+  private final Queue<RevocationNotice> pendingNotices = new ArrayDeque<>();
 
-  RevocationWatch(Scope scope, String place) {
-    feed = new RevocationFeed(scope, place);
+  RevocationWatch(Scope scope, String cursor) {
+    feed = new RevocationFeed(scope, cursor);
   }
 
-  /** The notices. There is one sequence, whichever iterator continues it. */
+  /**
+   * {@return an iterator over the notices} All iterators of a watch share one cursor. They throw
+   * {@link JetonException} if the tenant, the cursor or the credentials are rejected.
+   */
   @Override
   public Iterator<RevocationNotice> iterator() {
     return new Iterator<>() {
       @Override
       public boolean hasNext() {
-        while (waiting.isEmpty()) {
+        while (pendingNotices.isEmpty()) {
           try {
             RevocationFeed.Update update = feed.next();
             if (update == null) {
               return false;
             }
-            waiting.addAll(update.notices());
+            pendingNotices.addAll(update.notices());
           } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
             return false;
@@ -43,7 +47,7 @@ public final class RevocationWatch implements Iterable<RevocationNotice>, AutoCl
         if (!hasNext()) {
           throw new NoSuchElementException("the watch was closed");
         }
-        return waiting.remove();
+        return pendingNotices.remove();
       }
     };
   }

@@ -5,7 +5,7 @@ import io.github.jetonstore.json.JsonObject;
 import java.time.Duration;
 import java.util.List;
 
-/** Revokes and suspends by criteria. When a call returns, it is in force on every node. */
+/** Revokes and suspends by criteria. A change is in force on every node when its call returns. */
 public final class Revocations {
   private final Scope scope;
 
@@ -14,65 +14,120 @@ public final class Revocations {
   }
 
   /**
-   * Everything of the tenant, also the records that {@link Tenant#logOutAllUsers} keeps. It is here
-   * so that it can't end a chain of criteria by mistake.
+   * {@return a request that revokes all of the tenant's data, including the records that {@link
+   * Tenant#logOutAllUsers} keeps} It is not a method of {@link RevokeWhere}, where it could discard
+   * a chain of criteria by mistake.
    */
   public static RevokeWhere wholeTenant() {
     return new RevokeWhere().with("wholeTenant", true);
   }
 
-  /** Revokes everything that matches, for one login or 100,000. */
+  /**
+   * Revokes everything that matches the criteria, regardless of the number of logins.
+   *
+   * @param where the criteria to match
+   * @return a summary, or a refusal
+   * @throws IllegalArgumentException if a {@linkplain Tenant#strict strict} tenant rejects the
+   *     criteria
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<RevocationSummary> revoke(RevokeWhere where) {
     return scope.change(
         "RevocationService/RevokeWhere", where.checked(scope), RevocationSummary::of);
   }
 
-  /** A revocation, by the position that {@link #revoke} returned. */
+  /**
+   * Reads the progress of a revocation.
+   *
+   * @param position the position that {@link #revoke} returned
+   * @return the progress, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<RevocationProgress> get(long position) {
     JsonObject request = new JsonObject().put("revocation", position);
     return scope.read("RevocationService/GetRevocation", request, RevocationProgress::of);
   }
 
-  /** How much {@link #revoke} would revoke now. */
+  /**
+   * Counts the items that {@link #revoke} would revoke now.
+   *
+   * @param where the criteria to match
+   * @return the counts, or a refusal
+   * @throws IllegalArgumentException if a {@linkplain Tenant#strict strict} tenant rejects the
+   *     criteria
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Matched> count(RevokeWhere where) {
     JsonObject request = where.checked(scope).put("tenant", scope.tenant()).put("dryRun", true);
     return Step.answer(
-        scope.ask("RevocationService/RevokeWhere", request, Duration.ZERO),
+        scope.sendRead("RevocationService/RevokeWhere", request, Duration.ZERO),
         json -> Matched.of(Step.outcome(json, "matched")));
   }
 
   /**
-   * Waits until all nodes have applied a position: then not even reads of old data are from before
-   * it. Returns the addresses of nodes that have not confirmed this in time.
+   * Waits until all nodes have applied a position, so that even stale reads include it.
+   *
+   * @param position the position to wait for
+   * @param wait the maximum wait
+   * @return the addresses of the nodes that didn't confirm in time
+   * @throws JetonException if the request fails or times out
    */
   public List<String> waitForAll(long position, Duration wait) {
     JsonObject request = new JsonObject().put("position", position).put("waitMs", wait);
-    JsonObject response = scope.ask("RevocationService/WaitForAll", request, wait);
-    return Step.having(response, "pending").objects("pending").stream()
+    JsonObject response = scope.sendRead("RevocationService/WaitForAll", request, wait);
+    return Step.requireAnyField(response, "pending").objects("pending").stream()
         .map(node -> node.text("clientAddr"))
         .toList();
   }
 
-  /** Revokes what was made from earlier logins of a user, who has to log in again. */
+  /**
+   * Revokes everything derived from a user's earlier logins, so that the user must log in again.
+   *
+   * @param subject the user's id ({@code sub})
+   * @param reason a description that later refusals include, or empty
+   * @return {@link Done#DONE}, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Done> requireReauthentication(String subject, String reason) {
     JsonObject request = new JsonObject().put("subject", subject).put("reason", reason);
     return scope.change("RevocationService/RequireReauthentication", request, json -> Done.DONE);
   }
 
-  /** Blocks something until {@link #resume}. Returns whether it was suspended before. */
+  /**
+   * Blocks a user, client, family or tenant until {@link #resume} is called.
+   *
+   * @param what the target of the suspension
+   * @param reason a description that later refusals include, or empty
+   * @return true if the target was already suspended, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Boolean> suspend(Suspendable what, String reason) {
     JsonObject request =
         new JsonObject().put("what", SuspendableFormat.write(what)).put("reason", reason);
     return scope.change("RevocationService/Suspend", request, json -> json.flag("already"));
   }
 
-  /** Ends a suspension. Returns whether it was not suspended. */
+  /**
+   * Lifts a suspension.
+   *
+   * @param what the target of the suspension
+   * @return true if the target was not suspended, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Boolean> resume(Suspendable what) {
     JsonObject request = new JsonObject().put("what", SuspendableFormat.write(what));
     return scope.change("RevocationService/Resume", request, json -> json.flag("already"));
   }
 
-  /** Sends an OpenID CAEP event, such as {@code credential-change}, with its fields as JSON. */
+  /**
+   * Sends an OpenID CAEP event about a user.
+   *
+   * @param subject the user's id ({@code sub})
+   * @param event the event type, such as {@code credential-change}
+   * @param details the event's fields as JSON
+   * @return {@link Done#DONE}, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Done> sendSignal(String subject, String event, String details) {
     JsonObject request =
         new JsonObject().put("subject", subject).put("event", event).put("details", details);

@@ -5,16 +5,16 @@ import java.time.Instant;
 import java.util.HexFormat;
 import java.util.Map;
 
-/** What to revoke. All given criteria must match, and one must be given. None may be empty. */
+/** The criteria of a revocation. At least one is required, and all must match. */
 public final class RevokeWhere extends Request<RevokeWhere> {
-  /** What a strict tenant rejects in this request, or null. */
-  private String mistake;
+  /** The error that a strict tenant reports for this request, or null. */
+  private String validationError;
 
-  /** Matches nothing yet: name a criterion. */
+  /** Creates a request without criteria. Add at least one before you use it. */
   public RevokeWhere() {}
 
   /**
-   * Everything of the tenant.
+   * {@return a request that revokes all of the tenant's data}
    *
    * @deprecated At the end of a chain, it discards the criteria. Use {@link
    *     Revocations#wholeTenant}.
@@ -22,74 +22,144 @@ public final class RevokeWhere extends Request<RevokeWhere> {
   @Deprecated
   public static RevokeWhere wholeTenant() {
     RevokeWhere all = Revocations.wholeTenant();
-    all.mistake = "RevokeWhere.wholeTenant discards the criteria: use Revocations.wholeTenant";
+    all.validationError =
+        "RevokeWhere.wholeTenant discards the criteria: use Revocations.wholeTenant";
     return all;
   }
 
-  /** A user. */
+  /**
+   * Restricts the revocation to a user.
+   *
+   * @param subject the user's id ({@code sub})
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the argument is null or empty
+   */
   public RevokeWhere subject(String subject) {
     return withCriterion("subject", subject);
   }
 
-  /** A client. */
+  /**
+   * Restricts the revocation to an OAuth client.
+   *
+   * @param client the OAuth client's id
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the argument is null or empty
+   */
   public RevokeWhere client(String client) {
     return withCriterion("client", client);
   }
 
-  /** A device. */
+  /**
+   * Restricts the revocation to a device.
+   *
+   * @param device the device's id
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the argument is null or empty
+   */
   public RevokeWhere device(String device) {
     return withCriterion("device", device);
   }
 
-  /** A session, and what is bound to it. */
+  /**
+   * Restricts the revocation to a session and everything bound to it.
+   *
+   * @param session the session's id ({@code sid})
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the argument is null or empty
+   */
   public RevokeWhere session(String session) {
     return withCriterion("session", session);
   }
 
-  /** A grant: everything that was made from one consent. It goes with no other criterion. */
+  /**
+   * Selects everything derived from one grant. It can't be combined with other criteria.
+   *
+   * @param grant the grant's id
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the argument is null or empty
+   */
   public RevokeWhere grant(String grant) {
     return withCriterion("grant", grant);
   }
 
-  /** An address, or a range such as {@code 10.0.0.0/8}. */
+  /**
+   * Restricts the revocation to an IP address or range.
+   *
+   * @param ip an address, or a range such as {@code 10.0.0.0/8}
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the argument is null or empty
+   */
   public RevokeWhere ip(String ip) {
     return withCriterion("ip", ip);
   }
 
-  /** The attribute {@code region}. */
+  /**
+   * Restricts the revocation to a region.
+   *
+   * @param region the value of the attribute {@code region}
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the argument is null or empty
+   */
   public RevokeWhere region(String region) {
     return withCriterion("region", region);
   }
 
-  /** Attributes with exactly these values, in addition to those of earlier calls. */
+  /**
+   * Restricts the revocation to items with the given attribute values. Repeated calls accumulate.
+   *
+   * @param attributes the application-defined names and values
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the argument is null or empty
+   */
   public RevokeWhere attributes(Map<String, String> attributes) {
     if (attributes == null || attributes.isEmpty()) {
       throw new IllegalArgumentException("attributes is empty, and would match all users");
     }
     Map<String, String> all = json().map("attributes");
-    attributes.forEach((name, value) -> noteChange("attributes", all.put(name, value), value));
+    attributes.forEach((name, value) -> detectOverwrite("attributes", all.put(name, value), value));
     return with("attributes", all);
   }
 
-  /** Only what was created before. */
+  /**
+   * Restricts the revocation to items created before a time.
+   *
+   * @param instant the upper bound of the creation time
+   * @return this object, for chaining
+   */
   public RevokeWhere createdBefore(Instant instant) {
     if (instant != null && instant.toEpochMilli() < Scope.UNIX_MS_MIN) {
-      mistake = "createdBefore is before 2001, and would match nothing: check its unit";
+      validationError = "createdBefore is before 2001, and would match nothing: check its unit";
     }
     return with("createdBeforeUnixMs", instant);
   }
 
-  /** A family that stays active. At most 16 exceptions in all. */
+  /**
+   * Exempts a family. A request may have up to 16 exemptions in total.
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   * @return this object, for chaining
+   * @throws IllegalArgumentException if the id is not hexadecimal
+   */
   public RevokeWhere exceptFamily(String familyId) {
     return withItem("exceptFamilyIds", HexFormat.of().parseHex(familyId));
   }
 
-  /** A session that stays active, with everything that is bound to it. */
+  /**
+   * Exempts a session and everything bound to it.
+   *
+   * @param session the session's id ({@code sid})
+   * @return this object, for chaining
+   */
   public RevokeWhere exceptSession(String session) {
     return withItem("exceptSessions", session);
   }
 
-  /** The reason, which later refusals contain. */
+  /**
+   * Records the reason for the revocation.
+   *
+   * @param reason a description that later refusals include, or empty
+   * @return this object, for chaining
+   */
   public RevokeWhere reason(String reason) {
     return with("reason", reason);
   }
@@ -97,21 +167,21 @@ public final class RevokeWhere extends Request<RevokeWhere> {
   @Override
   RevokeWhere with(String name, Object value) {
     Object before = json().members().get(name);
-    noteChange(name, before, json().put(name, value).members().get(name));
+    detectOverwrite(name, before, json().put(name, value).members().get(name));
     return this;
   }
 
-  /** Lists and maps only grow, and the reason is no criterion. */
-  private void noteChange(String name, Object before, Object after) {
+  /** Detects an overwritten criterion. Lists and maps only grow, and the reason may change. */
+  private void detectOverwrite(String name, Object before, Object after) {
     if (before instanceof String && !before.equals(after) && !name.equals("reason")) {
-      mistake = name + " has two values, and only the last counts: make a request for each";
+      validationError = name + " has two values, and only the last counts: make a request for each";
     }
   }
 
-  /** A copy of the request, checked for the mistakes that would leave tokens active. */
+  /** Returns a copy of the request, checked for the mistakes that would leave tokens active. */
   JsonObject checked(Scope scope) {
-    if (mistake != null) {
-      scope.throwIfStrict(mistake, new IllegalArgumentException(mistake));
+    if (validationError != null) {
+      scope.throwIfStrict(validationError, new IllegalArgumentException(validationError));
     }
     return json().copy();
   }

@@ -3,22 +3,26 @@ package io.github.jetonstore;
 import io.github.jetonstore.json.JsonObject;
 
 /**
- * What a record belongs to. Once one of them is revoked or has ended, the record reads as gone.
- * Empty texts: nothing.
+ * The owners of a record. Once any owner is revoked or has ended, reads no longer find the record.
+ * An empty string means no owner of that type.
  *
  * @param subject a user
  * @param client a client
  * @param session a session
  * @param device a device
  * @param familyId a family, in hexadecimal digits
- * @param grant a grant: a name that needs no creation
+ * @param grant a grant id, which need not be created first
  */
 public record Roots(
     String subject, String client, String session, String device, String familyId, String grant) {
-  /** Nothing: name some with the other methods. */
+  /** No owners. Add some with the {@code with} methods. */
   public static final Roots NONE = new Roots("", "", "", "", "", "");
 
-  /** With this user. An empty subject names no user, and logs a warning. */
+  /**
+   * {@return a copy with the given user} An empty subject means no user, and logs a warning.
+   *
+   * @param subject the user's id ({@code sub})
+   */
   public Roots withSubject(String subject) {
     if ("".equals(subject)) {
       Log.warnOnce("roots", "a root's subject is empty, so no user's logout ends this record");
@@ -26,27 +30,47 @@ public record Roots(
     return new Roots(subject, client, session, device, familyId, grant);
   }
 
-  /** With this client. */
+  /**
+   * {@return a copy with the given OAuth client}
+   *
+   * @param client the OAuth client's id
+   */
   public Roots withClient(String client) {
     return new Roots(subject, client, session, device, familyId, grant);
   }
 
-  /** With this session. */
+  /**
+   * {@return a copy with the given session}
+   *
+   * @param session the session's id ({@code sid})
+   */
   public Roots withSession(String session) {
     return new Roots(subject, client, session, device, familyId, grant);
   }
 
-  /** With this device. */
+  /**
+   * {@return a copy with the given device}
+   *
+   * @param device the device's id
+   */
   public Roots withDevice(String device) {
     return new Roots(subject, client, session, device, familyId, grant);
   }
 
-  /** With this family. */
+  /**
+   * {@return a copy with the given family}
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   */
   public Roots withFamily(String familyId) {
     return new Roots(subject, client, session, device, familyId, grant);
   }
 
-  /** With this grant. */
+  /**
+   * {@return a copy with the given grant}
+   *
+   * @param grant the grant's id
+   */
   public Roots withGrant(String grant) {
     return new Roots(subject, client, session, device, familyId, grant);
   }

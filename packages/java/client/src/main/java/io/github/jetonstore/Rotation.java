@@ -3,28 +3,37 @@ package io.github.jetonstore;
 import java.util.Optional;
 
 /**
- * What a refresh token was exchanged for.
+ * The result of exchanging a refresh token.
  *
  * @param <T> the token's class
  */
 public sealed interface Rotation<T> {
-  /** The next token, for the client. Empty: a sibling of the client has received a newer one. */
+  /**
+   * {@return the successor to send to the client, or empty if another caller already has a newer
+   * token}
+   */
   Optional<T> token();
 
-  /** How a token came about. */
+  /** The way in which the successor was obtained. */
   enum How {
-    /** This call has rotated. */
+    /** This call rotated the token. */
     ROTATED,
-    /** Another call has rotated: this is the identical successor. */
+    /** Another call rotated the token, and this call received the same successor. */
     REPLAYED,
     /**
-     * Another call has rotated, and this call's own successor is as valid: {@link
+     * Another call rotated the token, and this call's successor is valid too. See {@link
      * RefreshContext#adopt}.
      */
     ADOPTED
   }
 
-  /** The next token. */
+  /**
+   * The token was exchanged for a successor.
+   *
+   * @param <T> the token's class
+   * @param how the way in which the successor was obtained
+   * @param issued the successor
+   */
   record Next<T>(How how, IssuedToken<T> issued) implements Rotation<T> {
     @Override
     public Optional<T> token() {
@@ -33,8 +42,11 @@ public sealed interface Rotation<T> {
   }
 
   /**
-   * The family has a newer token, which another caller has received. Nothing is lost, and nobody is
-   * suspected of theft.
+   * Another caller has already received a newer token. The family stays active, and the call
+   * doesn't count as reuse.
+   *
+   * @param <T> the token's class
+   * @param headGeneration the generation of the family's newest token
    */
   record Superseded<T>(long headGeneration) implements Rotation<T> {
     @Override

@@ -8,10 +8,10 @@ import java.util.function.Function;
 import java.util.function.LongFunction;
 
 /**
- * Whose data calls are about, and how they are made. All responses pass through it.
+ * The tenant and the options of a call. All responses pass through this class.
  *
- * @param requestId of every change; null: a random one
- * @param consistency of reads; null: they see all that was acknowledged
+ * @param requestId the id of every write, or null for a random id per write
+ * @param consistency the staleness bounds of reads, or null for linearizable reads
  */
 record Scope(
     Caller caller,
@@ -22,15 +22,15 @@ record Scope(
     JsonObject consistency) {
   static final int ID_BYTES = 16;
 
-  /** The start of 2001. An earlier time was made from the wrong unit. */
+  /** The start of 2001. An earlier timestamp indicates a wrong unit. */
   static final long UNIX_MS_MIN = 978_307_200_000L;
 
-  /** Refusals that are the server's own trouble, and no user's fault. */
-  private static final Set<String> TROUBLES =
+  /** Refusals that indicate an error of the application, not of its user. */
+  private static final Set<String> APPLICATION_ERRORS =
       Set.of("TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST");
 
-  /** The same without an id for changes, or rules for reads. */
-  Scope plain() {
+  /** Returns a copy without a request id or staleness bounds. */
+  Scope withoutCallOptions() {
     return new Scope(caller, tenant, isStrict, timeout, null, null);
   }
 
@@ -38,9 +38,10 @@ record Scope(
     return new Scope(caller, tenant, true, timeout, requestId, consistency);
   }
 
-  /** No call gets more than {@link Caller#TIMEOUT_MAX}. */
-  Scope withTimeout(Duration wanted) {
-    Duration limited = wanted.compareTo(Caller.TIMEOUT_MAX) < 0 ? wanted : Caller.TIMEOUT_MAX;
+  /** Returns a copy with the given timeout, capped at {@link Caller#TIMEOUT_MAX}. */
+  Scope withTimeout(Duration newTimeout) {
+    Duration limited =
+        newTimeout.compareTo(Caller.TIMEOUT_MAX) < 0 ? newTimeout : Caller.TIMEOUT_MAX;
     return new Scope(caller, tenant, isStrict, limited, requestId, consistency);
   }
 
@@ -53,41 +54,41 @@ record Scope(
     return new Scope(caller, tenant, isStrict, timeout, requestId, bounds.put(name, value));
   }
 
-  /** Performs a step by itself. */
+  /** Performs a step outside a transaction. */
   <T> Answer<T> perform(Step<T> step) {
     Step.Plan<T> plan = step.plan(this);
     return change(step.method, plan.request().copy(), plan.value());
   }
 
-  /** Reads something. */
+  /** Sends a read, and decodes its response. */
   <T> Answer<T> read(String method, JsonObject request, Function<JsonObject, T> value) {
     return Step.answer(read(method, request, Duration.ZERO), value);
   }
 
-  /** Reads something that the node may wait for. */
+  /** Sends a read that the node may block for up to {@code wait}. */
   JsonObject read(String method, JsonObject request, Duration wait) {
-    // A request has room for one bound. The default satisfies both.
+    // A request can carry only one bound. With two, a linearizable read satisfies both.
     if (consistency != null && consistency.members().size() == 1) {
       request.put("consistency", consistency);
     }
-    return ask(method, request.put("tenant", tenant), wait);
+    return sendRead(method, request.put("tenant", tenant), wait);
   }
 
-  /** The same as the request stands there: without tenant and consistency. */
-  JsonObject ask(String method, JsonObject request, Duration wait) {
+  /** Sends a read without adding the tenant or the consistency. */
+  JsonObject sendRead(String method, JsonObject request, Duration wait) {
     byte[] body = request.write();
     return call(method, true, wait, age -> body);
   }
 
-  /** Changes something. All attempts have one name, so that it happens once. */
+  /** Sends a write. All attempts share one request id, so the write takes effect once. */
   <T> Answer<T> change(String method, JsonObject request, Function<JsonObject, T> value) {
     return Step.answer(change(method, request, Duration.ZERO), value);
   }
 
-  /** Changes something that the node may wait with. */
+  /** Sends a write that the node may block for up to {@code wait}. */
   JsonObject change(String method, JsonObject request, Duration wait) {
     JsonObject name =
-        new JsonObject().put("id", requestId == null ? RandomBytes.draw(ID_BYTES) : requestId);
+        new JsonObject().put("id", requestId == null ? RandomBytes.generate(ID_BYTES) : requestId);
     request.put("tenant", tenant);
     return call(method, false, wait, age -> request.put("request", name.put("ageMs", age)).write());
   }
@@ -97,16 +98,18 @@ record Scope(
         caller.call(new Call("/v1/" + method, isRead, timeout.toMillis(), wait.toMillis(), body));
     JsonObject refusal = response.object("refusal");
     String code = refusal.text("code").replace("CODE_", "");
-    if (TROUBLES.contains(code)) {
+    if (APPLICATION_ERRORS.contains(code)) {
       // A request that is too old to be recognized may have had an effect long ago.
-      boolean isKnown = !code.equals("STALE_REQUEST");
-      throwIfStrict("refusal", new JetonException(code, refusal.text("message"), false, isKnown));
+      boolean isOutcomeKnown = !code.equals("STALE_REQUEST");
+      throwIfStrict(
+          "refusal", new JetonException(code, refusal.text("message"), false, isOutcomeKnown));
     }
     return response;
   }
 
   /**
-   * A tenant that is not strict keeps the result of release 0.2.0, and warns once for each topic.
+   * Throws the error if the tenant is strict. Otherwise logs one warning per topic, and keeps the
+   * behaviour of release 0.2.0.
    */
   void throwIfStrict(String topic, RuntimeException error) {
     if (isStrict) {

@@ -9,20 +9,20 @@ import java.util.Optional;
  * A single sign-on session.
  *
  * @param id its id ({@code sid})
- * @param subject who signed in
- * @param device its device. Empty: none
- * @param attributes as you set them
- * @param payload as you set it. Empty in listings
- * @param version for the next change
+ * @param subject the user's id ({@code sub})
+ * @param device its device, or empty if there is none
+ * @param attributes the application-defined names and values
+ * @param payload the application's data, which listings omit
+ * @param version the version as it was read, for conditional updates
  * @param clients how many clients it has
- * @param createdPosition where it was created
+ * @param createdPosition the position of the creation
  * @param createdAt when it was created
- * @param authenticatedAt what revocations are compared with
- * @param touchedAt its last touch, else its creation
- * @param expiresAt when it ends in any case
- * @param idleExpiresAt when it ends if it isn't touched before
+ * @param authenticatedAt the position after which revocations apply
+ * @param touchedAt the time of the last touch, or of the creation if there was none
+ * @param expiresAt the absolute expiry time
+ * @param idleExpiresAt the expiry time if there is no further activity
  * @param signIn how the user has signed in, if known
- * @param ended why it is not active. Empty: it is active
+ * @param ended why it is not active, or empty if it is active
  */
 public record Session(
     String id,

@@ -4,12 +4,12 @@ import io.github.jetonstore.json.JsonObject;
 import java.util.List;
 
 /**
- * What the end of a session did.
+ * The result of ending a session.
  *
- * @param result whether it has ended now
- * @param clients whom to notify (OpenID Connect Back-Channel Logout): at most 128
- * @param next what gets the remaining clients, with {@link Sessions#clients(String, String)}.
- *     Empty: there are no more
+ * @param result whether this call ended the session
+ * @param clients up to 128 clients to notify (OpenID Connect Back-Channel Logout)
+ * @param next the page token for {@link Sessions#clients(String, String)}, or empty if there are no
+ *     more clients
  */
 public record SessionEnd(RevocationResult result, List<String> clients, String next) {
   static SessionEnd of(JsonObject json) {

@@ -4,10 +4,10 @@ import io.github.jetonstore.json.JsonObject;
 import java.time.Instant;
 
 /**
- * When a new session ends.
+ * The expiry times of a new session.
  *
- * @param expiresAt in any case
- * @param idleExpiresAt if it isn't touched before
+ * @param expiresAt the absolute expiry time
+ * @param idleExpiresAt the expiry time if there is no further activity
  */
 public record SessionEnds(Instant expiresAt, Instant idleExpiresAt) {
   static SessionEnds of(JsonObject response) {

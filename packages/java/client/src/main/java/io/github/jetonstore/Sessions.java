@@ -11,12 +11,24 @@ public final class Sessions {
     this.scope = scope;
   }
 
-  /** Starts a session. */
+  /**
+   * Starts a session.
+   *
+   * @param session the session to start
+   * @return its expiry times, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<SessionEnds> create(NewSession session) {
     return scope.perform(Step.createSession(session));
   }
 
-  /** A session, also after its end: see {@link Session#ended}. */
+  /**
+   * Reads a session, even if it has {@linkplain Session#ended ended}.
+   *
+   * @param session the session's id ({@code sid})
+   * @return the session, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Session> get(String session) {
     return scope.read(
         "SessionService/GetSession",
@@ -24,43 +36,93 @@ public final class Sessions {
         json -> Session.of(Step.outcome(json, "session")));
   }
 
-  /** Restarts the idle lifetime. Returns the session's version. */
+  /**
+   * Resets a session's idle timeout.
+   *
+   * @param session the session's id ({@code sid})
+   * @return the session's version, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Long> touch(String session) {
     return touch(new SessionChange(session));
   }
 
-  /** Changes a session. Returns its new version. */
+  /**
+   * Updates a session, and resets its idle timeout.
+   *
+   * @param change the update to apply
+   * @return the new version, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Long> touch(SessionChange change) {
     return scope.perform(Step.touchSession(change));
   }
 
-  /** Ends a session and everything that is bound to it, on every node. */
+  /**
+   * Ends a session and everything that is bound to it, on every node.
+   *
+   * @param session the session's id ({@code sid})
+   * @param reason a description that later refusals include, or empty
+   * @return the result with the clients to notify, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<SessionEnd> end(String session, String reason) {
     return scope.perform(Step.endSession(session, reason));
   }
 
-  /** The same without a reason. */
+  /**
+   * Ends a session and everything bound to it, without recording a reason.
+   *
+   * @param session the session's id ({@code sid})
+   * @return the result with the clients to notify, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<SessionEnd> end(String session) {
     return end(session, "");
   }
 
-  /** All active sessions of a user. */
+  /**
+   * {@return all active sessions of a user}
+   *
+   * @param subject the user's id ({@code sub})
+   * @throws JetonException if the request fails or times out
+   */
   public Stream<Session> list(String subject) {
     return Page.all(next -> page(subject, next));
   }
 
-  /** One page of {@link #list}. {@code next}: from the page before, empty for the first one. */
+  /**
+   * Fetches one page of a user's active sessions.
+   *
+   * @param subject the user's id ({@code sub})
+   * @param next the previous page's {@link Page#next}, or empty for the first page
+   * @return the page, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Page<Session>> page(String subject, String next) {
     JsonObject request = new JsonObject().put("subject", subject).put("pageToken", next);
     return scope.read("SessionService/ListSessions", request, Page.of("sessions", Session::of));
   }
 
-  /** The clients of a session, each once, until 24 hours after its end. */
+  /**
+   * {@return the distinct clients of a session} They are available until 24 hours after the session
+   * ends.
+   *
+   * @param session the session's id ({@code sid})
+   * @throws JetonException if the request fails or times out
+   */
   public Stream<String> clients(String session) {
     return Page.all(next -> clients(session, next));
   }
 
-  /** One page of them. {@code next}: from the page before, or from {@link SessionEnd#next}. */
+  /**
+   * Fetches one page of a session's clients.
+   *
+   * @param session the session's id ({@code sid})
+   * @param next {@link Page#next}, {@link SessionEnd#next}, or empty for the first page
+   * @return the page, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Page<String>> clients(String session, String next) {
     return scope.read(
         "SessionService/ListSessionClients",

@@ -6,14 +6,18 @@ import java.util.List;
 import java.util.Optional;
 
 /**
- * How a user has signed in, for services that ask for more.
+ * The details of a user's authentication, for services that require step-up authentication.
  *
  * @param methods {@code amr} (RFC 8176), such as {@code pwd} or {@code otp}
- * @param context {@code acr}. Empty: none
- * @param at {@code auth_time}. Empty: now
+ * @param context {@code acr}, or empty if there is none
+ * @param at {@code auth_time}, or empty for the current time
  */
 public record SignIn(List<String> methods, String context, Optional<Instant> at) {
-  /** With these methods, now. */
+  /**
+   * {@return a sign-in at the current time}
+   *
+   * @param methods the {@code amr} values, such as {@code pwd}
+   */
   public static SignIn with(String... methods) {
     return new SignIn(List.of(methods), "", Optional.empty());
   }

@@ -10,13 +10,13 @@ import java.util.function.BiFunction;
 import java.util.function.Function;
 
 /**
- * One operation of a {@link Transaction}. Steps take what the methods of the same names take, and
- * answer the same.
+ * An operation for a {@link Transaction} or for {@link Tenant#perform}. A step has the same
+ * arguments and result as the corresponding direct call.
  *
- * @param <T> what it answers if it takes effect
+ * @param <T> the type of the step's result
  */
 public final class Step<T> {
-  private static final String UNREADABLE =
+  private static final String UNREADABLE_SUCCESSOR =
       "the token is spent, and its successor can't be opened: another client or a newer release"
           + " has sealed it";
 
@@ -31,38 +31,52 @@ public final class Step<T> {
     this.plan = plan;
   }
 
-  /** What is sent, and what a response that is no refusal means. */
+  /** A request body, and the decoder of its successful response. */
   record Plan<T>(JsonObject request, Function<JsonObject, T> value) {}
 
-  /** Creates a family, as {@link Tokens#issue(NewFamily)}. */
+  /**
+   * {@return a step that creates a family, like {@link Tokens#issue(NewFamily)}}
+   *
+   * @param family the family to create
+   */
   public static Step<IssuedToken<RefreshToken>> issue(NewFamily family) {
     return new Step<>(
         "TokenService/CreateFamily",
         scope -> {
-          byte[] secret = RandomBytes.draw(RefreshToken.SECRET_BYTES);
-          JsonObject request = family.identified().put("secretDigest", Hashes.firstHalf(secret));
+          byte[] secret = RandomBytes.generate(RefreshToken.SECRET_BYTES);
+          JsonObject request =
+              family.toJsonWithId().put("secretDigest", Hashes.truncatedSha256(secret));
           Function<JsonObject, RefreshToken> first =
               issued -> nativeToken(scope.tenant(), request.bytes("familyId"), 0, secret, issued);
-          return creation(scope, request, first);
+          return planCreation(scope, request, first);
         });
   }
 
-  /** The same with a first token that your server has generated. */
+  /**
+   * {@return a step that creates a family of opaque tokens}
+   *
+   * @param family the family to create
+   * @param first the first token, which your server has generated
+   */
   public static Step<IssuedToken<OpaqueToken>> issue(NewFamily family, OpaqueToken first) {
     JsonObject request =
-        family.identified().put("secretDigest", first.digest()).put("opaque", true);
+        family.toJsonWithId().put("secretDigest", first.digest()).put("opaque", true);
     return new Step<>(
-        "TokenService/CreateFamily", scope -> creation(scope, request.copy(), issued -> first));
+        "TokenService/CreateFamily", scope -> planCreation(scope, request.copy(), issued -> first));
   }
 
   /**
-   * Exchanges a token, as {@link Tokens#refresh(Token, RefreshContext)}. At most once for a family.
+   * {@return a step that exchanges a token for its successor} A transaction may rotate each family
+   * only once.
+   *
+   * @param token the refresh token that the client presented
+   * @param context the requesting client and its proof of possession
    */
   public static Step<Rotation<RefreshToken>> refresh(RefreshToken token, RefreshContext context) {
     return new Step<>(
         "TokenService/Rotate",
         scope -> {
-          byte[] secret = RandomBytes.draw(RefreshToken.SECRET_BYTES);
+          byte[] secret = RandomBytes.generate(RefreshToken.SECRET_BYTES);
           if (context.adopts) {
             scope.throwIfStrict("adopt", new IllegalArgumentException("adopt needs opaque tokens"));
           }
@@ -71,13 +85,21 @@ public final class Step<T> {
           Seal seal =
               Seal.ofNative(tenant, token.family(), token.generation(), client, token.secret());
           BiFunction<byte[], JsonObject, RefreshToken> next =
-              (opened, issued) ->
-                  nativeToken(tenant, token.family(), token.generation() + 1, opened, issued);
-          return rotation(context.json().copy(), token, seal, secret, next);
+              (successorSecret, issued) ->
+                  nativeToken(
+                      tenant, token.family(), token.generation() + 1, successorSecret, issued);
+          return planRotation(context.json().copy(), token, seal, secret, next);
         });
   }
 
-  /** Exchanges a token for one that your server has generated. At most once for a family. */
+  /**
+   * {@return a step that exchanges an opaque token for a given successor} A transaction may rotate
+   * each family only once.
+   *
+   * @param token the refresh token that the client presented
+   * @param successor the next token, which your server has generated
+   * @param context the requesting client and its proof of possession
+   */
   public static Step<Rotation<OpaqueToken>> refresh(
       OpaqueToken token, OpaqueToken successor, RefreshContext context) {
     return new Step<>(
@@ -89,44 +111,75 @@ public final class Step<T> {
           }
           Seal seal = Seal.ofOpaque(scope.tenant(), request.text("client"), token.expose());
           BiFunction<byte[], JsonObject, OpaqueToken> next =
-              (opened, issued) -> OpaqueToken.of(new String(opened, StandardCharsets.UTF_8));
-          return rotation(request, token, seal, Hashes.utf8(successor.expose()), next);
+              (successorSecret, issued) ->
+                  OpaqueToken.of(new String(successorSecret, StandardCharsets.UTF_8));
+          return planRotation(request, token, seal, Hashes.utf8(successor.expose()), next);
         });
   }
 
-  /** Confirms that the client has received a token, as {@link Tokens#touch}. */
+  /**
+   * {@return a step that confirms the receipt of a token, like {@link Tokens#touch}}
+   *
+   * @param token the refresh token that the client presented
+   */
   public static Step<Done> touch(Token token) {
-    JsonObject request = new JsonObject().put("token", token.presented());
+    JsonObject request = new JsonObject().put("token", token.toWireFormat());
     return simple("TokenService/Touch", request, response -> Done.DONE);
   }
 
-  /** Changes a family, as {@link Families#update}. */
+  /**
+   * {@return a step that updates a family, like {@link Families#update}}
+   *
+   * @param change the update to apply
+   */
   public static Step<Long> updateFamily(FamilyChange change) {
     return simple("TokenService/UpdateFamily", change.json(), json -> json.number("version"));
   }
 
-  /** Revokes a family, as {@link Families#revoke}. */
+  /**
+   * {@return a step that revokes a family, like {@link Families#revoke}}
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   * @param reason a description that later refusals include, or empty
+   */
   public static Step<RevocationResult> revokeFamily(String familyId, String reason) {
     JsonObject request = new JsonObject().putHex("familyId", familyId).put("reason", reason);
     return simple("RevocationService/RevokeFamily", request, RevocationResult::of);
   }
 
-  /** Creates or replaces a record, as {@link Records#put}. */
+  /**
+   * {@return a step that creates or replaces a record, like {@link Records#put}}
+   *
+   * @param record the record to store
+   */
   public static Step<Long> putRecord(NewRecord record) {
     return simple("RecordService/PutRecord", record.json().copy(), json -> json.number("version"));
   }
 
-  /** Changes a record, as {@link Records#update}. */
+  /**
+   * {@return a step that updates a record, like {@link Records#update}}
+   *
+   * @param change the update to apply
+   */
   public static Step<Long> updateRecord(RecordChange change) {
     return simple("RecordService/UpdateRecord", change.json(), json -> json.number("version"));
   }
 
-  /** Deletes a record, as {@link Records#delete}. */
+  /**
+   * {@return a step that deletes a record, like {@link Records#delete(RecordKey)}}
+   *
+   * @param key the record's kind and key
+   */
   public static Step<Boolean> deleteRecord(RecordKey key) {
     return simple("RecordService/DeleteRecord", key.json("key"), json -> json.flag("existed"));
   }
 
-  /** Deletes a record as it was read, as {@link Records#delete(StoredRecord)}. */
+  /**
+   * {@return a step that deletes a record if it is unchanged, like {@link
+   * Records#delete(StoredRecord)}}
+   *
+   * @param read the record as it was read
+   */
   public static Step<Boolean> deleteRecord(StoredRecord read) {
     JsonObject request =
         read.key()
@@ -137,16 +190,20 @@ public final class Step<T> {
   }
 
   /**
-   * Deletes all records with an index key, as {@link Records#deleteAll}. It must stand before steps
-   * that put a record with this index key.
+   * {@return a step that deletes all records with an index key} It must precede any step that
+   * stores a record with that index key.
+   *
+   * @param indexKey the record kind and the index key
    */
   public static Step<Done> deleteRecords(RecordKey indexKey) {
     return simple("RecordService/DeleteRecords", indexKey.json("indexKey"), json -> Done.DONE);
   }
 
   /**
-   * Consumes a record, as {@link Records#consume}. To create a family from a code, use {@link
+   * {@return a step that consumes a record} To create a family from a code, use {@link
    * NewFamily#code} instead, which links the two.
+   *
+   * @param consumption the record's key and preconditions
    */
   public static Step<ConsumedRecord> consume(Consumption consumption) {
     JsonObject request = new JsonObject().put("record", consumption.json().copy());
@@ -154,15 +211,26 @@ public final class Step<T> {
         "RecordService/Consume", request, json -> ConsumedRecord.of(outcome(json, "first")));
   }
 
-  /** Checks that a proof is presented for the first time, as {@link Records#seenOnce}. */
+  /**
+   * {@return a step that refuses a replayed proof, like {@link Records#seenOnce}}
+   *
+   * @param id the kind of proof, and its id ({@code jti})
+   * @param issuer the proof's issuer ({@code iss})
+   * @param expiresAt the absolute expiry time
+   */
   public static Step<Done> seenOnce(RecordKey id, String issuer, Instant expiresAt) {
     JsonObject request = id.json("key").put("issuer", issuer).put("expiresAtUnixMs", expiresAt);
     return simple("RecordService/SeenOnce", request, json -> Done.DONE);
   }
 
   /**
-   * Checks that a proof with a time of issue is presented for the first time. All nodes must run
+   * {@return a step that refuses a replayed proof with a known time of issue} All nodes must run
    * release 0.4.0 or later.
+   *
+   * @param id the kind of proof, and its id ({@code jti})
+   * @param issuer the proof's issuer ({@code iss})
+   * @param expiresAt the absolute expiry time
+   * @param issuedAt the time of issue ({@code iat})
    */
   public static Step<Done> seenOnce(
       RecordKey id, String issuer, Instant expiresAt, Instant issuedAt) {
@@ -171,12 +239,20 @@ public final class Step<T> {
     return simple("RecordService/SeenOnce", request, json -> Done.DONE);
   }
 
-  /** Starts a session, as {@link Sessions#create}. */
+  /**
+   * {@return a step that starts a session, like {@link Sessions#create}}
+   *
+   * @param session the session to start
+   */
   public static Step<SessionEnds> createSession(NewSession session) {
     return simple("SessionService/CreateSession", session.json(), SessionEnds::of);
   }
 
-  /** Renews or changes a session, as {@link Sessions#touch(SessionChange)}. */
+  /**
+   * {@return a step that renews or updates a session, like {@link Sessions#touch(SessionChange)}}
+   *
+   * @param change the update to apply
+   */
   public static Step<Long> touchSession(SessionChange change) {
     return simple(
         "SessionService/TouchSession",
@@ -184,14 +260,19 @@ public final class Step<T> {
         json -> outcome(json, "touched").number("version"));
   }
 
-  /** Ends a session, as {@link Sessions#end}. */
+  /**
+   * {@return a step that ends a session, like {@link Sessions#end}}
+   *
+   * @param session the session's id ({@code sid})
+   * @param reason a description that later refusals include, or empty
+   */
   public static Step<SessionEnd> endSession(String session, String reason) {
     JsonObject request = new JsonObject().put("session", session).put("reason", reason);
     return simple(
         "SessionService/EndSession", request, json -> SessionEnd.of(outcome(json, "ended")));
   }
 
-  /** Generates and seals what it needs. A repetition under the same id must be the same request. */
+  /** Builds the request with its secrets. A retry under the same request id reuses the request. */
   synchronized Plan<T> plan(Scope scope) {
     if (scope.requestId() == null) {
       return plan.apply(scope);
@@ -205,16 +286,16 @@ public final class Step<T> {
     return lastPlan;
   }
 
-  /** Its member in a transaction. */
+  /** Returns the step's field name in a transaction request. */
   String name() {
     String name = method.substring(method.indexOf('/') + 1);
     return Character.toLowerCase(name.charAt(0)) + name.substring(1);
   }
 
-  /** A response as an answer. */
+  /** Decodes a response into a value or a refusal. */
   static <T> Answer<T> answer(JsonObject response, Function<JsonObject, T> value) {
-    JsonObject place = response.has("read") ? response.object("read") : response;
-    long position = place.number("position");
+    JsonObject header = response.has("read") ? response.object("read") : response;
+    long position = header.number("position");
     if (response.has("refusal")) {
       Refusal refusal = RefusalReader.read(response.object("refusal"));
       return new Answer.Refused<>(refusal, position);
@@ -225,13 +306,13 @@ public final class Step<T> {
     return new Answer.Accepted<>(value.apply(response), position);
   }
 
-  /** The member that a response must have, unless it is a refusal. */
+  /** Returns a required field of a successful response. */
   static JsonObject outcome(JsonObject response, String name) {
-    return having(response, name).object(name);
+    return requireAnyField(response, name).object(name);
   }
 
-  /** Returns a response if it has one of these members. */
-  static JsonObject having(JsonObject response, String... names) {
+  /** Returns the response, or throws if it has none of the given fields. */
+  static JsonObject requireAnyField(JsonObject response, String... names) {
     if (Arrays.stream(names).noneMatch(response::has)) {
       throw JetonException.malformed("it lacks the member " + String.join(" or ", names));
     }
@@ -243,30 +324,30 @@ public final class Step<T> {
     return new Step<>(method, scope -> new Plan<>(request.copy(), value));
   }
 
-  private static <T> Plan<IssuedToken<T>> creation(
+  private static <T> Plan<IssuedToken<T>> planCreation(
       Scope scope, JsonObject request, Function<JsonObject, T> first) {
     if (request.has("session") && request.text("session").isEmpty()) {
       String problem = "session is empty: leave it out if the family shall outlast all sessions";
       scope.throwIfStrict("session", new IllegalArgumentException(problem));
     }
-    return new Plan<>(request, response -> issued(response, "created", first));
+    return new Plan<>(request, response -> decodeIssuedToken(response, "created", first));
   }
 
-  /** {@code next} makes a token from a successor's secret, and from what the cluster has issued. */
-  private static <T> Plan<Rotation<T>> rotation(
+  /** Plans a rotation. {@code next} builds the successor from its secret and the response. */
+  private static <T> Plan<Rotation<T>> planRotation(
       JsonObject request,
       Token token,
       Seal seal,
       byte[] secret,
       BiFunction<byte[], JsonObject, T> next) {
-    byte[] sealed = seal.seal(secret, RandomBytes::draw);
+    byte[] sealed = seal.seal(secret, RandomBytes::generate);
     JsonObject successor =
-        new JsonObject().put("secretDigest", Hashes.firstHalf(secret)).put("seal", sealed);
-    request.put("token", token.presented()).put("successor", successor);
-    return new Plan<>(request, response -> rotated(request, response, seal, secret, next));
+        new JsonObject().put("secretDigest", Hashes.truncatedSha256(secret)).put("seal", sealed);
+    request.put("token", token.toWireFormat()).put("successor", successor);
+    return new Plan<>(request, response -> decodeRotation(request, response, seal, secret, next));
   }
 
-  private static <T> Rotation<T> rotated(
+  private static <T> Rotation<T> decodeRotation(
       JsonObject request,
       JsonObject response,
       Seal seal,
@@ -279,18 +360,20 @@ public final class Step<T> {
       boolean adopted = request.has("losers") && response.has("adopted");
       return new Rotation.Next<>(
           adopted ? Rotation.How.ADOPTED : Rotation.How.ROTATED,
-          issued(response, adopted ? "adopted" : "rotated", issued -> next.apply(secret, issued)));
+          decodeIssuedToken(
+              response, adopted ? "adopted" : "rotated", issued -> next.apply(secret, issued)));
     }
     JsonObject replay = response.object("replayed").put("position", response.number("position"));
-    byte[] opened =
-        seal.open(replay.bytes("seal")).orElseThrow(() -> JetonException.unreadable(UNREADABLE));
-    // What an earlier attempt of this very call did is its own rotation.
+    byte[] successorSecret =
+        seal.open(replay.bytes("seal"))
+            .orElseThrow(() -> JetonException.unreadable(UNREADABLE_SUCCESSOR));
+    // If the secret is ours, an earlier attempt of this call performed the rotation.
     return new Rotation.Next<>(
-        Arrays.equals(opened, secret) ? Rotation.How.ROTATED : Rotation.How.REPLAYED,
-        issued(replay, "token", issued -> next.apply(opened, issued)));
+        Arrays.equals(successorSecret, secret) ? Rotation.How.ROTATED : Rotation.How.REPLAYED,
+        decodeIssuedToken(replay, "token", issued -> next.apply(successorSecret, issued)));
   }
 
-  private static <T> IssuedToken<T> issued(
+  private static <T> IssuedToken<T> decodeIssuedToken(
       JsonObject response, String name, Function<JsonObject, T> token) {
     JsonObject issued = outcome(response, name);
     return new IssuedToken<>(
@@ -309,7 +392,7 @@ public final class Step<T> {
     if (issued.number("generation") != generation
         || !Arrays.equals(issued.bytes("familyId"), family)
         || mac.length != 16) {
-      throw JetonException.malformed("it has another token than the one that was asked for");
+      throw JetonException.malformed("it describes a different token than the request");
     }
     return RefreshToken.of(tenant, (int) issued.number("kid"), family, generation, secret, mac);
   }

@@ -6,20 +6,20 @@ import java.util.List;
 import java.util.Optional;
 
 /**
- * A record as reads return it.
+ * A record that was read from the cluster.
  *
  * @param key its kind and key
- * @param value its value. Empty once it was consumed, unless that kept it
- * @param version for the next change
- * @param createdPosition where it was created
+ * @param value the value, which consumption erases without {@link Consumption#keepValue}
+ * @param version the version as it was read, for conditional updates
+ * @param createdPosition the position of the creation
  * @param createdAt when it was created
- * @param originPosition what revocations are compared with
- * @param expiresAt when it expires. Empty: never
+ * @param originPosition the position after which revocations apply
+ * @param expiresAt when it expires, or empty if it has no expiry
  * @param expired whether it has expired. Only kinds that keep expired records return them
- * @param consumedAt when it was consumed. Empty: not yet
+ * @param consumedAt when it was consumed, or empty if it was not
  * @param indexKeys further keys to find it by
- * @param roots what it belongs to
- * @param familyId the family that it is about, or that was made from it. Empty: none
+ * @param roots the owners whose revocation ends the record
+ * @param familyId the family that the record refers to or that was created from it, or empty
  */
 public record StoredRecord(
     RecordKey key,
@@ -35,8 +35,8 @@ public record StoredRecord(
     Roots roots,
     String familyId) {
 
-  /** The refusal for a record that was consumed or has expired. */
-  Refusal whyEnded() {
+  /** Returns the refusal for a record that was consumed or has expired. */
+  Refusal endRefusal() {
     return consumedAt.isPresent()
         ? new Refusal.Already(Refusal.Code.ALREADY, "it was consumed before", consumedAt, familyId)
         : new Refusal.Expired(Refusal.Code.EXPIRED, "it has expired", expiresAt, Optional.empty());

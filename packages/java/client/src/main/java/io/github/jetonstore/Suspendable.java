@@ -1,16 +1,28 @@
 package io.github.jetonstore;
 
-/** What can be suspended. */
+/** The target of a suspension. */
 public sealed interface Suspendable {
-  /** Everything of a user. */
+  /**
+   * Everything that belongs to a user.
+   *
+   * @param subject the user's id ({@code sub})
+   */
   record Subject(String subject) implements Suspendable {}
 
-  /** Everything that was issued to a client. */
+  /**
+   * Everything that was issued to a client.
+   *
+   * @param client the OAuth client's id
+   */
   record Client(String client) implements Suspendable {}
 
-  /** One family. */
+  /**
+   * One family.
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   */
   record OneFamily(String familyId) implements Suspendable {}
 
-  /** Everything of the tenant. */
+  /** Everything that belongs to the tenant. */
   record WholeTenant() implements Suspendable {}
 }

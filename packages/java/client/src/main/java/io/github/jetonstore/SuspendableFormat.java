@@ -2,25 +2,25 @@ package io.github.jetonstore;
 
 import io.github.jetonstore.json.JsonObject;
 
-/** Reads and writes what can be suspended. */
+/** Converts a {@link Suspendable} to and from JSON. */
 final class SuspendableFormat {
   private SuspendableFormat() {}
 
-  static JsonObject write(Suspendable what) {
+  static JsonObject write(Suspendable target) {
     JsonObject json = new JsonObject();
-    if (what instanceof Suspendable.Subject one) {
-      return json.put("subject", JsonObject.criterion("subject", one.subject()));
-    } else if (what instanceof Suspendable.Client one) {
-      return json.put("client", JsonObject.criterion("client", one.client()));
-    } else if (what instanceof Suspendable.OneFamily one) {
-      return json.putHex("familyId", one.familyId());
+    if (target instanceof Suspendable.Subject variant) {
+      return json.put("subject", JsonObject.criterion("subject", variant.subject()));
+    } else if (target instanceof Suspendable.Client variant) {
+      return json.put("client", JsonObject.criterion("client", variant.client()));
+    } else if (target instanceof Suspendable.OneFamily variant) {
+      return json.putHex("familyId", variant.familyId());
     }
-    // Null must not stand for the whole tenant.
-    JsonObject.given("what", what);
+    // Reject null, which would otherwise select the whole tenant.
+    JsonObject.requireNonNull("what", target);
     return json.put("wholeTenant", true);
   }
 
-  /** Null: something that this release doesn't know. */
+  /** Decodes a target. Returns null if this release doesn't know its type. */
   static Suspendable read(JsonObject json) {
     if (json.has("subject")) {
       return new Suspendable.Subject(json.text("subject"));

@@ -5,11 +5,10 @@ import java.time.Duration;
 import java.util.List;
 
 /**
- * The operations of one tenant. Calls block until there is an answer; make them from as many
- * threads as you like. To stop a call, interrupt its thread.
+ * A thread-safe handle for the operations of one tenant. Calls block until the cluster responds. To
+ * cancel a call, interrupt its thread.
  *
- * <p>The {@code with…} and {@code reading…} methods return another view of the same tenant, with
- * other rules for its calls.
+ * <p>The {@code with…} and {@code reading…} methods return a new handle with other call options.
  */
 public final class Tenant {
   private final Scope scope;
@@ -18,32 +17,42 @@ public final class Tenant {
     this.scope = scope;
   }
 
-  /** Its name. */
+  /** {@return the tenant's name} */
   public String name() {
     return scope.tenant();
   }
 
   /**
-   * The same tenant in its strict form, which every new program should use. It throws the refusals
-   * {@code TENANT_UNKNOWN}, {@code NAME_REUSED} and {@code STALE_REQUEST} as a {@link
-   * JetonException}, since they are no user's fault. It also rejects a {@link Flight} whose secret
-   * is too short, and a {@link RevokeWhere} with two values for a criterion or a time before 2001.
+   * {@return a strict handle, which every new program should use} It throws the refusals {@code
+   * TENANT_UNKNOWN}, {@code NAME_REUSED} and {@code STALE_REQUEST} as a {@link JetonException},
+   * since they are not the user's fault. It also rejects a {@link Flight} whose secret is too
+   * short, and a {@link RevokeWhere} with two values for a criterion or a time before 2001.
    */
   public Tenant strict() {
     return new Tenant(scope.strict());
   }
 
   /**
-   * Logs a user out everywhere. Returns the position of the revocation.
+   * Logs a user out everywhere.
    *
+   * @param subject the user's id ({@code sub})
+   * @return the position of the revocation
    * @throws IllegalArgumentException if the subject is null or empty
-   * @throws JetonException unless the logout is in force
+   * @throws JetonException if the cluster doesn't confirm the logout
    */
   public long logOut(String subject) {
     return logOut(subject, "");
   }
 
-  /** The same with a reason, which later refusals contain. */
+  /**
+   * Logs a user out everywhere, and records the reason.
+   *
+   * @param subject the user's id ({@code sub})
+   * @param reason a description that later refusals include, or empty
+   * @return the position of the revocation
+   * @throws IllegalArgumentException if the subject is null or empty
+   * @throws JetonException if the cluster doesn't confirm the logout
+   */
   public long logOut(String subject, String reason) {
     Answer<?> answer =
         strict().revocations().revoke(new RevokeWhere().subject(subject).reason(reason));
@@ -52,12 +61,13 @@ public final class Tenant {
   }
 
   /**
-   * Ends every login of the tenant. It keeps the records that are no logins, such as registered
-   * clients, consents, lockouts and used proofs. All nodes must run release 0.4.0 or later.
+   * Ends every login of the tenant. Other records remain, such as registered clients, consents,
+   * lockouts and used proofs.
    *
-   * @param reason what later refusals contain. It may be empty
+   * @param reason a description that later refusals include, or empty
    * @return the position of the revocation
-   * @throws JetonException unless the logout is in force
+   * @throws JetonException if the cluster doesn't confirm the logout, or a node is older than
+   *     release 0.4.0
    */
   public long logOutAllUsers(String reason) {
     RevokeWhere allUsers = new RevokeWhere().with("allUsers", true).reason(reason);
@@ -74,16 +84,26 @@ public final class Tenant {
     }
   }
 
-  /** Calls may take so long, with all retries: at most 10 minutes. */
+  /**
+   * {@return a handle whose calls have the given timeout, including all retries}
+   *
+   * @param timeout 1 ms to 10 minutes
+   * @throws IllegalArgumentException if the timeout is out of range
+   */
   public Tenant withTimeout(Duration timeout) {
-    return new Tenant(scope.withTimeout(Caller.checked("timeout", timeout)));
+    return new Tenant(scope.withTimeout(Caller.checkTimeout("timeout", timeout)));
   }
 
   /**
-   * Every change through the returned view has this id, 16 random bytes, so use the view for one
-   * change. If its outcome is unknown, repeat it within 10 minutes, and it happens once. Repeat a
-   * transaction with the same {@link Step} objects. {@link Tokens#issue} draws another family each
-   * time: to repeat that, use {@link Step#issue} in a transaction.
+   * {@return a handle for one write with a fixed request id} If the outcome is unknown, retry on
+   * this handle within 10 minutes, and the write takes effect once. Retry a refresh only within the
+   * family's grace period.
+   *
+   * <p>To retry a login or a transaction, pass the same {@link Step} objects to {@link #perform} or
+   * {@link #transact}. {@link Tokens#issue} generates a new family at each call.
+   *
+   * @param requestId 16 random bytes
+   * @throws IllegalArgumentException if the length is not 16
    */
   public Tenant withRequestId(byte[] requestId) {
     if (requestId.length != Scope.ID_BYTES) {
@@ -94,55 +114,65 @@ public final class Tenant {
   }
 
   /**
-   * Reads see at least this position, such as your own write. Default: all that was acknowledged.
+   * {@return a handle whose reads see at least the given position} By default, reads see all
+   * acknowledged writes.
+   *
+   * @param position the minimum position, such as that of your own write
    */
   public Tenant readingFrom(long position) {
     return new Tenant(scope.withBound("atLeastPosition", position));
   }
 
-  /** Reads may see data of at most this age, up to a minute. Then each node answers by itself. */
+  /**
+   * {@return a handle whose reads may be stale, so that each node can serve them locally}
+   *
+   * @param age the maximum staleness, up to one minute
+   */
   public Tenant readingWithin(Duration age) {
     return new Tenant(scope.withBound("boundedMaxAgeMs", age));
   }
 
-  /** Refresh tokens. */
+  /** {@return the operations on refresh tokens} */
   public Tokens tokens() {
     return new Tokens(scope);
   }
 
-  /** Families of refresh tokens. */
+  /** {@return the operations on families of refresh tokens} */
   public Families families() {
     return new Families(scope);
   }
 
-  /** Single sign-on sessions. */
+  /** {@return the operations on single sign-on sessions} */
   public Sessions sessions() {
     return new Sessions(scope);
   }
 
-  /** Codes and other records. */
+  /** {@return the operations on codes and other records} */
   public Records records() {
     return new Records(scope);
   }
 
-  /** Revocation by criteria, and suspension. */
+  /** {@return the operations that revoke by criteria or suspend} */
   public Revocations revocations() {
     return new Revocations(scope);
   }
 
-  /** Access tokens. */
+  /** {@return the operations on access tokens} */
   public AccessTokens access() {
     return new AccessTokens(scope);
   }
 
-  /** Locks and single flight. */
+  /** {@return the operations for locks and single flight} */
   public Locks locks() {
-    return new Locks(scope.plain());
+    return new Locks(scope.withoutCallOptions());
   }
 
   /**
-   * The position of everything that was acknowledged until now. Read it when you check a password,
-   * and pass it to what you create from that login: a "log out everywhere" in between then counts.
+   * {@return a position that includes all acknowledged writes} Read it before you check a password,
+   * and pass it to {@link NewFamily#authenticatedAt}, so that a concurrent logout also ends the new
+   * login.
+   *
+   * @throws JetonException if the request fails or times out
    */
   public long position() {
     JsonObject request = new JsonObject().put("tokens", List.of(new JsonObject()));
@@ -164,21 +194,31 @@ public final class Tenant {
     return scope.perform(step);
   }
 
-  /** Performs several steps at one position: all of them take effect, or none. */
+  /**
+   * Performs several steps atomically, at one position.
+   *
+   * @param transaction the conditions and steps
+   * @return the steps' results, or the refusal that stopped the transaction
+   * @throws JetonException if the request fails or times out
+   */
   public TransactionResult transact(Transaction transaction) {
     return transaction.send(scope);
   }
 
-  /** Revocations as they happen, each once and in order, from now on. */
+  /**
+   * {@return a watch that delivers each future revocation once and in order} It connects when
+   * iteration begins.
+   */
   public RevocationWatch watch() {
     return new RevocationWatch(scope, RevocationFeed.NOW);
   }
 
   /**
-   * The same, after a notice of an earlier watch: its {@link RevocationNotice#place}. The place
-   * {@code "snapshot"} begins with all revocations that are in force.
+   * {@return a watch that resumes after an earlier notice}
    *
-   * @throws IllegalArgumentException if the place is null or empty, as one that was never saved
+   * @param place the notice's {@link RevocationNotice#place}, or {@code "snapshot"} to start with
+   *     all revocations in force
+   * @throws IllegalArgumentException if the argument is null or empty
    */
   public RevocationWatch watch(String place) {
     if (place == null || place.isEmpty()) {
@@ -187,27 +227,37 @@ public final class Tenant {
     return new RevocationWatch(scope, place);
   }
 
-  /** A view of all revocations in memory, for resource servers that check every request. */
+  /**
+   * {@return an in-memory view of all revocations, with a maximum staleness of 3 s} Resource
+   * servers use it to check every request.
+   */
   public RevocationView view() {
     return view(Duration.ofSeconds(3));
   }
 
-  /** The same. Older than {@code maxStaleness}, it reports no token as active. */
+  /**
+   * {@return an in-memory view of all revocations}
+   *
+   * @param maxStaleness the age beyond which the view reports no token as active
+   * @throws IllegalArgumentException if the age is less than 1 ms
+   */
   public RevocationView view(Duration maxStaleness) {
     if (maxStaleness.toMillis() < 1) {
       throw new IllegalArgumentException("maxStaleness is " + maxStaleness + ": give 1 ms or more");
     }
-    return new RevocationView(scope.plain().strict(), maxStaleness);
+    return new RevocationView(scope.withoutCallOptions().strict(), maxStaleness);
   }
 
   /**
-   * Tokens of other servers that your processes share. Keep one vault per secret.
+   * {@return a vault in which your processes share the tokens of upstream servers} Keep one
+   * instance per secret.
    *
    * @param secret at least 16 random bytes, the same in all processes. The cluster never receives
    *     them
-   * @param others the secrets that it replaces, or will be replaced with: they are read, too
+   * @param others previous or upcoming secrets, which are used only for reading
+   * @throws IllegalArgumentException if a secret is too short
    */
   public Vault vault(byte[] secret, byte[]... others) {
-    return new Vault(scope.plain().strict(), secret, others);
+    return new Vault(scope.withoutCallOptions().strict(), secret, others);
   }
 }

@@ -21,34 +21,52 @@ import javax.net.ssl.SSLContext;
 import javax.net.ssl.TrustManagerFactory;
 
 /**
- * Which nodes the client trusts, and how it proves who it is, from PEM files. The client rereads
- * them if a connection fails, so renewed certificates need no restart.
+ * The PEM files for TLS. The client reloads them if a connection fails, so renewed certificates
+ * need no restart.
  *
- * @param ca who signs the nodes' certificates; null: the JDK's authorities
- * @param certificate this client's certificate, with its chain; null: none
- * @param key the certificate's key, unencrypted PKCS #8; null: none
+ * @param ca the CA of the nodes' certificates, or null for the JDK's trust store
+ * @param certificate this client's certificate, with its chain, or null
+ * @param key the certificate's key, unencrypted PKCS #8, or null
  */
 public record Tls(Path ca, Path certificate, Path key) {
   private static final Pattern PRIVATE_KEY =
       Pattern.compile("-----BEGIN PRIVATE KEY-----([^-]+)-----END PRIVATE KEY-----");
 
+  /**
+   * Validates the settings.
+   *
+   * @param ca the CA of the nodes' certificates, or null for the JDK's trust store
+   * @param certificate this client's certificate, with its chain, or null
+   * @param key the certificate's key, unencrypted PKCS #8, or null
+   * @throws IllegalArgumentException if only one of certificate and key is null
+   */
   public Tls {
     if ((certificate == null) != (key == null)) {
       throw new IllegalArgumentException("give a certificate together with its key");
     }
   }
 
-  /** Trusts nodes whose certificates this authority has signed. */
+  /**
+   * {@return settings that trust the given CA}
+   *
+   * @param ca the CA's certificate file
+   */
   public static Tls trusting(Path ca) {
     return new Tls(ca, null, null);
   }
 
-  /** Also presents this client's certificate. */
+  /**
+   * {@return a copy that also presents a client certificate}
+   *
+   * @param certificate the file with the certificate chain
+   * @param key the file with the unencrypted PKCS #8 key
+   * @throws IllegalArgumentException if only one of the files is null
+   */
   public Tls withCertificate(Path certificate, Path key) {
     return new Tls(ca, certificate, key);
   }
 
-  /** What connections are made with, from the files as they are now. */
+  /** Builds a TLS context from the current contents of the files. */
   SSLContext context() {
     try {
       SSLContext context = SSLContext.getInstance("TLS");
@@ -58,7 +76,7 @@ public record Tls(Path ca, Path certificate, Path key) {
           null);
       return context;
     } catch (IOException | GeneralSecurityException e) {
-      throw new IllegalArgumentException("the TLS files are of no use: " + e.getMessage(), e);
+      throw new IllegalArgumentException("can't load the TLS files: " + e.getMessage(), e);
     }
   }
 

@@ -3,14 +3,15 @@ package io.github.jetonstore;
 import io.github.jetonstore.json.JsonObject;
 import java.util.Optional;
 
-/**
- * A refresh token. Its text is enough to continue the authorization, so it doesn't print itself.
- */
+/** A refresh token. Its text is a secret, which {@link #toString} hides. */
 public abstract sealed class Token permits RefreshToken, OpaqueToken {
   Token() {}
 
   /**
-   * What a client sent, if it can be a token at all. Texts that begin with {@code jrt_} are native.
+   * Parses a token without verifying it. Tokens that begin with {@code jrt_} are native.
+   *
+   * @param text the string that a client sent
+   * @return the token, or empty if it is malformed
    */
   public static Optional<Token> parse(String text) {
     return text.startsWith(RefreshToken.PREFIX)
@@ -18,13 +19,13 @@ public abstract sealed class Token permits RefreshToken, OpaqueToken {
         : OpaqueToken.read(text).map(Token.class::cast);
   }
 
-  /** Its text, for the client that it was issued to. Keep it nowhere else. */
+  /** {@return the token's secret text} Send it only to the token's client, and don't store it. */
   public abstract String expose();
 
-  /** What the cluster receives: digests, never the secret. */
-  abstract JsonObject presented();
+  /** Returns the token's wire form, which contains digests but never the secret. */
+  abstract JsonObject toWireFormat();
 
-  /** Takes the same time, whatever differs. */
+  /** Compares two tokens in constant time. */
   @Override
   public boolean equals(Object other) {
     return other instanceof Token token && Digest.of(expose()).equals(Digest.of(token.expose()));
@@ -35,7 +36,7 @@ public abstract sealed class Token permits RefreshToken, OpaqueToken {
     return expose().hashCode();
   }
 
-  /** Its class alone. */
+  /** Returns a description that contains no secrets. */
   @Override
   public final String toString() {
     return getClass().getSimpleName() + "(…)";

@@ -10,75 +10,150 @@ public final class Tokens {
     this.scope = scope;
   }
 
-  /** Creates a family, and issues its first token. */
+  /**
+   * Creates a family, and issues its first token.
+   *
+   * @param family the family to create
+   * @return the first token, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<IssuedToken<RefreshToken>> issue(NewFamily family) {
     return scope.perform(Step.issue(family));
   }
 
-  /** The same with a first token that your server has generated. */
+  /**
+   * Creates a family of opaque tokens, which your server generates.
+   *
+   * @param family the family to create
+   * @param first the first token, which your server has generated
+   * @return the first token, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<IssuedToken<OpaqueToken>> issue(NewFamily family, OpaqueToken first) {
     return scope.perform(Step.issue(family, first));
   }
 
   /**
-   * Exchanges what a client sent for its successor. However many callers present one token at once,
-   * in any processes, it is rotated once, and all of them get the identical successor.
+   * Exchanges a refresh token for its successor. If several callers present a token concurrently,
+   * it is rotated once, and all receive the same successor.
+   *
+   * @param token the refresh token that the client presented
+   * @param context the requesting client and its proof of possession
+   * @return the rotation, or a refusal
+   * @throws JetonException if the request fails or times out
    */
   public Answer<Rotation<RefreshToken>> refresh(String token, RefreshContext context) {
-    return RefreshToken.read(token).map(it -> refresh(it, context)).orElseGet(Tokens::noToken);
+    return RefreshToken.read(token)
+        .map(parsed -> refresh(parsed, context))
+        .orElseGet(Tokens::refuseMalformed);
   }
 
-  /** The same for a client that has proved no key. */
+  /**
+   * Exchanges a refresh token for its successor, for a client without proof of possession.
+   *
+   * @param token the refresh token that the client presented
+   * @param client the OAuth client's id
+   * @return the rotation, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Rotation<RefreshToken>> refresh(String token, String client) {
     return refresh(token, new RefreshContext(client));
   }
 
-  /** The same for a token at hand. */
+  /**
+   * Exchanges a parsed refresh token for its successor. Concurrent callers receive the same
+   * successor.
+   *
+   * @param token the refresh token that the client presented
+   * @param context the requesting client and its proof of possession
+   * @return the rotation, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Rotation<RefreshToken>> refresh(RefreshToken token, RefreshContext context) {
     return scope.perform(Step.refresh(token, context));
   }
 
-  /** Exchanges an opaque token for a successor that your server has generated. */
+  /**
+   * Exchanges an opaque token for a successor that your server has generated.
+   *
+   * @param token the refresh token that the client presented
+   * @param successor the next token, which your server has generated
+   * @param context the requesting client and its proof of possession
+   * @return the rotation, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Rotation<OpaqueToken>> refresh(
       OpaqueToken token, OpaqueToken successor, RefreshContext context) {
     return scope.perform(Step.refresh(token, successor, context));
   }
 
   /**
-   * The family of a token, if it is the newest of an active family. It changes and detects nothing.
+   * Checks that a token is the newest of an active family. This read doesn't trigger reuse
+   * detection.
+   *
+   * @param token the refresh token that the client presented
+   * @return the family, or a refusal
+   * @throws JetonException if the request fails or times out
    */
   public Answer<Family> validate(String token) {
-    return Token.parse(token).map(this::validate).orElseGet(Tokens::noToken);
+    return Token.parse(token).map(this::validate).orElseGet(Tokens::refuseMalformed);
   }
 
-  /** The same for a token at hand. */
+  /**
+   * Checks that a parsed token is the newest of an active family. This read doesn't trigger reuse
+   * detection.
+   *
+   * @param token the refresh token that the client presented
+   * @return the family, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Family> validate(Token token) {
-    JsonObject request = new JsonObject().put("token", token.presented());
+    JsonObject request = new JsonObject().put("token", token.toWireFormat());
     return scope.read(
         "TokenService/Validate", request, json -> Family.of(Step.outcome(json, "active")));
   }
 
-  /** Confirms that the client has received a token: its predecessor soon loses its grace. */
+  /**
+   * Confirms that the client has received a token: its predecessor soon loses its grace.
+   *
+   * @param token the refresh token that the client presented
+   * @return {@link Done#DONE}, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<Done> touch(Token token) {
     return scope.perform(Step.touch(token));
   }
 
-  /** Revokes the family of what a client sent (RFC 7009), even if that token is spent. */
+  /**
+   * Revokes a token's family (RFC 7009), even if the token is spent.
+   *
+   * @param token the refresh token that the client presented
+   * @param client the OAuth client's id
+   * @return the result of the revocation, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<RevocationResult> revoke(String token, String client) {
     return Token.parse(token)
         .map(parsed -> revoke(parsed, client))
         .orElseGet(() -> new Answer.Accepted<>(RevocationResult.UNKNOWN, 0));
   }
 
-  /** The same for a token at hand. */
+  /**
+   * Revokes a parsed token's family (RFC 7009), even if the token is spent.
+   *
+   * @param token the refresh token that the client presented
+   * @param client the OAuth client's id
+   * @return the result of the revocation, or a refusal
+   * @throws JetonException if the request fails or times out
+   */
   public Answer<RevocationResult> revoke(Token token, String client) {
-    JsonObject request = new JsonObject().put("token", token.presented()).put("client", client);
+    JsonObject request = new JsonObject().put("token", token.toWireFormat()).put("client", client);
     return scope.change("RevocationService/RevokeToken", request, RevocationResult::of);
   }
 
-  /** What can't be a token is refused like a forged one. Nobody needs to be asked. */
-  private static <T> Answer<T> noToken() {
+  /** Refuses a malformed token locally, with the same code as a forged token. */
+  private static <T> Answer<T> refuseMalformed() {
     return new Answer.Refused<>(
-        new Refusal.Other(Refusal.Code.NOT_FOUND, "the text is no token"), 0);
+        new Refusal.Other(Refusal.Code.NOT_FOUND, "the token is malformed"), 0);
   }
 }

@@ -3,16 +3,19 @@ package io.github.jetonstore;
 import java.util.Map;
 import java.util.OptionalInt;
 
-/** What became of a {@link Transaction}. */
+/** The outcome of a {@link Transaction}. */
 public sealed interface TransactionResult {
-  /** The position of the transaction, and of everything that it did. */
+  /** {@return the position of the transaction and all its steps} */
   long position();
 
-  /** The first condition that didn't hold, from 0: the steps were those of {@code otherwise}. */
+  /**
+   * {@return the zero-based index of the first failed condition, if any} In that case, the {@code
+   * otherwise} branch was chosen.
+   */
   OptionalInt unmet();
 
   /**
-   * The steps' answers.
+   * {@return the results of the steps}
    *
    * @throws RefusedException if a step was refused
    */
@@ -30,8 +33,14 @@ public sealed interface TransactionResult {
       this.position = position;
     }
 
-    /** What a step answered. */
-    @SuppressWarnings("unchecked") // it was put there by this step's own plan
+    /**
+     * {@return the result of a step}
+     *
+     * @param <T> the result's type
+     * @param step a step of the transaction
+     * @throws IllegalArgumentException if the step was not performed
+     */
+    @SuppressWarnings("unchecked") // the step's own decoder produced the value
     public <T> T answer(Step<T> step) {
       if (!values.containsKey(step)) {
         throw new IllegalArgumentException("this step was not performed");
@@ -59,8 +68,10 @@ public sealed interface TransactionResult {
    * A step was refused, and none took effect. Only the refusal's own effects remain, such as the
    * revocation of a family whose spent token was presented again.
    *
-   * @param refusal why. {@code SPENT}: another caller has received a newer token
-   * @param step which one was refused; null: the transaction as a whole
+   * @param refusal the reason. {@code SPENT} means that another caller has received a newer token
+   * @param step the refused step, or null if the whole transaction was refused
+   * @param unmet the index of the first failed condition, if any
+   * @param position the position of the decision
    */
   record Stopped(Refusal refusal, Step<?> step, OptionalInt unmet, long position)
       implements TransactionResult {

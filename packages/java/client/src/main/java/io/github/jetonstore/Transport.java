@@ -28,90 +28,91 @@ import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLException;
 import javax.net.ssl.SSLHandshakeException;
 
-/** The connections to nodes. They have the client's credentials, and repeat no request. */
+/** Sends HTTP requests to nodes with the client's credentials. It never retries. */
 final class Transport {
-  /** The node's own answer to a deadline is worth waiting for. */
-  private static final long LAST_WORD_MS = 50;
+  /** Extra time after the deadline, in which the node's own timeout response can arrive. */
+  private static final long RESPONSE_MARGIN_MS = 50;
 
-  /** What nodes accept by default. */
-  private static final int MESSAGE_BYTES = 4 << 20;
+  /** The default limit of nodes on the size of a request. */
+  private static final int REQUEST_BYTES_MAX = 4 << 20;
 
   final Credentials credentials;
   private final Duration connectTimeout;
-  private final Set<CompletableFuture<?>> unanswered = ConcurrentHashMap.newKeySet();
+  private final Set<CompletableFuture<?>> inFlight = ConcurrentHashMap.newKeySet();
   private volatile HttpClient http;
 
-  /** The id of the cluster that a node must belong to. Empty: any. */
+  /** The id of the cluster that a node must belong to, or empty for any cluster. */
   volatile Function<URI, Optional<String>> expectedCluster = node -> Optional.empty();
 
   Transport(Credentials credentials, Duration connectTimeout) {
     this.credentials = credentials;
     this.connectTimeout = connectTimeout;
-    this.http = open();
+    this.http = newHttpClient();
   }
 
-  /** What one attempt at a call gave: with HTTP status 200 an answer, else a problem (RFC 9457). */
+  /** The response to one attempt: a result with status 200, or else problem details (RFC 9457). */
   record Reply(int status, JsonObject body) {
     /** The reason if no node has responded. */
-    static final String LOST = "UNREACHABLE";
+    static final String UNREACHABLE = "UNREACHABLE";
 
-    /** There was no answer. That counts as a node that can't serve. */
-    static Reply lost(String why, boolean mayHaveArrived) {
-      JsonObject problem = new JsonObject().put("reason", LOST).put("detail", why);
+    /** Represents a missing response as status 503. */
+    static Reply unreachable(String detail, boolean mayHaveArrived) {
+      JsonObject problem = new JsonObject().put("reason", UNREACHABLE).put("detail", detail);
       return new Reply(503, problem.put("notExecuted", !mayHaveArrived));
     }
   }
 
-  /** Sends a call to a node, and waits so long for the answer. */
+  /** Sends a request to a node, and waits up to {@code ms} for the response. */
   Reply post(URI node, String path, byte[] body, long ms) throws InterruptedException {
-    HttpRequest.Builder request = posting(body, ms);
+    HttpRequest.Builder request = postRequest(body, ms);
     ByteArrayInputStream unsent = new ByteArrayInputStream(body);
-    if (body.length > MESSAGE_BYTES) {
+    if (body.length > REQUEST_BYTES_MAX) {
       request.POST(
           BodyPublishers.fromPublisher(BodyPublishers.ofInputStream(() -> unsent), body.length));
     }
     CallerSpan.addTo(request);
-    CompletableFuture<HttpResponse<byte[]>> sent =
+    CompletableFuture<HttpResponse<byte[]>> pendingResponse =
         send(node, path, request, BodyHandlers.ofByteArray());
     try {
-      return read(sent.get(ms + LAST_WORD_MS, TimeUnit.MILLISECONDS));
+      return read(pendingResponse.get(ms + RESPONSE_MARGIN_MS, TimeUnit.MILLISECONDS));
     } catch (TimeoutException e) {
-      return Reply.lost(node + " didn't answer in time", true);
+      return Reply.unreachable(node + " didn't respond in time", true);
     } catch (CancellationException | ExecutionException e) {
       if (e.getCause() instanceof IOException
           && 0 < unsent.available()
           && unsent.available() < body.length) {
         // The JDK drops a response that comes during the upload. No node executes half a request.
-        String why = node + " stopped reading a request of " + body.length + " bytes: send less";
-        return new Reply(413, new JsonObject().put("reason", "TOO_LARGE").put("detail", why));
+        String detail = node + " stopped reading a request of " + body.length + " bytes: send less";
+        return new Reply(413, new JsonObject().put("reason", "TOO_LARGE").put("detail", detail));
       }
-      return lost(node, e instanceof ExecutionException ? e.getCause() : e);
+      return unreachable(node, e instanceof ExecutionException ? e.getCause() : e);
     } finally {
-      sent.cancel(true);
+      pendingResponse.cancel(true);
     }
   }
 
   /** Closes an idle connection. The JDK does that only if a request on it is cancelled. */
-  void hangUp(URI node, String path, long ms) {
-    HttpRequest.Builder request = posting(new JsonObject().write(), ms);
+  void closeIdleConnection(URI node, String path, long ms) {
+    HttpRequest.Builder request = postRequest(new JsonObject().write(), ms);
     CompletableFuture<Void> responded = new CompletableFuture<>();
     HttpResponse.BodyHandler<Void> body =
         response -> {
           responded.complete(null);
           return BodySubscribers.discarding();
         };
-    CompletableFuture<?> sent = send(node, path, request.timeout(Duration.ofMillis(ms)), body);
-    responded.thenRun(() -> sent.cancel(true));
+    CompletableFuture<?> pendingResponse =
+        send(node, path, request.timeout(Duration.ofMillis(ms)), body);
+    responded.thenRun(() -> pendingResponse.cancel(true));
   }
 
-  private static HttpRequest.Builder posting(byte[] body, long ms) {
+  private static HttpRequest.Builder postRequest(byte[] body, long ms) {
     return HttpRequest.newBuilder()
         .header("Content-Type", "application/json")
         .header("Jeton-Deadline-Ms", Long.toString(ms))
         .POST(BodyPublishers.ofByteArray(body));
   }
 
-  /** Sends a request with the client's credentials. It has a connection to itself. */
+  /** Sends a request with the client's credentials, on a connection that it doesn't share. */
   <T> CompletableFuture<HttpResponse<T>> send(
       URI node, String path, HttpRequest.Builder request, HttpResponse.BodyHandler<T> body) {
     try {
@@ -121,28 +122,28 @@ final class Transport {
     }
     expectedCluster.apply(node).ifPresent(id -> request.header("Jeton-Cluster", id));
     credentials.apiKey().ifPresent(key -> request.header("Authorization", "Bearer " + key));
-    CompletableFuture<HttpResponse<T>> sent = http.sendAsync(request.build(), body);
-    unanswered.add(sent);
-    sent.whenComplete((response, error) -> unanswered.remove(sent));
-    return sent;
+    CompletableFuture<HttpResponse<T>> pendingResponse = http.sendAsync(request.build(), body);
+    inFlight.add(pendingResponse);
+    pendingResponse.whenComplete((response, error) -> inFlight.remove(pendingResponse));
+    return pendingResponse;
   }
 
-  /** Ends everything that is unanswered. */
+  /** Cancels all requests in flight. */
   void close() {
-    unanswered.forEach(sent -> sent.cancel(true));
+    inFlight.forEach(pendingResponse -> pendingResponse.cancel(true));
   }
 
-  /** Reads the credentials again, and reconnects if they are new. Returns whether they are. */
+  /** Reloads the credentials. If they have changed, reconnects and returns true. */
   boolean renewCredentials() {
     boolean renewed = credentials.renew();
     if (renewed) {
-      http = open();
+      http = newHttpClient();
     }
     return renewed;
   }
 
-  private HttpClient open() {
-    // Streams of HTTP/2 would share the fate of one connection, and nodes limit their number.
+  private HttpClient newHttpClient() {
+    // Avoid HTTP/2: one broken connection would fail all streams, and nodes limit their number.
     HttpClient.Builder builder =
         HttpClient.newBuilder()
             .version(HttpClient.Version.HTTP_1_1)
@@ -157,12 +158,12 @@ final class Transport {
     try {
       return new Reply(status, JsonObject.read(response.body()));
     } catch (IllegalArgumentException e) {
-      // No node has said this, but a proxy on the way.
-      return Reply.lost("HTTP status " + status + " from " + response.uri(), true);
+      // Nodes always send JSON, so this response came from a proxy.
+      return Reply.unreachable("HTTP status " + status + " from " + response.uri(), true);
     }
   }
 
-  private Reply lost(URI node, Throwable cause) {
+  private Reply unreachable(URI node, Throwable cause) {
     boolean unsent =
         cause instanceof ConnectException
             || cause instanceof HttpConnectTimeoutException
@@ -173,12 +174,12 @@ final class Transport {
       renewCredentials();
     }
     if (cause instanceof CancellationException) {
-      return Reply.lost("the client was closed", true);
+      return Reply.unreachable("the client was closed", true);
     }
     if (!(cause instanceof IOException) && !unsent) {
       throw new IllegalStateException("a request could not be sent", cause);
     }
     String message = cause.getMessage() == null ? "" : ": " + cause.getMessage();
-    return Reply.lost(node + ": " + cause.getClass().getSimpleName() + message, !unsent);
+    return Reply.unreachable(node + ": " + cause.getClass().getSimpleName() + message, !unsent);
   }
 }

@@ -1,8 +1,8 @@
 package io.github.jetonstore;
 
 /**
- * A failure after the other server has answered. The vault stores its answer before it asks again;
- * if the process ends first, the tokens are lost.
+ * Thrown if the upstream server has issued tokens that the vault has not stored yet. The vault
+ * stores them before its next refresh. If the process exits first, they are lost.
  */
 public final class UnsavedException extends JetonException {
   private static final long serialVersionUID = 1L;
@@ -15,7 +15,10 @@ public final class UnsavedException extends JetonException {
     this.unsaved = unsaved;
   }
 
-  /** The tokens. Nobody else has them, and the refresh token before them may be spent. */
+  /**
+   * {@return the unsaved tokens} No other process has them, and the previous refresh token may be
+   * spent.
+   */
   public UpstreamTokens unsaved() {
     return unsaved;
   }

@@ -5,12 +5,12 @@ import java.util.Map;
 import java.util.Optional;
 
 /**
- * What another server has issued. It doesn't print its tokens.
+ * The tokens that an upstream server has issued. {@link #toString} hides them.
  *
  * @param accessToken the access token
- * @param expiresAt when the access token ends, if known
+ * @param expiresAt the access token's expiry, if known
  * @param refreshToken the refresh token, if there is one
- * @param rest what else the token endpoint has answered, as JSON
+ * @param rest the other JSON fields of the token response
  */
 public record UpstreamTokens(
     String accessToken,
@@ -18,7 +18,14 @@ public record UpstreamTokens(
     Optional<String> refreshToken,
     Map<String, Object> rest) {
 
-  /** Accepts a response as it came: a member that is null or empty is missing. */
+  /**
+   * Creates the tokens, treating null and empty values as absent.
+   *
+   * @param accessToken the access token
+   * @param expiresAt the access token's expiry, if known
+   * @param refreshToken the refresh token, if there is one
+   * @param rest the other JSON fields of the token response
+   */
   public UpstreamTokens {
     accessToken = accessToken == null ? "" : accessToken;
     expiresAt = expiresAt == null ? Optional.empty() : expiresAt;
@@ -27,13 +34,24 @@ public record UpstreamTokens(
     rest = rest == null ? Map.of() : rest;
   }
 
-  /** An access token with its end and a refresh token. */
+  /**
+   * {@return an access token together with a refresh token}
+   *
+   * @param accessToken the access token
+   * @param expiresAt the access token's expiry, or null if unknown
+   * @param refreshToken the refresh token, or null if there is none
+   */
   public static UpstreamTokens of(String accessToken, Instant expiresAt, String refreshToken) {
     return new UpstreamTokens(
         accessToken, Optional.ofNullable(expiresAt), Optional.ofNullable(refreshToken), Map.of());
   }
 
-  /** An access token with its end. The refresh token stays what it was. */
+  /**
+   * {@return an access token alone} After such a refresh, the vault keeps its stored refresh token.
+   *
+   * @param accessToken the access token
+   * @param expiresAt the access token's expiry, or null if unknown
+   */
   public static UpstreamTokens of(String accessToken, Instant expiresAt) {
     return of(accessToken, expiresAt, null);
   }

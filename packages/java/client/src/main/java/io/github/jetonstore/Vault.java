@@ -1,8 +1,8 @@
 package io.github.jetonstore;
 
-import io.github.jetonstore.Refreshes.Place;
-import io.github.jetonstore.Refreshes.Unsaved;
 import io.github.jetonstore.Refusal.Code;
+import io.github.jetonstore.VaultRefreshes.EntryId;
+import io.github.jetonstore.VaultRefreshes.UnsavedEntry;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
@@ -17,9 +17,9 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Supplier;
 
 /**
- * Tokens of other servers, such as a Git host, that many processes share. Many servers revoke a
- * refresh token that two processes use at once. Here one caller in the world refreshes, and the
- * others get its result:
+ * Shares the tokens of upstream servers, such as a Git host, between processes. Many servers revoke
+ * a refresh token that two processes use at once, so only one caller refreshes, and the others
+ * receive its result:
  *
  * <pre>
  * get ─▶ in memory? ─▶ in the record? ─▶ single flight: read the record again, refresh, store it ─▶ all
@@ -30,109 +30,129 @@ import java.util.function.Supplier;
 public final class Vault {
   private static final String KIND = "vault";
 
-  /** Each secret that has stored something has a marker: a record with this name and index key. */
-  private static final String MARKER = "\0marker";
+  /** The name of the marker record, which shows that a secret is in use. */
+  private static final String MARKER_NAME = "\0marker";
 
-  private static final RecordKey MARKERS = RecordKey.of(KIND, "jeton/vault/1/marker");
+  private static final RecordKey MARKER_INDEX = RecordKey.of(KIND, "jeton/vault/1/marker");
 
-  /** How long a token is used without reading the store: another process may have replaced it. */
-  private static final long MEMORY_MS = 60_000;
+  /** How long a token is cached. Another process may replace it in the meantime. */
+  private static final long CACHE_TTL_MS = 60_000;
 
-  /** How long that read may take before the remembered token is used once more. */
-  private static final Duration REREAD = Duration.ofSeconds(1);
+  /** The timeout for revalidating a cached token, after which the cached token is used again. */
+  private static final Duration REVALIDATE_TIMEOUT = Duration.ofSeconds(1);
 
   /** A refresh counts as failed after this time, and another caller may try. */
-  private static final Duration REFRESH = Duration.ofSeconds(60);
+  private static final Duration REFRESH_TIMEOUT = Duration.ofSeconds(60);
 
-  /** How long others get the failure of a refresh before one of them tries again. */
-  private static final Duration FAILURE = Duration.ofSeconds(2);
+  /** How long a failed refresh is reported to other callers before one of them retries. */
+  private static final Duration FLIGHT_RESULT_TTL = Duration.ofSeconds(2);
 
-  /** How long storing new tokens is tried: longer than any failover. */
-  private static final Duration SAVE = Duration.ofSeconds(60);
+  /** The timeout for saving new tokens, including retries. It is longer than any failover. */
+  private static final Duration SAVE_TIMEOUT = Duration.ofSeconds(60);
 
-  /** How long tokens with roots are kept after their last refresh: as long as records may be. */
-  private static final Duration ROOTED = Duration.ofDays(400);
+  /**
+   * The lifetime of an entry with roots after its last refresh, which is the maximum for records.
+   */
+  private static final Duration ROOTED_ENTRY_LIFETIME = Duration.ofDays(400);
 
-  private static final int KNOWN_MAX = 10_000;
+  private static final int CACHE_ENTRIES_MAX = 10_000;
 
   private final Scope scope;
   private final Records records;
-  private final Pepper names;
+  private final Pepper namePepper;
   private final Opener opener;
   private final byte[] flightSecret;
 
-  /** Of the secrets that the first one replaces. */
-  private final List<Vault> older;
+  /** One vault for each of the other secrets. */
+  private final List<Vault> otherVaults;
 
-  private final Map<RecordKey, Known> known = new ConcurrentHashMap<>();
-  private final Map<Place, Unsaved> unsaved;
-  private final Map<String, CompletableFuture<VaultEntry>> asking = new ConcurrentHashMap<>();
+  private final Map<RecordKey, CachedEntry> cache = new ConcurrentHashMap<>();
+  private final Map<EntryId, UnsavedEntry> unsaved;
+  private final Map<String, CompletableFuture<VaultEntry>> pendingRefreshes =
+      new ConcurrentHashMap<>();
   private final AtomicBoolean hasMarked = new AtomicBoolean();
   private final AtomicBoolean hasCheckedSecret = new AtomicBoolean();
 
-  /** What the store had at a time of the monotonic clock. */
-  private record Known(VaultEntry entry, long at) {}
+  /** A cached entry, with the monotonic time at which it was read. */
+  private record CachedEntry(VaultEntry entry, long at) {}
 
   Vault(Scope scope, byte[] secret, byte[]... others) {
-    // One secret for each purpose.
+    // Derive a separate key for each purpose.
     Pepper root = new Pepper(secret);
     this.unsaved = scope.caller().refreshes.unsaved;
     this.scope = scope;
     this.records = new Records(scope);
-    this.names = new Pepper(root.derive("jeton/vault/1/names"));
+    this.namePepper = new Pepper(root.derive("jeton/vault/1/names"));
     this.opener = new Opener(root.derive("jeton/vault/1/records"));
     this.flightSecret = root.derive("jeton/vault/1/flights");
-    this.older = Arrays.stream(others).map(other -> new Vault(scope, other)).toList();
+    this.otherVaults = Arrays.stream(others).map(other -> new Vault(scope, other)).toList();
   }
 
-  /** Asks the other server for new tokens. */
+  /** A callback that requests new tokens from the upstream server. */
   @FunctionalInterface
   public interface Refresh {
     /**
-     * Returns what it has issued. Without a refresh token, the old one stays.
+     * Calls the upstream server's token endpoint.
      *
      * @param current the tokens that are stored, if any
+     * @return the new tokens. If they lack a refresh token, the vault keeps the old one
+     * @throws Exception if the refresh fails
      */
     UpstreamTokens refresh(Optional<UpstreamTokens> current) throws Exception;
   }
 
   /**
-   * Valid tokens. If they have to be refreshed, one caller in the world does it. The refresh
-   * continues if this call's time is over; it has a minute, then its thread is interrupted.
+   * {@return valid tokens, after refreshing them if necessary} Only one caller in all processes
+   * refreshes. The refresh continues if this call times out, and its thread is interrupted after
+   * one minute.
    *
-   * @throws JetonException {@code REFRESH_FAILED} if the refresh failed
-   * @throws UnsavedException if the other server has answered, and its answer is not stored yet
+   * @param name the entry's name
+   * @param refresh the callback that requests new tokens
+   * @throws JetonException if the call fails or times out, or with {@code REFRESH_FAILED} if the
+   *     refresh fails
+   * @throws UnsavedException if new tokens were issued but are not stored yet
    */
   public UpstreamTokens get(String name, Refresh refresh) {
     return get(name, refresh, "");
   }
 
-  /** The same, but not this access token, which the other server has refused early. */
+  /**
+   * {@return valid tokens, after refreshing them if they have expired or were rejected}
+   *
+   * @param name the entry's name
+   * @param refresh the callback that requests new tokens
+   * @param refusedAccessToken an access token that the upstream server rejected before its expiry
+   * @throws JetonException if the call fails or times out, or with {@code REFRESH_FAILED} if the
+   *     refresh fails
+   * @throws UnsavedException if new tokens were issued but are not stored yet
+   */
   public UpstreamTokens get(String name, Refresh refresh, String refusedAccessToken) {
     RecordKey key = key(name);
     long deadline = MonotonicClock.now() + scope.timeout().toMillis();
     try {
-      VaultEntry entry = recall(key, refusedAccessToken);
-      if (entry.isGood(refusedAccessToken)) {
+      VaultEntry entry = loadCached(key, refusedAccessToken);
+      if (entry.isUsable(refusedAccessToken)) {
         return entry.tokens();
       }
-      Supplier<VaultEntry> flight = () -> refreshed(name, refresh, refusedAccessToken, entry);
-      // A caller that has seen the entry end must not share a result from before that end.
+      Supplier<VaultEntry> flight = () -> refreshOrWait(name, refresh, refusedAccessToken, entry);
+      // Include the fence, so that a caller that saw the entry revoked can't share an older result.
       String id = key.digest().hex() + entry.fence() + " " + refusedAccessToken;
       Supplier<CompletableFuture<VaultEntry>> start =
           () -> CompletableFuture.supplyAsync(flight, scope.caller()::run);
-      CompletableFuture<VaultEntry> asked =
-          asking.compute(id, (it, old) -> old == null || old.isDone() ? start.get() : old);
-      asked.whenComplete((made, error) -> asking.remove(id, asked));
-      VaultEntry made = asked.get(deadline - MonotonicClock.now(), TimeUnit.MILLISECONDS);
-      // A caller that has seen no entry can't tell whether the shared one ended before its call.
-      boolean mayBeOld = entry.fence() == 0 && !made.roots().equals(Roots.NONE);
-      boolean isOld = mayBeOld && load(key, scope).fence() != made.fence();
-      return isOld ? get(name, refresh, refusedAccessToken) : made.tokens();
+      CompletableFuture<VaultEntry> pendingRefresh =
+          pendingRefreshes.compute(
+              id, (refreshId, old) -> old == null || old.isDone() ? start.get() : old);
+      pendingRefresh.whenComplete((update, error) -> pendingRefreshes.remove(id, pendingRefresh));
+      VaultEntry update =
+          pendingRefresh.get(deadline - MonotonicClock.now(), TimeUnit.MILLISECONDS);
+      // If this caller found no entry, the shared result may have been revoked before its call.
+      boolean mayBeOld = entry.fence() == 0 && !update.roots().equals(Roots.NONE);
+      boolean isOld = mayBeOld && load(key, scope).fence() != update.fence();
+      return isOld ? get(name, refresh, refusedAccessToken) : update.tokens();
     } catch (JetonException e) {
       throw withUnsaved(key, e);
     } catch (TimeoutException e) {
-      String message = "the token was not refreshed in time; this continues";
+      String message = "the token was not refreshed in time; the refresh continues";
       throw withUnsaved(key, new JetonException("DEADLINE_EXCEEDED", message, true, false));
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
@@ -145,80 +165,103 @@ public final class Vault {
     }
   }
 
-  /** Stores tokens, such as those of an account that a user has just connected. */
+  /**
+   * Stores tokens, such as those of an account that a user has just connected.
+   *
+   * @param name the entry's name
+   * @param tokens the tokens to store
+   * @throws IllegalArgumentException if the access token is empty
+   * @throws JetonException if the request fails or times out
+   */
   public void put(String name, UpstreamTokens tokens) {
     put(name, tokens, Roots.NONE);
   }
 
   /**
-   * The same for tokens that end with their user's logins, or with a grant that you have named. A
+   * Stores tokens that end when one of their roots, such as a user or a grant, is revoked. A
    * refresh keeps the roots.
+   *
+   * @param name the entry's name
+   * @param tokens the tokens to store
+   * @param roots the owners whose revocation ends the record
+   * @throws IllegalArgumentException if the access token is empty
+   * @throws JetonException if the request fails or times out
    */
   public void put(String name, UpstreamTokens tokens, Roots roots) {
     if (tokens.accessToken().isEmpty()) {
       throw new IllegalArgumentException("the tokens have no access token");
     }
     RecordKey key = key(name);
-    NewLease wanted = new NewLease(lock(key)).waiting(scope.timeout());
-    try (Lease lease = new Locks(scope).acquire(wanted).orElseThrow()) {
+    NewLease request = new NewLease(lock(key)).waiting(scope.timeout());
+    try (Lease lease = new Locks(scope).acquire(request).orElseThrow()) {
       VaultEntry entry = new VaultEntry(tokens, lease.fence(), roots);
       replace(name, Step.putRecord(record(key, entry)));
-      remember(key, entry, MonotonicClock.now());
+      putInCache(key, entry, MonotonicClock.now());
     }
-    mark();
+    storeMarker();
   }
 
-  /** Forgets tokens. Other processes may use what they remember for another minute. */
+  /**
+   * Deletes an entry. Other processes may use their cached tokens for another minute.
+   *
+   * @param name the entry's name
+   * @throws JetonException if the request fails or times out
+   */
   public void delete(String name) {
     try {
       replace(name);
     } finally {
-      remember(key(name), VaultEntry.NONE, MonotonicClock.now());
+      putInCache(key(name), VaultEntry.NONE, MonotonicClock.now());
     }
   }
 
-  /** Deletes the records of all secrets, and creates one. A replaced one would keep its origin. */
+  /**
+   * Deletes the entry under all secrets, and then runs {@code put}. Overwriting a record would keep
+   * its origin position.
+   */
   private void replace(String name, Step<?>... put) {
     Transaction transaction = new Transaction().then(Step.deleteRecord(key(name))).then(put);
-    older.forEach(vault -> transaction.then(Step.deleteRecord(vault.key(name))));
+    otherVaults.forEach(vault -> transaction.then(Step.deleteRecord(vault.key(name))));
     transaction.send(scope).orElseThrow();
-    unsaved.remove(place(key(name)));
+    unsaved.remove(entryId(key(name)));
   }
 
   /**
-   * Stores with the first secret what was stored with an older one. A process whose first secret is
-   * the older one may be refreshing it: so its lock is needed, too.
+   * Migrates an entry from an older secret to the primary secret. This also takes the old entry's
+   * lock, because a process that still uses the older secret may be refreshing it.
    */
-  @SuppressWarnings("try") // the lease is only held
-  private void move(String name, Lease lease) {
-    for (Vault vault : older) {
+  @SuppressWarnings("try") // the body needs the lock, but not the lease object
+  private void migrate(String name, Lease lease) {
+    for (Vault vault : otherVaults) {
       RecordKey old = vault.key(name);
-      if (found(records.get(old)).isEmpty()) {
+      if (valueIfFound(records.get(old)).isEmpty()) {
         continue;
       }
-      try (Lease held =
-          new Locks(scope).acquire(new NewLease(lock(old)).waiting(REFRESH)).orElseThrow()) {
+      try (Lease oldLease =
+          new Locks(scope)
+              .acquire(new NewLease(lock(old)).waiting(REFRESH_TIMEOUT))
+              .orElseThrow()) {
         Optional<VaultEntry> entry = vault.readNewest(old).map(vault::open);
         if (entry.isPresent()) {
           VaultEntry moved =
               new VaultEntry(entry.get().tokens(), lease.fence(), entry.get().roots());
           replace(name, Step.putRecord(record(key(name), moved).madeFrom(old)));
-          mark();
+          storeMarker();
         }
       }
       return;
     }
   }
 
-  /** The entry from memory, or else from the store. */
-  private VaultEntry recall(RecordKey key, String refused) {
-    Known last = known.get(key);
-    if (last == null || !last.entry().isGood(refused)) {
+  /** Returns the cached entry, or reads it from the cluster. */
+  private VaultEntry loadCached(RecordKey key, String refusedAccessToken) {
+    CachedEntry last = cache.get(key);
+    if (last == null || !last.entry().isUsable(refusedAccessToken)) {
       return load(key, scope);
     }
     try {
-      boolean isRecent = MonotonicClock.now() - last.at() < MEMORY_MS;
-      return isRecent ? last.entry() : load(key, scope.withTimeout(REREAD));
+      boolean isRecent = MonotonicClock.now() - last.at() < CACHE_TTL_MS;
+      return isRecent ? last.entry() : load(key, scope.withTimeout(REVALIDATE_TIMEOUT));
     } catch (JetonException e) {
       if (e.retriable()) {
         return last.entry();
@@ -227,73 +270,87 @@ public final class Vault {
     }
   }
 
-  private VaultEntry load(RecordKey key, Scope reading) {
-    long askedAt = MonotonicClock.now();
-    VaultEntry entry = found(new Records(reading).get(key)).map(this::open).orElse(VaultEntry.NONE);
-    remember(key, entry, askedAt);
+  private VaultEntry load(RecordKey key, Scope readScope) {
+    long readAt = MonotonicClock.now();
+    VaultEntry entry =
+        valueIfFound(new Records(readScope).get(key)).map(this::open).orElse(VaultEntry.NONE);
+    putInCache(key, entry, readAt);
     return entry;
   }
 
   /** Refreshes an entry, or waits for the caller that does. */
-  private VaultEntry refreshed(String name, Refresh refresh, String refused, VaultEntry old) {
-    Locks locks = new Locks(scope.withTimeout(REFRESH.plus(scope.timeout())));
-    Flight flight = new Flight(lock(key(name)), flightSecret).keep(FAILURE).after(old.fence());
+  private VaultEntry refreshOrWait(
+      String name, Refresh refresh, String refusedAccessToken, VaultEntry old) {
+    Locks locks = new Locks(scope.withTimeout(REFRESH_TIMEOUT.plus(scope.timeout())));
+    Flight flight =
+        new Flight(lock(key(name)), flightSecret).keep(FLIGHT_RESULT_TTL).after(old.fence());
     while (true) {
-      CompletableFuture<Void> landed = new CompletableFuture<>();
+      CompletableFuture<Void> completion = new CompletableFuture<>();
       Flight.Result result;
       try {
-        result = locks.singleFlight(flight, lease -> fly(name, refresh, refused, lease, landed));
+        result =
+            locks.singleFlight(
+                flight,
+                lease -> refreshUnderLock(name, refresh, refusedAccessToken, lease, completion));
       } catch (JetonException e) {
         if (e.reason().equals("LEASE_LOST")) {
-          // The next flight finds what this one has stored or kept.
+          // The next flight picks up this flight's tokens, whether or not they were saved.
           continue;
         }
         throw e;
       } finally {
-        landed.complete(null);
+        completion.complete(null);
       }
       VaultEntry.throwIfFailed(result.content());
-      // It may have ended since, with one of its roots: only what is stored counts.
+      // Read the entry again, because one of its roots may have been revoked since.
       VaultEntry entry = load(key(name), scope);
-      // What was refreshed just now is as good as it gets.
-      if (entry.fence() == result.fence() || entry.isGood(refused)) {
+      // Accept freshly refreshed tokens even if they expire soon.
+      if (entry.fence() == result.fence() || entry.isUsable(refusedAccessToken)) {
         return entry;
       }
       flight.after(result.fence());
     }
   }
 
-  /** What the one caller does that refreshes for all. */
-  private byte[] fly(
-      String name, Refresh refresh, String refused, Lease lease, CompletableFuture<Void> landed) {
+  /** Refreshes the entry under the lock, and returns the result to share with other callers. */
+  private byte[] refreshUnderLock(
+      String name,
+      Refresh refresh,
+      String refusedAccessToken,
+      Lease lease,
+      CompletableFuture<Void> completion) {
     RecordKey key = key(name);
-    scope.caller().refreshes.begin(place(key), landed).ifPresent(CompletableFuture::join);
+    scope.caller().refreshes.begin(entryId(key), completion).ifPresent(CompletableFuture::join);
     try {
       Optional<StoredRecord> stored = readNewest(key);
-      if (stored.isEmpty() && !older.isEmpty()) {
-        move(name, lease);
-        stored = found(records.get(key));
+      if (stored.isEmpty() && !otherVaults.isEmpty()) {
+        migrate(name, lease);
+        stored = valueIfFound(records.get(key));
       }
       if (stored.isEmpty()) {
         tryOnce(hasCheckedSecret, this::checkSecret);
         requireMissing(name);
       }
       VaultEntry entry = stored.map(this::open).orElse(VaultEntry.NONE);
-      return (entry.isGood(refused) ? entry : refresh(key, refresh, stored, lease)).write();
+      return (entry.isUsable(refusedAccessToken) ? entry : refresh(key, refresh, stored, lease))
+          .write();
     } catch (ExecutionException e) {
       return VaultEntry.failed(e.getCause());
     } catch (RuntimeException | InterruptedException | TimeoutException e) {
       return VaultEntry.failed(e);
     } finally {
-      // The loss of the lease is no failure to publish: the caller starts another flight.
+      // Don't publish a lost lease as a failure: throw, so that the caller starts another flight.
       lease.check();
     }
   }
 
-  /** This change is always refused. Unlike a read, it shows whether an entry is only suspended. */
+  /**
+   * Throws if the entry is suspended. A read can't detect that, but an update that always fails
+   * can.
+   */
   private void requireMissing(String name) {
-    found(records.update(new RecordChange(key(name)).ifVersion(1L << 62).value("")));
-    older.forEach(vault -> vault.requireMissing(name));
+    valueIfFound(records.update(new RecordChange(key(name)).ifVersion(1L << 62).value("")));
+    otherVaults.forEach(vault -> vault.requireMissing(name));
   }
 
   private VaultEntry refresh(
@@ -301,7 +358,7 @@ public final class Vault {
       throws ExecutionException, InterruptedException, TimeoutException {
     Optional<VaultEntry> old = stored.map(this::open);
     CompletableFuture<UpstreamTokens> issued = new CompletableFuture<>();
-    Runnable ask =
+    Runnable callUpstream =
         () -> {
           try {
             issued.complete(refresh.refresh(old.map(VaultEntry::tokens)));
@@ -309,19 +366,19 @@ public final class Vault {
             issued.completeExceptionally(e);
           }
         };
-    // However late it is, and also if the lease was lost: nobody else has this refresh token. So
-    // it is stored by a thread that is not interrupted.
+    // Save even a late response, and even without the lease: it holds the only copy of the new
+    // refresh token. The saving thread is never interrupted by the timeout.
     CompletableFuture<Optional<VaultEntry>> saved =
         issued
             .thenApply(tokens -> old.orElse(VaultEntry.NONE).after(tokens, lease.fence()))
-            .thenApply(made -> new Unsaved(this, made, stored))
-            .thenApplyAsync(made -> save(key, made, SAVE), scope.caller()::run);
-    Thread thread = new Thread(ask, "jeton-vault-refresh");
+            .thenApply(update -> new UnsavedEntry(this, update, stored))
+            .thenApplyAsync(update -> save(key, update, SAVE_TIMEOUT), scope.caller()::run);
+    Thread thread = new Thread(callUpstream, "jeton-vault-refresh");
     thread.setDaemon(true);
     lease.check();
     thread.start();
     try {
-      UpstreamTokens tokens = issued.get(REFRESH.toMillis(), TimeUnit.MILLISECONDS);
+      UpstreamTokens tokens = issued.get(REFRESH_TIMEOUT.toMillis(), TimeUnit.MILLISECONDS);
       return saved
           .get()
           .filter(entry -> !tokens.accessToken().isEmpty())
@@ -333,56 +390,67 @@ public final class Vault {
   }
 
   /**
-   * Stores new tokens, unless the record has changed since: then what it has counts. Empty: it was
-   * deleted.
+   * Stores new tokens, unless the record has changed since it was read. Returns the entry that is
+   * now stored, or empty if it was deleted.
    */
-  private Optional<VaultEntry> save(RecordKey key, Unsaved made, Duration timeout) {
-    unsaved.put(place(key), made);
-    NewRecord record = record(key, made.made());
-    // A record that was created later, for another account perhaps, has the same versions.
-    made.old()
+  private Optional<VaultEntry> save(RecordKey key, UnsavedEntry update, Duration timeout) {
+    unsaved.put(entryId(key), update);
+    NewRecord record = record(key, update.entry());
+    // Also compare the creation position: a recreated record, perhaps of another account, reuses
+    // version numbers.
+    update
+        .old()
         .ifPresentOrElse(
             old -> record.ifVersion(old.version()).ifCreated(old.createdPosition()),
             record::ifAbsent);
     Answer<Long> put = new Records(scope.withTimeout(timeout)).put(record);
     if (put.isRefusedWith(Code.VERSION_MISMATCH, Code.ALREADY_EXISTS, Code.NOT_FOUND)) {
-      unsaved.remove(place(key), made);
-      return found(records.get(key)).map(this::open);
+      unsaved.remove(entryId(key), update);
+      return valueIfFound(records.get(key)).map(this::open);
     }
     put.orElseThrow();
-    unsaved.remove(place(key), made);
-    mark();
-    return Optional.of(made.made());
+    unsaved.remove(entryId(key), update);
+    storeMarker();
+    return Optional.of(update.entry());
   }
 
-  /** First stores a response that is left over, since the stored refresh token is spent then. */
+  /** Reads the record after saving any unsaved tokens, which supersede the stored refresh token. */
   private Optional<StoredRecord> readNewest(RecordKey key) {
-    Optional.ofNullable(unsaved.get(place(key))).ifPresent(made -> save(key, made, SAVE));
-    return found(records.get(key));
+    Optional.ofNullable(unsaved.get(entryId(key)))
+        .ifPresent(update -> save(key, update, SAVE_TIMEOUT));
+    return valueIfFound(records.get(key));
   }
 
-  /** The last attempt of a closing client. All its attempts share the time of one call. */
-  void saveLeftover(RecordKey key, Unsaved made, long begunAt) {
+  /**
+   * Makes a last attempt to save tokens when the client closes. All such attempts share one
+   * timeout.
+   */
+  void saveOnClose(RecordKey key, UnsavedEntry update, long begunAt) {
     long leftMs = begunAt + scope.timeout().toMillis() - MonotonicClock.now();
     try {
-      save(key, made, Duration.ofMillis(Math.max(1, leftMs)));
+      save(key, update, Duration.ofMillis(Math.max(1, leftMs)));
     } catch (RuntimeException e) {
       Log.warn("the client is closing, and could not store the newest tokens of a vault's entry");
     }
   }
 
-  /** Leaves a marker, by which vaults with another secret can suspect that theirs is wrong. */
-  private void mark() {
-    tryOnce(hasMarked, () -> records.put(new NewRecord(key(MARKER)).indexKey(MARKERS.digest())));
+  /** Stores the marker record, with which other vaults detect a possibly wrong secret. */
+  private void storeMarker() {
+    tryOnce(
+        hasMarked,
+        () -> records.put(new NewRecord(key(MARKER_NAME)).indexKey(MARKER_INDEX.digest())));
   }
 
-  /** To a wrong secret the vault looks empty. That is no error: applications may share a tenant. */
+  /**
+   * Warns if only other secrets are in use. It doesn't fail, since applications may share a tenant.
+   */
   private void checkSecret() {
-    List<RecordKey> markers = records.find(MARKERS).map(StoredRecord::key).toList();
-    boolean isOlder = older.stream().anyMatch(it -> markers.contains(it.key(MARKER)));
-    if (!markers.isEmpty() && !markers.contains(key(MARKER)) && !isOlder) {
-      String why = "only other secrets have stored tokens in the tenant " + scope.tenant();
-      Log.warn("the vault's secret may be wrong: " + why);
+    List<RecordKey> markers = records.find(MARKER_INDEX).map(StoredRecord::key).toList();
+    boolean isOlder =
+        otherVaults.stream().anyMatch(other -> markers.contains(other.key(MARKER_NAME)));
+    if (!markers.isEmpty() && !markers.contains(key(MARKER_NAME)) && !isOlder) {
+      String detail = "only other secrets have stored tokens in the tenant " + scope.tenant();
+      Log.warn("the vault's secret may be wrong: " + detail);
     }
   }
 
@@ -392,12 +460,14 @@ public final class Vault {
         task.run();
       }
     } catch (JetonException e) {
-      // Markers only serve a warning.
+      // Ignore the failure, because markers are used only for a warning.
     }
   }
 
-  private static <T> Optional<T> found(Answer<T> it) {
-    return it.isRefusedWith(Code.NOT_FOUND) ? Optional.empty() : Optional.of(it.orElseThrow());
+  private static <T> Optional<T> valueIfFound(Answer<T> answer) {
+    return answer.isRefusedWith(Code.NOT_FOUND)
+        ? Optional.empty()
+        : Optional.of(answer.orElseThrow());
   }
 
   private VaultEntry open(StoredRecord stored) {
@@ -410,33 +480,39 @@ public final class Vault {
 
   private NewRecord record(RecordKey key, VaultEntry entry) {
     NewRecord record = new NewRecord(key).value(records.seal(key, entry.write(), opener));
-    return entry.roots().equals(Roots.NONE) ? record : record.roots(entry.roots()).lifetime(ROOTED);
+    return entry.roots().equals(Roots.NONE)
+        ? record
+        : record.roots(entry.roots()).lifetime(ROOTED_ENTRY_LIFETIME);
   }
 
   private RecordKey key(String name) {
-    return new RecordKey(KIND, names.digest(name));
+    return new RecordKey(KIND, namePepper.digest(name));
   }
 
   private String lock(RecordKey key) {
     return KIND + "/" + key.digest().hex();
   }
 
-  private Place place(RecordKey key) {
-    return new Place(scope.tenant(), key);
+  private EntryId entryId(RecordKey key) {
+    return new EntryId(scope.tenant(), key);
   }
 
-  /** Remembers an entry, unless it may end with something else: then it is read each time. */
-  private void remember(RecordKey key, VaultEntry entry, long at) {
-    if (known.size() >= KNOWN_MAX) {
-      known.clear();
+  /** Caches an entry, unless it has roots and could be revoked at any time. */
+  private void putInCache(RecordKey key, VaultEntry entry, long at) {
+    if (cache.size() >= CACHE_ENTRIES_MAX) {
+      cache.clear();
     }
-    Known news = new Known(entry.roots().equals(Roots.NONE) ? entry : VaultEntry.NONE, at);
+    CachedEntry candidate =
+        new CachedEntry(entry.roots().equals(Roots.NONE) ? entry : VaultEntry.NONE, at);
     // A slow read must not undo a put or a delete that came after it: in doubt, read again.
-    known.merge(key, news, (old, it) -> old.at() < at ? it : new Known(VaultEntry.NONE, old.at()));
+    cache.merge(
+        key,
+        candidate,
+        (old, incoming) -> old.at() < at ? incoming : new CachedEntry(VaultEntry.NONE, old.at()));
   }
 
   private JetonException withUnsaved(RecordKey key, JetonException error) {
-    Unsaved waiting = unsaved.get(place(key));
-    return waiting == null ? error : new UnsavedException(error, waiting.made().tokens());
+    UnsavedEntry pending = unsaved.get(entryId(key));
+    return pending == null ? error : new UnsavedException(error, pending.entry().tokens());
   }
 }

@@ -11,20 +11,20 @@ import java.util.Optional;
 /**
  * Tokens as a vault stores them, in the format that clients in all languages share.
  *
- * @param fence the grant of the lock under which they were made
- * @param roots those of the record: they are no part of the text
+ * @param fence the fencing token of the lease under which the tokens were stored
+ * @param roots the record's roots, which are not serialized
  */
 record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
-  /** Stands in for an entry that doesn't exist. */
+  /** A placeholder for an entry that doesn't exist. */
   static final VaultEntry NONE = new VaultEntry(UpstreamTokens.of("", null), 0, Roots.NONE);
 
-  /** A token is refreshed so long before it ends. */
-  private static final Duration MARGIN = Duration.ofSeconds(30);
+  /** How long before its expiry a token is refreshed. */
+  private static final Duration REFRESH_MARGIN = Duration.ofSeconds(30);
 
   byte[] write() {
     Map<String, Object> json = new LinkedHashMap<>();
     json.put("accessToken", tokens.accessToken());
-    // Release 0.2.0 reads 0 as a token without an end.
+    // Release 0.2.0 reads 0 as "never expires".
     json.put(
         "expiresAt", tokens.expiresAt().map(at -> Math.max(1, at.toEpochMilli())).orElse(null));
     json.put("refreshToken", tokens.refreshToken().orElse(null));
@@ -35,7 +35,9 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
     return Json.write(json);
   }
 
-  /** An odd member of a response must not cost its refresh token. */
+  /**
+   * Returns whether a field is serializable. Others are dropped, so that the tokens can be saved.
+   */
   private static boolean isJson(Map.Entry<String, Object> member) {
     try {
       return Json.read(Json.write(Map.of("rest", Map.ofEntries(member)))) != null;
@@ -44,9 +46,7 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
     }
   }
 
-  /**
-   * What other callers get if a refresh has failed. Its words may hold a token: they get its kind.
-   */
+  /** Encodes a failure for other callers. It omits the message, which may contain a token. */
   static byte[] failed(Throwable error) {
     return new JsonObject().put("failed", error.getClass().getSimpleName()).write();
   }
@@ -71,7 +71,7 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
     return new VaultEntry(tokens, json.number("fence"), roots);
   }
 
-  /** The entry after a refresh. What the response lacks stays as it was. */
+  /** Returns the entry after a refresh. A token that the response omits keeps its old value. */
   VaultEntry after(UpstreamTokens issued, long newFence) {
     Optional<String> refreshToken = issued.refreshToken().or(tokens::refreshToken);
     if (issued.accessToken().isEmpty()) {
@@ -81,14 +81,14 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
       var spent = new UpstreamTokens(tokens.accessToken(), expired, refreshToken, tokens.rest());
       return new VaultEntry(spent, fence, roots);
     }
-    var whole =
+    var merged =
         new UpstreamTokens(issued.accessToken(), issued.expiresAt(), refreshToken, issued.rest());
-    return new VaultEntry(whole, newFence, roots);
+    return new VaultEntry(merged, newFence, roots);
   }
 
-  /** Whether it may be used without a refresh. */
-  boolean isGood(String refusedAccessToken) {
-    return tokens.expiresAt().map(Instant.now().plus(MARGIN)::isBefore).orElse(true)
+  /** Returns whether the access token can be used without a refresh. */
+  boolean isUsable(String refusedAccessToken) {
+    return tokens.expiresAt().map(Instant.now().plus(REFRESH_MARGIN)::isBefore).orElse(true)
         && !tokens.accessToken().isEmpty()
         && !tokens.accessToken().equals(refusedAccessToken);
   }

@@ -2,7 +2,10 @@ package io.github.jetonstore;
 
 import io.github.jetonstore.json.JsonObject;
 
-/** A condition of a {@link Transaction}. Records of kinds that count misses can't have any. */
+/**
+ * A condition of a {@link Transaction}. Conditions can't refer to record kinds that limit failed
+ * lookups.
+ */
 public final class When {
   final JsonObject json;
 
@@ -11,29 +14,49 @@ public final class When {
   }
 
   /**
-   * A read returns the record, at this version. A record that was created again starts at version
-   * 1, and matches too. To exclude it, use {@link RecordChange#ifCreated} in a step.
+   * {@return the condition that a record exists with the given version} A recreated record restarts
+   * at version 1, and can also match. To exclude it, use {@link RecordChange#ifCreated} in a step.
+   *
+   * @param key the record's kind and key
+   * @param version the version as it was read, for conditional updates
    */
   public static When recordVersion(RecordKey key, long version) {
     return new When("recordVersion", key.json("key").put("version", version));
   }
 
-  /** A read returns the record, even if it was consumed. */
+  /**
+   * {@return the condition that a record exists, even if it was consumed}
+   *
+   * @param key the record's kind and key
+   */
   public static When recordExists(RecordKey key) {
     return new When("recordExists", key.json("key"));
   }
 
-  /** A read doesn't return the record. */
+  /**
+   * {@return the condition that a read doesn't find the record}
+   *
+   * @param key the record's kind and key
+   */
   public static When recordAbsent(RecordKey key) {
     return new When("recordAbsent", key.json("key"));
   }
 
-  /** The family is active. */
+  /**
+   * {@return the condition that a family is active}
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   * @throws IllegalArgumentException if the id is not hexadecimal
+   */
   public static When familyActive(String familyId) {
     return new When("familyAlive", JsonObject.bytesOfHex("familyId", familyId));
   }
 
-  /** The lease is still held: a holder that has lost it changes nothing. */
+  /**
+   * {@return the condition that a lease is still held}
+   *
+   * @param lease the lease that guards the transaction
+   */
   public static When held(Lease lease) {
     JsonObject grant = new JsonObject().put("lock", lease.lock()).put("fence", lease.fence());
     return new When("lockHeld", grant);

@@ -27,7 +27,7 @@ import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.api.io.TempDir;
 
-/** What is repeated, where, and what the caller learns. */
+/** Tests retries, failover and error reporting. */
 @Timeout(60)
 class CallerTest {
   private static final Reply DONE = new Reply(200, "{\"position\":\"8192\",\"version\":\"1\"}");
@@ -51,7 +51,7 @@ class CallerTest {
   }
 
   @Test
-  void aNodeThatCantServeIsLeftForTheLeaderThatItNames() throws Exception {
+  void followsLeaderHintOfUnavailableNode() throws Exception {
     try (FakeNode leader = new FakeNode(request -> DONE);
         FakeNode follower =
             new FakeNode(
@@ -63,7 +63,7 @@ class CallerTest {
                             .formatted(leader.address())));
         JetonClient client = client(follower, leader).build()) {
       for (int call = 0; call < 3; call++) {
-        // The pause is for callers who ask the same node again.
+        // retryAfterMs applies only to retries at the same node.
         assertEquals(1, put(client).orElseThrow());
       }
       assertEquals(3, leader.requests.size());
@@ -72,15 +72,15 @@ class CallerTest {
   }
 
   @Test
-  void refusalsAreAnswersAndNotRepeated() throws Exception {
+  void refusalIsReturnedWithoutRetry() throws Exception {
     String refusal =
         "{\"position\":\"9\",\"refusal\":{\"code\":\"CODE_VERSION_MISMATCH\",\"message\":\"words\","
             + "\"currentVersion\":\"7\"}}";
     try (FakeNode node = new FakeNode(request -> new Reply(200, refusal));
         JetonClient client = client(node).build()) {
       Answer<Long> answer = put(client);
-      Refusal no = assertInstanceOf(Answer.Refused.class, answer).refusal();
-      assertEquals(7, assertInstanceOf(Refusal.VersionMismatch.class, no).currentVersion());
+      Refusal decoded = assertInstanceOf(Answer.Refused.class, answer).refusal();
+      assertEquals(7, assertInstanceOf(Refusal.VersionMismatch.class, decoded).currentVersion());
       assertEquals(9, answer.position());
       assertThrows(RefusedException.class, answer::orElseThrow);
       assertEquals(1, node.requests.size());
@@ -117,9 +117,9 @@ class CallerTest {
     Transaction both = new Transaction().then(refresh, Step.issue(new NewFamily("alice", "web")));
     try (FakeNode node = new FakeNode(request -> problem(500, "INTERNAL", ""));
         JetonClient client = client(node).build()) {
-      for (byte[] id : List.of(new byte[16], new byte[16], RandomBytes.draw(16))) {
-        Tenant named = client.tenant("acme").withRequestId(id);
-        assertThrows(JetonException.class, () -> named.transact(both));
+      for (byte[] id : List.of(new byte[16], new byte[16], RandomBytes.generate(16))) {
+        Tenant idempotent = client.tenant("acme").withRequestId(id);
+        assertThrows(JetonException.class, () -> idempotent.transact(both));
       }
       assertEquals(node.requests.get(0).list("then"), node.requests.get(1).list("then"));
       assertNotEquals(node.requests.get(0).list("then"), node.requests.get(2).list("then"));
@@ -139,7 +139,7 @@ class CallerTest {
   }
 
   @Test
-  void wrongRequestsNameTheirFields() throws Exception {
+  void invalidRequestReportsFieldViolations() throws Exception {
     String violations = ",\"violations\":[{\"field\":\"key\",\"description\":\"is too short\"}]";
     try (FakeNode node = new FakeNode(request -> problem(400, "INVALID_REQUEST", violations));
         JetonClient client = client(node).build()) {
@@ -152,12 +152,12 @@ class CallerTest {
   }
 
   @Test
-  void silenceLeavesTheOutcomeOfAChangeUnknownAndOfAReadKnown() throws Exception {
-    CountDownLatch over = new CountDownLatch(1);
+  void timeoutLeavesOutcomeUnknownOnlyForWrites() throws Exception {
+    CountDownLatch testFinished = new CountDownLatch(1);
     try (FakeNode node =
             new FakeNode(
                 request -> {
-                  over.await();
+                  testFinished.await();
                   return null;
                 });
         JetonClient client = client(node).timeout(Duration.ofMillis(200)).build()) {
@@ -167,12 +167,12 @@ class CallerTest {
       assertFalse(error.outcomeKnown());
       Records records = client.tenant("acme").records();
       assertTrue(assertThrows(JetonException.class, () -> records.get(KEY)).outcomeKnown());
-      over.countDown();
+      testFinished.countDown();
     }
   }
 
   @Test
-  void aClientWithoutNodesSaysSo() throws Exception {
+  void reportsUnreachableWhenAllNodesAreDown() throws Exception {
     String address;
     try (FakeNode node = new FakeNode(request -> DONE)) {
       address = node.address();
@@ -226,7 +226,7 @@ class CallerTest {
   }
 
   @Test
-  void aWatchContinuesAfterAFullNode() throws Exception {
+  void watchReconnectsAfterOverload() throws Exception {
     Reply event =
         new Reply(200, "event: revocation\nid: 1\ndata: {\"at\":{\"position\":\"9\"}}\n\n");
     AtomicBoolean isFree = new AtomicBoolean();
@@ -241,7 +241,7 @@ class CallerTest {
 
   @Test
   @SuppressWarnings("try")
-  void callsBelongToTheirCallersSpan() throws Exception {
+  void requestsPropagateTheCurrentSpan() throws Exception {
     String trace = "0123456789abcdef0123456789abcdef";
     String parent = "0123456789abcdef";
     Span span =
@@ -277,17 +277,17 @@ class CallerTest {
 
   @Test
   void closingTheClientEndsItsCalls() throws Exception {
-    CountDownLatch asked = new CountDownLatch(1);
+    CountDownLatch requestReceived = new CountDownLatch(1);
     try (FakeNode node =
         new FakeNode(
             request -> {
-              asked.countDown();
+              requestReceived.countDown();
               Thread.sleep(60_000);
               return null;
             })) {
       JetonClient client = client(node).timeout(Duration.ofMinutes(1)).build();
       CompletableFuture<Answer<Long>> call = CompletableFuture.supplyAsync(() -> put(client));
-      asked.await();
+      requestReceived.await();
       client.close();
       CompletionException error = assertThrows(CompletionException.class, call::join);
       assertEquals("CLOSED", ((JetonException) error.getCause()).reason());
@@ -295,21 +295,21 @@ class CallerTest {
   }
 
   @Test
-  void aLostLeaseStopsItsHolder() throws Exception {
+  void lostLeaseNotifiesItsHolder() throws Exception {
     Reply granted =
         new Reply(
             200,
             "{\"position\":\"1\",\"granted\":{\"fence\":\"3\",\"ttlMs\":\"300\",\"waited\":true}}");
     AtomicBoolean renewed = new AtomicBoolean();
-    Reply kept = new Reply(200, "{\"position\":\"1\",\"lost\":[]}");
+    Reply renewal = new Reply(200, "{\"position\":\"1\",\"lost\":[]}");
     Reply lost = new Reply(200, "{\"position\":\"1\",\"lost\":[0]}");
     try (FakeNode node =
             new FakeNode(
                 request ->
-                    !request.has("leases") ? granted : renewed.getAndSet(true) ? lost : kept);
+                    !request.has("leases") ? granted : renewed.getAndSet(true) ? lost : renewal);
         JetonClient client = client(node).build()) {
-      NewLease wanted = new NewLease("nightly");
-      Lease lease = client.tenant("acme").locks().acquire(wanted).orElseThrow();
+      NewLease options = new NewLease("nightly");
+      Lease lease = client.tenant("acme").locks().acquire(options).orElseThrow();
       CountDownLatch stopped = new CountDownLatch(1);
       lease.onLost(stopped::countDown);
       stopped.await();
@@ -318,16 +318,16 @@ class CallerTest {
     }
   }
 
-  /** Grants each lock for 2 s, and has no result of a flight. */
-  private static FakeNode granting() throws Exception {
+  /** Returns a stub node that grants every lock for 2 s, and has no published result. */
+  private static FakeNode lockGrantingNode() throws Exception {
     String body = "{'position':'1','granted':{'fence':'3','ttlMs':'2000'},'grounded':true}";
     return new FakeNode(request -> new Reply(200, body.replace('\'', '"')));
   }
 
   @Test
-  void aHolderLearnsOfItsLossAfterTheClientIsClosed() throws Exception {
+  void leaseLossIsReportedAfterClientCloses() throws Exception {
     CountDownLatch stopped = new CountDownLatch(1);
-    try (FakeNode node = granting();
+    try (FakeNode node = lockGrantingNode();
         JetonClient client = client(node).build()) {
       client.tenant("acme").locks().acquire("l").orElseThrow().onLost(stopped::countDown);
     }
@@ -335,14 +335,14 @@ class CallerTest {
   }
 
   @Test
-  void finishedWorkIsPublishedAfterALossAndAnInterrupt() throws Exception {
+  void resultIsPublishedDespiteLeaseLossAndInterrupt() throws Exception {
     Flight.Work<RuntimeException> work =
         lease -> {
           lease.end();
           Thread.currentThread().interrupt();
           return new byte[1];
         };
-    try (FakeNode node = granting();
+    try (FakeNode node = lockGrantingNode();
         JetonClient client = client(node).build()) {
       client.tenant("acme").locks().singleFlight(new Flight("l", new byte[16]), work);
       assertTrue(Thread.interrupted());
@@ -351,20 +351,20 @@ class CallerTest {
   }
 
   @Test
-  void aHostWithAnUnderscoreIsNotTrustedByItsIpAddress() {
+  void tlsRejectsHostNameWithUnderscore() {
     URI node = Endpoint.of("auth_jeton_1:7401", true);
     assertThrows(UnknownHostException.class, () -> Endpoint.resolved(node));
   }
 
   @Test
-  void aKeyIsSentToNoDistantMemberUnencrypted() {
+  void apiKeyIsNotSentToRemoteNodeWithoutTls() {
     Credentials key = new Credentials(null, null, "key", null);
     assertFalse(key.maySendTo(Endpoint.of("auth_jeton_1:7401", false)));
     assertTrue(key.maySendTo(Endpoint.of("auth_jeton_1:7401", true)));
   }
 
   @Test
-  void wrongSettingsAreNamed() {
+  void invalidSettingsAreRejected() {
     for (String address : List.of("", "localhost", "::1:7401", "http://host:7401/path")) {
       assertThrows(IllegalArgumentException.class, () -> JetonClient.connect(address), address);
     }

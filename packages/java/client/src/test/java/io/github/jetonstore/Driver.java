@@ -25,34 +25,35 @@ import java.util.function.Function;
 import java.util.stream.Stream;
 
 /**
- * Lets {@code conformance/run} perform its stories with this client. An instance responds to one
- * question.
+ * Lets {@code conformance/run} run its stories with this client. Each instance handles one request.
  */
 final class Driver {
-  private static final Duration PATIENCE = Duration.ofSeconds(30);
+  private static final Duration WAIT_TIMEOUT = Duration.ofSeconds(30);
   private static final Map<String, Object> HANDLES = new ConcurrentHashMap<>();
   private static final Map<Long, Thread> RUNNING = new ConcurrentHashMap<>();
   private static final Map<List<String>, String> LAST_TOKENS = new ConcurrentHashMap<>();
 
-  private final Question asked;
+  private final Question question;
   private final Map<String, Object> response = new HashMap<>();
   private Tenant tenant;
 
-  /** A vault has the timeout of its tenant, so a call with a timeout of its own opens another. */
-  private record OpenVault(Vault usual, Function<Duration, Vault> withTimeout) {}
+  /**
+   * The arguments of a vault, kept so that a call with its own timeout can open another instance.
+   */
+  private record OpenVault(Vault defaultVault, Function<Duration, Vault> withTimeout) {}
 
-  private Driver(Question asked) {
-    this.asked = asked;
+  private Driver(Question question) {
+    this.question = question;
   }
 
   public static void main(String[] arguments) throws IOException {
     JetonClient.Builder first = JetonClient.builder(System.getenv("JETON_ENDPOINTS"));
-    HANDLES.put("default", first.timeout(PATIENCE).onlyEndpoints(true).build());
+    HANDLES.put("default", first.timeout(WAIT_TIMEOUT).onlyEndpoints(true).build());
     BufferedReader questions = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     for (String line = questions.readLine(); line != null; line = questions.readLine()) {
-      Question asked = new Question(JsonObject.read(Hashes.utf8(line)));
-      Thread thread = new Thread(new Driver(asked)::respond);
-      RUNNING.put(asked.number("id"), thread);
+      Question question = new Question(JsonObject.read(Hashes.utf8(line)));
+      Thread thread = new Thread(new Driver(question)::respond);
+      RUNNING.put(question.number("id"), thread);
       thread.start();
     }
     System.exit(0);
@@ -60,21 +61,21 @@ final class Driver {
 
   private void respond() {
     response.put("outcome", outcome());
-    response.put("id", asked.number("id"));
-    RUNNING.remove(asked.number("id"));
+    response.put("id", question.number("id"));
+    RUNNING.remove(question.number("id"));
     System.out.println(new String(Json.write(response), UTF_8));
   }
 
   private String outcome() {
     try {
-      String via = asked.names("via") ? asked.text("via") : "default";
-      tenant = ((JetonClient) HANDLES.get(via)).tenant(asked.text("tenant"));
-      tenant = asked.json().flag("strict") ? tenant.strict() : tenant;
-      if (asked.names("request_id")) {
-        tenant = tenant.withRequestId(asked.text("request_id").getBytes(UTF_8));
+      String via = question.has("via") ? question.text("via") : "default";
+      tenant = ((JetonClient) HANDLES.get(via)).tenant(question.text("tenant"));
+      tenant = question.json().flag("strict") ? tenant.strict() : tenant;
+      if (question.has("request_id")) {
+        tenant = tenant.withRequestId(question.text("request_id").getBytes(UTF_8));
       }
-      asked.withDuration("timeout_ms", timeout -> tenant = tenant.withTimeout(timeout));
-      return asked.names("misspelt") ? "untypable" : ofTokens(asked.text("do"));
+      question.withDuration("timeout_ms", timeout -> tenant = tenant.withTimeout(timeout));
+      return question.has("misspelt") ? "untypable" : runTokenOperation(question.text("do"));
     } catch (Question.Untypable e) {
       return "untypable";
     } catch (RefusedException e) {
@@ -91,78 +92,83 @@ final class Driver {
     }
   }
 
-  private String ofTokens(String verb) throws Exception {
+  private String runTokenOperation(String verb) throws Exception {
     Tokens tokens = tenant.tokens();
     Families families = tenant.families();
     return switch (verb) {
       case "issue" -> {
-        NewFamily family = new NewFamily(asked.text("subject"), asked.text("client"));
-        asked.withText("device", family::device);
-        asked.withText("session", family::session);
-        asked.withDuration("grace_ms", family::grace);
-        asked.withDuration("lifetime_ms", family::lifetime);
-        asked.withNumber("authenticated_at", family::authenticatedAt);
+        NewFamily family = new NewFamily(question.text("subject"), question.text("client"));
+        question.withText("device", family::device);
+        question.withText("session", family::session);
+        question.withDuration("grace_ms", family::grace);
+        question.withDuration("lifetime_ms", family::lifetime);
+        question.withNumber("authenticated_at", family::authenticatedAt);
         yield issued("issued", tokens.issue(family).orElseThrow());
       }
       case "refresh" -> {
-        var rotation = tokens.refresh(asked.text("token"), asked.text("client")).orElseThrow();
+        var rotation =
+            tokens.refresh(question.text("token"), question.text("client")).orElseThrow();
         yield rotation instanceof Rotation.Next<RefreshToken> next
             ? issued(next.how().name().toLowerCase(Locale.ROOT), next.issued())
             : "superseded";
       }
-      case "validate" -> done("active", tokens.validate(asked.text("token")));
-      case "touch" -> done("touched", tokens.touch(Token.parse(asked.text("token")).orElseThrow()));
+      case "validate" -> done("active", tokens.validate(question.text("token")));
+      case "touch" ->
+          done("touched", tokens.touch(Token.parse(question.text("token")).orElseThrow()));
       case "family" -> {
-        Family family = families.get(asked.text("family")).orElseThrow();
+        Family family = families.get(question.text("family")).orElseThrow();
         response.putAll(Map.of("generation", family.generation(), "version", family.version()));
         yield with("found", "subject", family.subject());
       }
       case "update_family" -> {
-        FamilyChange change = new FamilyChange(asked.text("family"), asked.number("version"));
-        yield done("updated", families.update(change.attributes(asked.json().map("attributes"))));
+        FamilyChange change = new FamilyChange(question.text("family"), question.number("version"));
+        yield done(
+            "updated", families.update(change.attributes(question.json().map("attributes"))));
       }
-      case "list_families" -> found("subjects", families.list(asked.filter()).map(Family::subject));
-      case "count_families" -> with("found", "count", families.count(asked.filter()).orElseThrow());
-      default -> ofSessions(verb);
+      case "list_families" ->
+          found("subjects", families.list(question.filter()).map(Family::subject));
+      case "count_families" ->
+          with("found", "count", families.count(question.filter()).orElseThrow());
+      default -> runSessionOperation(verb);
     };
   }
 
-  private String ofSessions(String verb) throws Exception {
+  private String runSessionOperation(String verb) throws Exception {
     Sessions sessions = tenant.sessions();
-    String id = asked.text("session");
+    String id = question.text("session");
     return switch (verb) {
       case "create_session" -> {
-        NewSession session = new NewSession(id, asked.text("subject"));
-        asked.withText("device", session::device);
+        NewSession session = new NewSession(id, question.text("subject"));
+        question.withText("device", session::device);
         yield done("created", sessions.create(session));
       }
       case "touch_session" -> done("touched", sessions.touch(id));
       case "get_session" -> with("found", "subject", sessions.get(id).orElseThrow().subject());
       case "list_sessions" ->
-          found("sessions", sessions.list(asked.text("subject")).map(Session::id));
+          found("sessions", sessions.list(question.text("subject")).map(Session::id));
       case "list_session_clients" -> found("clients", sessions.clients(id));
       case "end_session" -> with("ended", "clients", sessions.end(id).orElseThrow().clients());
-      default -> ofRecords(verb);
+      default -> runRecordOperation(verb);
     };
   }
 
-  private String ofRecords(String verb) throws Exception {
-    JsonObject json = asked.json();
+  private String runRecordOperation(String verb) throws Exception {
+    JsonObject json = question.json();
     Records records =
         json.flag("include_suspended") ? tenant.records().includingSuspended() : tenant.records();
     return switch (verb) {
-      case "put" -> done("put", records.put(record(asked)));
+      case "put" -> done("put", records.put(record(question)));
       case "update" -> {
-        RecordChange change = new RecordChange(asked.key("key")).value(asked.text("value"));
+        RecordChange change = new RecordChange(question.key("key")).value(question.text("value"));
         yield done("updated", records.update(change));
       }
-      case "get" -> with("found", "value", value(records.get(asked.key("key")).orElseThrow()));
+      case "get" -> with("found", "value", value(records.get(question.key("key")).orElseThrow()));
       case "look_up" -> {
-        var found = records.lookUp(asked.key("key"), Digest.of(asked.text("guesser")));
+        var found = records.lookUp(question.key("key"), Digest.of(question.text("guesser")));
         yield with("found", "value", value(found.orElseThrow()));
       }
       case "consume" -> {
-        Consumption consumption = new Consumption(asked.key("key"));
+        Consumption consumption = new Consumption(question.key("key"));
         json.map("preconditions").forEach(consumption::precondition);
         byte[] value = records.consume(consumption).orElseThrow().value();
         yield with("first", "value", new String(value, UTF_8));
@@ -172,109 +178,119 @@ final class Driver {
         if (json.has("issued_at_ms")) {
           Instant issued = json.instant("issued_at_ms");
           yield done(
-              "first", records.seenOnce(asked.key("key"), asked.text("issuer"), end, issued));
+              "first", records.seenOnce(question.key("key"), question.text("issuer"), end, issued));
         }
-        yield done("first", records.seenOnce(asked.key("key"), asked.text("issuer"), end));
+        yield done("first", records.seenOnce(question.key("key"), question.text("issuer"), end));
       }
-      case "find" -> found("values", records.find(asked.key("index_key")).map(Driver::value));
-      case "delete" -> done("deleted", records.delete(asked.key("key")));
-      case "delete_all" -> done("deleted", records.deleteAll(asked.key("index_key")));
+      case "find" -> found("values", records.find(question.key("index_key")).map(Driver::value));
+      case "delete" -> done("deleted", records.delete(question.key("key")));
+      case "delete_all" -> done("deleted", records.deleteAll(question.key("index_key")));
       case "collect_expired" ->
-          done("collected", records.collectExpired(asked.text("kind"), json.instant("before_ms")));
+          done(
+              "collected",
+              records.collectExpired(question.text("kind"), json.instant("before_ms")));
       case "transact" -> {
         Transaction all = new Transaction();
         json.objects("puts").forEach(put -> all.then(Step.putRecord(record(new Question(put)))));
-        if (asked.names("absent")) {
+        if (question.has("absent")) {
           all.when(When.recordAbsent(new Question(json.object("absent")).key("key")));
         }
         yield tenant.transact(all).orElseThrow().unmet().isEmpty() ? "done" : "unmet";
       }
-      default -> ofRevocations(verb);
+      default -> runRevocationOperation(verb);
     };
   }
 
-  private String ofRevocations(String verb) throws Exception {
+  private String runRevocationOperation(String verb) throws Exception {
     Revocations revocations = tenant.revocations();
     AccessTokens access = tenant.access();
-    String subject = asked.text("subject");
-    String client = asked.text("client");
+    String subject = question.text("subject");
+    String client = question.text("client");
     Instant soon = Instant.now().plusSeconds(300);
     return switch (verb) {
       case "log_out" -> with("revoked", "position", tenant.logOut(subject));
       case "log_out_all_users" -> with("revoked", "position", tenant.logOutAllUsers(""));
-      case "revoke" -> done("revoked", tenant.families().revoke(asked.text("family")));
-      case "revoke_token" -> done("revoked", tenant.tokens().revoke(asked.text("token"), client));
+      case "revoke" -> done("revoked", tenant.families().revoke(question.text("family")));
+      case "revoke_token" ->
+          done("revoked", tenant.tokens().revoke(question.text("token"), client));
       case "revoke_access" -> {
-        Instant end = asked.names("expires_at_ms") ? asked.json().instant("expires_at_ms") : soon;
-        yield done("revoked", access.revoke(asked.text("jti"), client, end));
+        Instant end =
+            question.has("expires_at_ms") ? question.json().instant("expires_at_ms") : soon;
+        yield done("revoked", access.revoke(question.text("jti"), client, end));
       }
       case "revoke_where" -> {
         RevokeWhere where = new RevokeWhere();
-        asked.withText("subject", where::subject);
-        asked.withText("client", where::client);
-        asked.withText("device", where::device);
-        asked.withNumber("created_before_ms", ms -> where.createdBefore(Instant.ofEpochMilli(ms)));
+        question.withText("subject", where::subject);
+        question.withText("client", where::client);
+        question.withText("device", where::device);
+        question.withNumber(
+            "created_before_ms", ms -> where.createdBefore(Instant.ofEpochMilli(ms)));
         yield done("revoked", revocations.revoke(where));
       }
       case "reauthenticate" -> done("revoked", revocations.requireReauthentication(subject, ""));
       case "suspend" ->
           done("suspended", revocations.suspend(new Suspendable.Subject(subject), ""));
       case "resume" -> done("resumed", revocations.resume(new Suspendable.Subject(subject)));
-      case "get_revocation" -> done("found", revocations.get(asked.number("position")));
+      case "get_revocation" -> done("found", revocations.get(question.number("position")));
       case "wait_for_all" ->
-          revocations.waitForAll(asked.number("position"), PATIENCE).isEmpty() ? "applied" : "lags";
+          revocations.waitForAll(question.number("position"), WAIT_TIMEOUT).isEmpty()
+              ? "applied"
+              : "lags";
       case "position" -> with("found", "position", tenant.position());
-      case "check" -> verdict(access.check(asked.claims()).orElseThrow());
+      case "check" -> verdict(access.check(question.claims()).orElseThrow());
       case "track_access" ->
-          with("tracked", "uri", access.track(asked.claims(), soon).orElseThrow().uri());
+          with("tracked", "uri", access.track(question.claims(), soon).orElseThrow().uri());
       case "send_signal" ->
-          done("sent", revocations.sendSignal(subject, asked.text("event"), asked.text("details")));
-      default -> ofLocks(verb);
+          done(
+              "sent",
+              revocations.sendSignal(subject, question.text("event"), question.text("details")));
+      default -> runLockOperation(verb);
     };
   }
 
-  private String ofLocks(String verb) throws Exception {
+  private String runLockOperation(String verb) throws Exception {
     Locks locks = tenant.locks();
-    String lock = asked.text("lock");
+    String lock = question.text("lock");
     return switch (verb) {
       case "lock" -> {
-        NewLease wanted = new NewLease(lock);
-        asked.withDuration("ttl_ms", wanted::ttl);
-        asked.withDuration("wait_ms", wanted::waiting);
-        yield with("granted", "fence", keep(locks.acquire(wanted).orElseThrow()).fence());
+        NewLease options = new NewLease(lock);
+        question.withDuration("ttl_ms", options::ttl);
+        question.withDuration("wait_ms", options::waiting);
+        yield with("granted", "fence", register(locks.acquire(options).orElseThrow()).fence());
       }
       case "get_lock" -> with("found", "held", !locks.get(lock).orElseThrow().holder().isEmpty());
       case "is_held" -> with("found", "held", handle(Lease.class).isHeld());
       case "release" -> with("released", "held", handle(Lease.class).release());
       case "single_flight" -> {
-        var result = locks.singleFlight(new Flight(lock, asked.bytes("secret")), lease -> work());
+        var result =
+            locks.singleFlight(new Flight(lock, question.bytes("secret")), lease -> work());
         response.put("shared", result.shared());
         yield with("landed", "result", new String(result.content(), UTF_8));
       }
-      default -> ofVaults(verb);
+      default -> runVaultOperation(verb);
     };
   }
 
-  private String ofVaults(String verb) throws Exception {
-    String name = asked.text("name");
+  private String runVaultOperation(String verb) throws Exception {
+    String name = question.text("name");
     return switch (verb) {
       case "vault" -> {
         byte[][] all =
-            asked.json().texts("secrets").stream().map(Hashes::utf8).toArray(byte[][]::new);
+            question.json().texts("secrets").stream().map(Hashes::utf8).toArray(byte[][]::new);
         byte[][] others = Arrays.copyOfRange(all, 1, all.length);
-        keep(
+        register(
             new OpenVault(
                 tenant.vault(all[0], others),
                 timeout -> tenant.withTimeout(timeout).vault(all[0], others)));
         yield "opened";
       }
       case "vault_put" -> {
-        vault().put(name, asked.tokens(), asked.roots());
+        vault().put(name, question.tokens(), question.roots());
         yield "put";
       }
       case "vault_get" -> {
-        List<String> entry = List.of(asked.text("handle"), name);
-        String refused = asked.json().flag("refused") ? LAST_TOKENS.get(entry) : "";
+        List<String> entry = List.of(question.text("handle"), name);
+        String refused = question.json().flag("refused") ? LAST_TOKENS.get(entry) : "";
         String token = vault().get(name, this::refresh, refused).accessToken();
         LAST_TOKENS.put(entry, token);
         yield with("token", "access_token", token);
@@ -283,16 +299,16 @@ final class Driver {
         vault().delete(name);
         yield "deleted";
       }
-      default -> ofHandles(verb);
+      default -> runHandleOperation(verb);
     };
   }
 
-  private String ofHandles(String verb) throws Exception {
+  private String runHandleOperation(String verb) throws Exception {
     return switch (verb) {
       case "connect" -> {
-        JetonClient.Builder client = JetonClient.builder(asked.text("endpoints"));
-        asked.withDuration("timeout_ms", client::timeout);
-        keep(client.onlyEndpoints("configured".equals(asked.text("reach"))).build());
+        JetonClient.Builder client = JetonClient.builder(question.text("endpoints"));
+        question.withDuration("timeout_ms", client::timeout);
+        register(client.onlyEndpoints("configured".equals(question.text("reach"))).build());
         yield "connected";
       }
       case "close" -> {
@@ -302,22 +318,23 @@ final class Driver {
         yield "closed";
       }
       case "cancel" -> {
-        RUNNING.get(asked.number("of")).interrupt();
+        RUNNING.get(question.number("of")).interrupt();
         yield "cancelled";
       }
       case "view" -> {
-        boolean allowsStale = asked.json().flag("allow_stale");
-        RevocationView view = keep(allowsStale ? tenant.view(Duration.ofDays(365)) : tenant.view());
-        if (asked.json().flag("unloaded")) {
+        boolean allowsStale = question.json().flag("allow_stale");
+        RevocationView view =
+            register(allowsStale ? tenant.view(Duration.ofDays(365)) : tenant.view());
+        if (question.json().flag("unloaded")) {
           yield "opened";
         }
-        view.awaitFresh(PATIENCE);
+        view.awaitFresh(WAIT_TIMEOUT);
         yield "fresh";
       }
-      case "view_check" -> verdict(handle(RevocationView.class).check(asked.claims()));
-      case "view_ask" -> verdict(handle(RevocationView.class).checkOrAsk(asked.claims()));
+      case "view_check" -> verdict(handle(RevocationView.class).check(question.claims()));
+      case "view_ask" -> verdict(handle(RevocationView.class).checkOrAsk(question.claims()));
       case "watch" -> {
-        keep(tenant.watch("snapshot"));
+        register(tenant.watch("snapshot"));
         yield "watching";
       }
       case "next" -> {
@@ -334,11 +351,11 @@ final class Driver {
   }
 
   private byte[] work() throws InterruptedException, IOException {
-    Thread.sleep(asked.json().number("work_ms"));
-    return switch (asked.json().text("work")) {
+    Thread.sleep(question.json().number("work_ms"));
+    return switch (question.json().text("work")) {
       case "fails" -> throw new IOException("the work fails");
       case "crashes" -> throw new AssertionError("the work crashes");
-      default -> asked.bytes("result");
+      default -> question.bytes("result");
     };
   }
 
@@ -346,7 +363,7 @@ final class Driver {
     JsonObject body = new JsonObject();
     old.flatMap(UpstreamTokens::refreshToken).ifPresent(token -> body.put("refresh_token", token));
     HttpRequest request =
-        HttpRequest.newBuilder(URI.create(asked.text("upstream")))
+        HttpRequest.newBuilder(URI.create(question.text("upstream")))
             .version(HttpClient.Version.HTTP_1_1)
             .POST(HttpRequest.BodyPublishers.ofByteArray(body.write()))
             .build();
@@ -360,18 +377,18 @@ final class Driver {
 
   private Vault vault() {
     OpenVault open = handle(OpenVault.class);
-    return asked.names("timeout_ms")
-        ? open.withTimeout().apply(asked.json().duration("timeout_ms"))
-        : open.usual();
+    return question.has("timeout_ms")
+        ? open.withTimeout().apply(question.json().duration("timeout_ms"))
+        : open.defaultVault();
   }
 
-  private <T> T keep(T handle) {
-    HANDLES.put(asked.json().text("as"), handle);
+  private <T> T register(T handle) {
+    HANDLES.put(question.json().text("as"), handle);
     return handle;
   }
 
   private <T> T handle(Class<T> type) {
-    return type.cast(HANDLES.get(asked.text("handle")));
+    return type.cast(HANDLES.get(question.text("handle")));
   }
 
   private String with(String outcome, String field, Object value) {
@@ -399,7 +416,7 @@ final class Driver {
     put.withDuration("lifetime_ms", record::lifetime);
     put.json().map("preconditions").forEach(record::precondition);
     put.json().texts("index_keys").forEach(record::indexKey);
-    return put.names("roots") ? record.roots(put.roots()) : record;
+    return put.has("roots") ? record.roots(put.roots()) : record;
   }
 
   private static String value(StoredRecord record) {

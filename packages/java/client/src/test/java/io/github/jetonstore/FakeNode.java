@@ -12,11 +12,11 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 
-/** A node that says what a test wants, and remembers what it was asked. */
+/** A stub node that returns scripted responses, and records its requests. */
 final class FakeNode implements AutoCloseable {
-  /** What it answers to each request. */
+  /** Computes the response to each request. */
   interface Behaviour {
-    /** Returns a status and a body; null: it breaks the connection. */
+    /** Returns a status and a body, or null to drop the connection. */
     Reply answer(JsonObject request) throws Exception;
   }
 
@@ -55,7 +55,7 @@ final class FakeNode implements AutoCloseable {
     }
   }
 
-  /** Also answers at this path, without remembering the requests. */
+  /** Adds a handler for another path, whose requests are not recorded. */
   FakeNode at(String path, HttpHandler handler) {
     server.createContext(path, handler);
     return this;

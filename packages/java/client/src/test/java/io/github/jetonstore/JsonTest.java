@@ -38,7 +38,7 @@ class JsonTest {
         "{} x",
         "<p>"
       })
-  void whatIsNoJsonIsRejected(String text) {
+  void invalidJsonIsRejected(String text) {
     assertThrows(IllegalArgumentException.class, () -> Json.read(text.getBytes()));
   }
 }

@@ -14,7 +14,7 @@ import org.junit.jupiter.api.Timeout;
 
 @Timeout(60)
 class LeaseTest {
-  /** A renewal gets the time that the lease has left, which is more than any call may take. */
+  /** A renewal's timeout is the remaining lease time, which here exceeds the maximum timeout. */
   @Test
   void aLeaseOfAnHourIsRenewed() throws Exception {
     CompletableFuture<JsonObject> renewal = new CompletableFuture<>();
@@ -35,7 +35,7 @@ class LeaseTest {
         Scope scope = new Scope(caller, "acme", true, Duration.ofSeconds(30), null, null);
         long grantedAt = MonotonicClock.now() - Duration.ofMinutes(21).toMillis();
         Lease lease = new Lease(scope, new NewLease("nightly"), 7, 3_600_000, grantedAt);
-        lease.keep();
+        lease.keepAlive();
         assertEquals(7, renewal.join().objects("leases").get(0).number("fence"));
         assertTrue(renewal.join().number("ms") <= Caller.TIMEOUT_MAX.toMillis());
         assertTrue(lease.remaining().toMinutes() > 50, "it has " + lease.remaining());

@@ -23,7 +23,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 
-/** Every operation, with a real node. */
+/** Tests every operation against a real node. */
 @Timeout(120)
 @EnabledIfEnvironmentVariable(named = "JETON", matches = ".+")
 class OperationsTest {
@@ -44,7 +44,7 @@ class OperationsTest {
     node.close();
   }
 
-  private static Refusal.Code refused(Answer<?> answer) {
+  private static Refusal.Code refusalCode(Answer<?> answer) {
     return assertInstanceOf(Answer.Refused.class, answer).refusal().code();
   }
 
@@ -60,7 +60,7 @@ class OperationsTest {
     RecordKey used = RecordKey.of("kept", "used");
     records.put(new NewRecord(used).value("v")).orElseThrow();
     records.consume(new Consumption(used).keepValue()).orElseThrow();
-    assertEquals(Refusal.Code.ALREADY, refused(records.take(used)));
+    assertEquals(Refusal.Code.ALREADY, refusalCode(records.take(used)));
 
     var keep =
         new ProcessBuilder(
@@ -72,7 +72,7 @@ class OperationsTest {
     while (!records.get(old).orElseThrow().expired()) {
       Thread.sleep(100);
     }
-    assertEquals(Refusal.Code.EXPIRED, refused(records.take(old)));
+    assertEquals(Refusal.Code.EXPIRED, refusalCode(records.take(old)));
   }
 
   @Test
@@ -121,14 +121,14 @@ class OperationsTest {
     assertEquals(1, family.generation());
     assertEquals(Duration.ofSeconds(20), family.grace());
     assertTrue(family.ended().isEmpty());
-    assertEquals(Refusal.Code.SPENT, refused(tenant.tokens().validate(login.token())));
+    assertEquals(Refusal.Code.SPENT, refusalCode(tenant.tokens().validate(login.token())));
     assertEquals(
-        Refusal.Code.CLIENT_MISMATCH, refused(tenant.tokens().refresh(second.expose(), "app")));
-    assertEquals(Refusal.Code.NOT_FOUND, refused(tenant.tokens().refresh("no token", "web")));
+        Refusal.Code.CLIENT_MISMATCH, refusalCode(tenant.tokens().refresh(second.expose(), "app")));
+    assertEquals(Refusal.Code.NOT_FOUND, refusalCode(tenant.tokens().refresh("no token", "web")));
 
     FamilyChange change = new FamilyChange(family.id(), family.version()).grace(Duration.ZERO);
     assertEquals(family.version() + 1, tenant.families().update(change).orElseThrow());
-    assertEquals(Refusal.Code.VERSION_MISMATCH, refused(tenant.families().update(change)));
+    assertEquals(Refusal.Code.VERSION_MISMATCH, refusalCode(tenant.families().update(change)));
     FamilyFilter ofAlice = new FamilyFilter().subject("alice");
     assertEquals(1, tenant.families().count(ofAlice).orElseThrow());
     assertEquals(List.of(family.id()), tenant.families().list(ofAlice).map(Family::id).toList());
@@ -137,9 +137,9 @@ class OperationsTest {
     assertEquals(
         RevocationResult.REVOKED, tenant.tokens().revoke(login.token(), "web").orElseThrow());
     Answer<Rotation<RefreshToken>> late = tenant.tokens().refresh(second.expose(), "web");
-    Refusal.Revoked why =
+    Refusal.Revoked revocation =
         assertInstanceOf(Refusal.Revoked.class, ((Answer.Refused<?>) late).refusal());
-    assertEquals(RevocationCause.TOKEN, why.cause());
+    assertEquals(RevocationCause.TOKEN, revocation.cause());
     assertTrue(tenant.families().get(family.id()).orElseThrow().ended().isPresent());
   }
 
@@ -154,7 +154,8 @@ class OperationsTest {
     Refusal.Reused reused =
         assertInstanceOf(Refusal.Reused.class, ((Answer.Refused<?>) reuse).refusal());
     assertTrue(reused.revoked());
-    assertEquals(Refusal.Code.REVOKED, refused(tenant.tokens().refresh(second.expose(), "web")));
+    assertEquals(
+        Refusal.Code.REVOKED, refusalCode(tenant.tokens().refresh(second.expose(), "web")));
   }
 
   @Test
@@ -174,7 +175,7 @@ class OperationsTest {
   }
 
   @Test
-  void aCodeMakesOneFamilyAndEndsItIfItComesAgain() {
+  void replayedCodeRevokesItsFamily() {
     RecordKey code = RecordKey.of("code", "a code that nobody guesses");
     tenant
         .records()
@@ -185,12 +186,12 @@ class OperationsTest {
                 .precondition("client", "web")
                 .roots(Roots.NONE.withGrant("consent")))
         .orElseThrow();
-    Consumption shown = new Consumption(code).precondition("client", "web").revokeOnReplay();
-    NewFamily family = new NewFamily("dave", "web").code(shown);
+    Consumption consumption = new Consumption(code).precondition("client", "web").revokeOnReplay();
+    NewFamily family = new NewFamily("dave", "web").code(consumption);
     IssuedToken<RefreshToken> login = tenant.tokens().issue(family).orElseThrow();
     assertEquals("consent", tenant.families().get(login.familyId()).orElseThrow().grant());
-    assertEquals(Refusal.Code.CODE_ALREADY, refused(tenant.tokens().issue(family)));
-    assertEquals(Refusal.Code.REVOKED, refused(tenant.tokens().validate(login.token())));
+    assertEquals(Refusal.Code.CODE_ALREADY, refusalCode(tenant.tokens().issue(family)));
+    assertEquals(Refusal.Code.REVOKED, refusalCode(tenant.tokens().validate(login.token())));
   }
 
   @Test
@@ -202,7 +203,7 @@ class OperationsTest {
     byte[] sealed = records.seal(key, "{}".getBytes(), Opener.of("a key"));
     NewRecord record = new NewRecord(key).value(sealed).indexKey("example.com").expiresAt(end);
     assertEquals(1, records.put(record.ifAbsent()).orElseThrow());
-    assertEquals(Refusal.Code.ALREADY_EXISTS, refused(records.put(record)));
+    assertEquals(Refusal.Code.ALREADY_EXISTS, refusalCode(records.put(record)));
     RecordKey index = RecordKey.of("client", "example.com");
     StoredRecord found = records.newest(index).orElseThrow();
     assertEquals(key, found.key());
@@ -211,26 +212,27 @@ class OperationsTest {
         "{}".getBytes(), records.open(key, found.value(), Opener.of("a key")).orElseThrow());
     assertTrue(records.open(key, found.value(), Opener.of("another key")).isEmpty());
     assertEquals(2, records.update(new RecordChange(key).ifVersion(1).value("new")).orElseThrow());
-    assertEquals(List.of("new"), records.find(index).map(it -> new String(it.value())).toList());
+    assertEquals(
+        List.of("new"), records.find(index).map(stored -> new String(stored.value())).toList());
     records.deleteAll(index).orElseThrow();
-    assertEquals(Refusal.Code.NOT_FOUND, refused(records.get(key)));
+    assertEquals(Refusal.Code.NOT_FOUND, refusalCode(records.get(key)));
     assertFalse(records.delete(key).orElseThrow());
 
     records.put(new NewRecord(key).value("first")).orElseThrow();
     StoredRecord first = records.get(key).orElseThrow();
     assertEquals("first", new String(records.take(key).orElseThrow().value()));
-    assertEquals(Refusal.Code.NOT_FOUND, refused(records.take(key)));
+    assertEquals(Refusal.Code.NOT_FOUND, refusalCode(records.take(key)));
     records.put(new NewRecord(key).value("second")).orElseThrow();
-    assertEquals(Refusal.Code.NOT_FOUND, refused(records.delete(first)));
+    assertEquals(Refusal.Code.NOT_FOUND, refusalCode(records.delete(first)));
     assertEquals("second", new String(records.take(key).orElseThrow().value()));
 
     RecordKey proof = RecordKey.of("dpop", "7f3c");
     records.seenOnce(proof, "web", end).orElseThrow();
-    assertEquals(Refusal.Code.REPLAY, refused(records.seenOnce(proof, "web", end)));
+    assertEquals(Refusal.Code.REPLAY, refusalCode(records.seenOnce(proof, "web", end)));
   }
 
   @Test
-  void aSessionEndsWithItsFamiliesAndNamesItsClients() {
+  void endingSessionRevokesFamiliesAndReturnsClients() {
     Sessions sessions = tenant.sessions();
     NewSession session =
         new NewSession("a session's id", "erin").signIn(SignIn.with("pwd", "otp")).device("phone");
@@ -245,7 +247,7 @@ class OperationsTest {
     SessionEnd end = sessions.end("a session's id", "logout").orElseThrow();
     assertEquals(RevocationResult.REVOKED, end.result());
     assertEquals(2, end.clients().size());
-    assertEquals(Refusal.Code.REVOKED, refused(tenant.tokens().validate(token)));
+    assertEquals(Refusal.Code.REVOKED, refusalCode(tenant.tokens().validate(token)));
     assertTrue(sessions.get("a session's id").orElseThrow().ended().isPresent());
   }
 
@@ -263,9 +265,9 @@ class OperationsTest {
 
     Step<Long> late = Step.putRecord(new NewRecord(consent).ifVersion(7));
     TransactionResult stopped = tenant.transact(new Transaction().then(login, late));
-    TransactionResult.Stopped no = assertInstanceOf(TransactionResult.Stopped.class, stopped);
-    assertEquals(late, no.step());
-    assertEquals(Refusal.Code.VERSION_MISMATCH, no.refusal().code());
+    TransactionResult.Stopped failure = assertInstanceOf(TransactionResult.Stopped.class, stopped);
+    assertEquals(late, failure.step());
+    assertEquals(Refusal.Code.VERSION_MISMATCH, failure.refusal().code());
     assertEquals(1, tenant.families().list(new FamilyFilter().subject("frank")).count());
   }
 
@@ -279,13 +281,13 @@ class OperationsTest {
       view.awaitFresh(Duration.ofSeconds(30));
       assertTrue(view.check(claims).isActive());
       Iterator<RevocationNotice> notices = watch.iterator();
-      // The watch begins when it is read.
+      // The watch connects when iteration begins.
       CompletableFuture<RevocationNotice> first = CompletableFuture.supplyAsync(notices::next);
       RevokeWhere where = new RevokeWhere().subject("grace").reason("logout");
       assertEquals(1, tenant.revocations().count(where).orElseThrow().families());
       long position = 0;
       while (!first.isDone()) {
-        // Until the watch has begun, nothing reaches it.
+        // The watch misses revocations until it has connected.
         position = tenant.revocations().revoke(where).position();
         Thread.onSpinWait();
       }
@@ -296,8 +298,8 @@ class OperationsTest {
       view.awaitFresh(position, Duration.ofSeconds(30));
       Access.Denied denied = assertInstanceOf(Access.Denied.class, view.check(claims));
       assertEquals(Access.Basis.POSITION, denied.basis());
-      Access asked = tenant.access().check(claims).orElseThrow();
-      assertEquals(denied, asked);
+      Access clusterDecision = tenant.access().check(claims).orElseThrow();
+      assertEquals(denied, clusterDecision);
       try (RevocationWatch again = tenant.watch(notice.place())) {
         tenant.revocations().revoke(where).orElseThrow();
         assertTrue(again.iterator().next().position() > notice.position());
@@ -306,14 +308,14 @@ class OperationsTest {
   }
 
   @Test
-  void aViewMayBeOfAnyAge() {
+  void viewAcceptsMaxStalenessOfOneHour() {
     try (RevocationView view = tenant.view(Duration.ofHours(1))) {
       view.awaitFresh(Duration.ofSeconds(10));
     }
   }
 
   @Test
-  void aWatchThatEndsWithinASnapshotContinuesWithoutAGap() {
+  void watchClosedDuringSnapshotResumesWithoutGap() {
     List<Long> missing = new ArrayList<>();
     for (String subject : List.of("ivan", "judy")) {
       RevokeWhere where = new RevokeWhere().subject(subject);
@@ -327,7 +329,7 @@ class OperationsTest {
       place = first.place();
     }
     try (RevocationWatch watch = tenant.watch(place)) {
-      // One that comes in any case, so that this ends.
+      // A final revocation ensures that the loop terminates.
       long last = tenant.revocations().revoke(new RevokeWhere().subject("kim")).position();
       for (RevocationNotice notice : watch) {
         missing.remove(notice.position());
@@ -343,11 +345,11 @@ class OperationsTest {
   void aLeaseFencesTransactions() {
     Locks locks = tenant.locks();
     try (Lease lease = locks.acquire("nightly").orElseThrow()) {
-      assertEquals(Refusal.Code.HELD, refused(locks.acquire("nightly")));
+      assertEquals(Refusal.Code.HELD, refusalCode(locks.acquire("nightly")));
       assertEquals(lease.fence(), locks.get("nightly").orElseThrow().fence());
-      NewLease patient = new NewLease("nightly").waiting(Duration.ofSeconds(30));
+      NewLease blockingRequest = new NewLease("nightly").waiting(Duration.ofSeconds(30));
       CompletableFuture<Lease> waiting =
-          CompletableFuture.supplyAsync(() -> locks.acquire(patient).orElseThrow());
+          CompletableFuture.supplyAsync(() -> locks.acquire(blockingRequest).orElseThrow());
       lease.onLost(Thread.currentThread()::interrupt);
       lease.check();
       assertTrue(lease.release());
@@ -364,7 +366,7 @@ class OperationsTest {
   }
 
   @Test
-  void aVaultRefreshesWhatEndedAtTheEpochAndHidesTheWordsOfAFailure() {
+  void vaultRefreshesExpiredTokenAndRedactsFailureMessage() {
     Vault vault = tenant.vault("a secret of at least 16 bytes".getBytes());
     vault.put("git/bob", UpstreamTokens.of("a1", Instant.EPOCH, "r1"));
     Vault.Refresh failing =
@@ -377,7 +379,7 @@ class OperationsTest {
   }
 
   @Test
-  void aVaultsSecretIsReplacedWhileProcessesRefresh() {
+  void vaultSecretCanBeRotatedDuringRefreshes() {
     byte[] old = "the old one, of 128 random bits".getBytes();
     byte[] fresh = "the new one, of 128 random bits".getBytes();
     for (int round = 0; round < 5; round++) {
@@ -437,7 +439,7 @@ class OperationsTest {
     FamilyCap cap = new FamilyCap(2, FamilyCap.Scope.SUBJECT, FamilyCap.Policy.EVICT_OLDEST);
     NewFamily family = new NewFamily("retrying-user", "web").cap(cap);
     RefreshToken earlier = tenant.tokens().issue(family).orElseThrow().token();
-    Tenant idempotent = tenant.withRequestId(RandomBytes.draw(16));
+    Tenant idempotent = tenant.withRequestId(RandomBytes.generate(16));
     Step<IssuedToken<RefreshToken>> login = Step.issue(family);
     RefreshToken token = idempotent.perform(login).orElseThrow().token();
     assertEquals(token, idempotent.perform(login).orElseThrow().token());
@@ -446,12 +448,13 @@ class OperationsTest {
   }
 
   @Test
-  void aRepeatedChangeHappensOnce() {
-    Tenant named = tenant.withRequestId(new byte[16]);
+  void retriedWriteTakesEffectOnce() {
+    Tenant idempotent = tenant.withRequestId(new byte[16]);
     NewRecord record = new NewRecord(RecordKey.of("note", "n")).value("1");
-    assertEquals(named.records().put(record), named.records().put(record));
-    assertEquals(Refusal.Code.NAME_REUSED, refused(named.records().put(record.value("2"))));
-    Records strict = named.strict().records();
+    assertEquals(idempotent.records().put(record), idempotent.records().put(record));
+    assertEquals(
+        Refusal.Code.NAME_REUSED, refusalCode(idempotent.records().put(record.value("2"))));
+    Records strict = idempotent.strict().records();
     assertEquals(
         "NAME_REUSED", assertThrows(JetonException.class, () -> strict.put(record)).reason());
     StoredRecord read =

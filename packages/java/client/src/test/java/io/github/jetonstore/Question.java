@@ -7,14 +7,14 @@ import java.time.Instant;
 import java.util.function.Consumer;
 import java.util.function.LongConsumer;
 
-/** A question for the {@link Driver}. It hands out each argument as it came, null included. */
+/** A request to the {@link Driver}. Arguments are passed on unchanged, including null. */
 record Question(JsonObject json) {
-  /** No Java program could pass this argument. */
+  /** Thrown for an argument that Java's types can't express. */
   static final class Untypable extends RuntimeException {
     private static final long serialVersionUID = 1L;
   }
 
-  boolean names(String field) {
+  boolean has(String field) {
     return json.members().containsKey(field);
   }
 
@@ -46,13 +46,13 @@ record Question(JsonObject json) {
   }
 
   void withText(String field, Consumer<String> setter) {
-    if (names(field)) {
+    if (has(field)) {
       setter.accept(text(field));
     }
   }
 
   void withNumber(String field, LongConsumer setter) {
-    if (names(field)) {
+    if (has(field)) {
       setter.accept(number(field));
     }
   }
@@ -63,7 +63,7 @@ record Question(JsonObject json) {
 
   Roots roots() {
     Question roots = new Question(json.object("roots"));
-    return roots.names("subject") ? Roots.NONE.withSubject(roots.text("subject")) : Roots.NONE;
+    return roots.has("subject") ? Roots.NONE.withSubject(roots.text("subject")) : Roots.NONE;
   }
 
   FamilyFilter filter() {
@@ -74,27 +74,27 @@ record Question(JsonObject json) {
   }
 
   AccessClaims claims() {
-    Question given = new Question(json.object("claims"));
+    Question fields = new Question(json.object("claims"));
     AccessClaims claims =
-        AccessClaims.of(given.claim("subject"), given.claim("client"))
-            .withId(given.claim("jti"))
-            .withDevice(given.claim("device"))
-            .withSession(given.claim("session"))
-            .withFamily(given.claim("family"));
-    if (given.names("position")) {
-      claims = claims.withPosition(given.number("position"));
+        AccessClaims.of(fields.claim("subject"), fields.claim("client"))
+            .withId(fields.claim("jti"))
+            .withDevice(fields.claim("device"))
+            .withSession(fields.claim("session"))
+            .withFamily(fields.claim("family"));
+    if (fields.has("position")) {
+      claims = claims.withPosition(fields.number("position"));
     }
-    if (given.names("issued_at_ms")) {
-      claims = claims.withIssuedAt(Instant.ofEpochMilli(given.number("issued_at_ms")));
+    if (fields.has("issued_at_ms")) {
+      claims = claims.withIssuedAt(Instant.ofEpochMilli(fields.number("issued_at_ms")));
     }
     return claims;
   }
 
   private String claim(String name) {
-    return names(name) ? text(name) : "";
+    return has(name) ? text(name) : "";
   }
 
-  /** The members of a token endpoint's response. */
+  /** Returns the members of a token endpoint's response. */
   UpstreamTokens tokens() {
     Instant end = json.has("expires_in") ? Instant.now().plusSeconds(number("expires_in")) : null;
     return UpstreamTokens.of(text("access_token"), end, text("refresh_token"));

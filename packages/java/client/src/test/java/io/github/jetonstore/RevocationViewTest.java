@@ -23,22 +23,22 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.NullAndEmptySource;
 import org.junit.jupiter.params.provider.ValueSource;
 
-/** What a view or watch does with streams that a healthy node of this release doesn't send. */
+/** Tests views and watches with streams that a healthy node of this release doesn't send. */
 @Timeout(60)
 class RevocationViewTest {
   private static final AccessClaims ALICE = AccessClaims.of("alice", "web");
-  private static final Duration PATIENCE = Duration.ofSeconds(30);
+  private static final Duration WAIT_TIMEOUT = Duration.ofSeconds(30);
 
   private final AtomicLong position = new AtomicLong(1);
   private final AtomicInteger probes = new AtomicInteger();
   private final BlockingQueue<String> queries = new LinkedBlockingQueue<>();
-  private final BlockingQueue<String> once = new LinkedBlockingQueue<>();
+  private final BlockingQueue<String> oneTimeEvents = new LinkedBlockingQueue<>();
   private final CountDownLatch disconnected = new CountDownLatch(1);
-  private final FakeNode node = new FakeNode(request -> probed());
+  private final FakeNode node = new FakeNode(request -> respondToProbe());
   private final JetonClient client =
       JetonClient.builder(node.address()).onlyEndpoints(true).build();
 
-  /** What each stream begins with, and what it then repeats. */
+  /** The events that each stream sends first, and the events that it then repeats. */
   private volatile String start = snapshot(1);
 
   private volatile String repeated = fresh(1);
@@ -71,7 +71,7 @@ class RevocationViewTest {
   @ValueSource(strings = {"{\"later\":{}}", "{\"suspended\":{\"later\":\"x\"}}"})
   void anUnknownChangeMakesTheViewStale(String change) throws Exception {
     try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
-      view.awaitFresh(PATIENCE);
+      view.awaitFresh(WAIT_TIMEOUT);
       String event = "{\"at\":{\"position\":\"2\"},\"changes\":[" + change + "]}";
       repeated = "event: revocation\nid: c.2.0\ndata: " + event + "\n\n";
       await(() -> view.check(ALICE) instanceof Access.Stale);
@@ -79,7 +79,7 @@ class RevocationViewTest {
   }
 
   @Test
-  void aNodeThatSendsOnlyCommentsIsLeft() throws Exception {
+  void reconnectsWhenStreamHasOnlyComments() throws Exception {
     repeated = ": no majority\n\n";
     RevocationView view = client.tenant("acme").view();
     queries.take();
@@ -95,8 +95,8 @@ class RevocationViewTest {
       position.set(1);
       int before = probes.get();
       await(() -> probes.get() > before + 1);
-      once.add(snapshot(1));
-      view.awaitFresh(PATIENCE);
+      oneTimeEvents.add(snapshot(1));
+      view.awaitFresh(WAIT_TIMEOUT);
     }
   }
 
@@ -105,9 +105,10 @@ class RevocationViewTest {
     start = snapshot(40);
     repeated = fresh(40);
     try (RevocationView view = client.tenant("acme").view()) {
-      view.awaitFresh(PATIENCE);
+      view.awaitFresh(WAIT_TIMEOUT);
       // The probes get the lower position of a new cluster, and the feed gets nothing.
-      start = repeated = ": silence\n\n";
+      repeated = ": silence\n\n";
+      start = repeated;
       await(() -> view.check(ALICE) instanceof Access.Stale);
       int before = probes.get();
       await(() -> probes.get() > before + 1);
@@ -116,11 +117,11 @@ class RevocationViewTest {
   }
 
   @Test
-  void aViewWithAShortLimitDoesNotWaitForTheFeedsNextReport() {
+  void shortMaxStalenessDoesNotWaitForNextHeartbeat() {
     start = snapshot(1) + fresh(1);
     repeated = ": silence\n\n";
     try (RevocationView view = client.tenant("acme").view(Duration.ofSeconds(1))) {
-      view.awaitFresh(PATIENCE);
+      view.awaitFresh(WAIT_TIMEOUT);
     }
   }
 
@@ -132,7 +133,7 @@ class RevocationViewTest {
         ,"horizonUnixMs":"4000","horizonPosition":"50","formedUnixMs":"5000"}""";
     repeated = fresh(2).replace("}", limits);
     try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
-      view.awaitFresh(PATIENCE);
+      view.awaitFresh(WAIT_TIMEOUT);
       AccessClaims before = ALICE.withPosition(49);
       AccessClaims after = ALICE.withPosition(50);
       Instant horizon = Instant.ofEpochMilli(5_000);
@@ -159,7 +160,7 @@ class RevocationViewTest {
       await(() -> probes.get() > before + 1);
       assertInstanceOf(Access.Stale.class, view.check(ALICE));
       repeated = fresh(2);
-      view.awaitFresh(PATIENCE);
+      view.awaitFresh(WAIT_TIMEOUT);
     }
   }
 
@@ -167,7 +168,7 @@ class RevocationViewTest {
   void anIdleViewStaysFresh() throws Exception {
     pauseMs = 1_000;
     try (RevocationView view = client.tenant("acme").view()) {
-      view.awaitFresh(PATIENCE);
+      view.awaitFresh(WAIT_TIMEOUT);
       int before = probes.get();
       await(() -> probes.get() > before + 7 || !view.check(ALICE).isActive());
       assertTrue(probes.get() > before + 7, "it became stale");
@@ -177,13 +178,13 @@ class RevocationViewTest {
   @Test
   void aClosedViewClosesItsConnection() throws Exception {
     try (RevocationView view = client.tenant("acme").view()) {
-      view.awaitFresh(PATIENCE);
+      view.awaitFresh(WAIT_TIMEOUT);
     }
     disconnected.await();
   }
 
   @Test
-  void theTimeOfARevocationMakesAViewForgetNothing() throws Exception {
+  void revocationTimestampDoesNotTriggerPruning() throws Exception {
     long jumpedMs = Duration.ofDays(2).toMillis();
     start = snapshot(1) + logout("alice", 2, 0);
     repeated = logout("bob", 3, jumpedMs);
@@ -191,7 +192,7 @@ class RevocationViewTest {
       await(() -> isDenied(view, "bob"));
       // The feed may treat the skipped time as silence, and resume on a new stream.
       start = repeated;
-      skip(Duration.ofSeconds(61));
+      advanceClock(Duration.ofSeconds(61));
       repeated = logout("carol", 4, jumpedMs) + logout("dave", 5, jumpedMs);
       await(() -> isDenied(view, "dave"));
       assertTrue(isDenied(view, "alice"), "the cluster has not confirmed that time");
@@ -204,7 +205,7 @@ class RevocationViewTest {
 
   @ParameterizedTest
   @NullAndEmptySource
-  void aWatchRejectsAPlaceThatWasNeverSaved(String place) {
+  void watchRejectsNullOrEmptyCursor(String place) {
     assertThrows(IllegalArgumentException.class, () -> client.tenant("acme").watch(place));
   }
 
@@ -213,7 +214,7 @@ class RevocationViewTest {
   }
 
   /** Advances the library's clock, as if the machine had been suspended. */
-  private static void skip(Duration time) throws ReflectiveOperationException {
+  private static void advanceClock(Duration time) throws ReflectiveOperationException {
     Field suspendedMs = MonotonicClock.class.getDeclaredField("suspendedMs");
     suspendedMs.setAccessible(true);
     synchronized (MonotonicClock.class) {
@@ -221,7 +222,7 @@ class RevocationViewTest {
     }
   }
 
-  /** A logout that matters for an hour. */
+  /** Returns a logout event that expires after an hour. */
   private static String logout(String subject, long position, long atMs) {
     String event =
         """
@@ -242,7 +243,7 @@ class RevocationViewTest {
     return "event: fresh\nid: c.%d.0\ndata: {\"position\":\"%d\"}\n\n".formatted(at, at);
   }
 
-  private Reply probed() {
+  private Reply respondToProbe() {
     Reply reply = new Reply(200, "{\"position\":\"" + position + "\"}");
     probes.incrementAndGet();
     return reply;
@@ -252,7 +253,9 @@ class RevocationViewTest {
     queries.add(exchange.getRequestURI().getQuery());
     try (exchange) {
       exchange.sendResponseHeaders(200, 0);
-      for (String text = start; ; text = once.isEmpty() ? repeated : once.remove()) {
+      for (String text = start;
+          ;
+          text = oneTimeEvents.isEmpty() ? repeated : oneTimeEvents.remove()) {
         exchange.getResponseBody().write(text.getBytes());
         exchange.getResponseBody().flush();
         Thread.sleep(pauseMs);

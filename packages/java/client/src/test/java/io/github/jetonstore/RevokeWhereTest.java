@@ -15,7 +15,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 
 class RevokeWhereTest {
   @Test
-  void whatIsMissingIsNotEverybody() {
+  void missingCriterionIsRejected() {
     RevokeWhere where = new RevokeWhere().client("web");
     assertThrows(IllegalArgumentException.class, () -> where.attributes(Map.of()));
     Map<String, String> unknownPlan = Collections.singletonMap("plan", null);
@@ -39,11 +39,11 @@ class RevokeWhereTest {
 
   /** Java lets a static method end a chain of calls, which then discards the criteria. */
   @Test
-  void noFactoryCanEndAChainWithoutAWarning() {
+  void allStaticFactoriesAreDeprecated() {
     List<Method> factories =
         Stream.of(RevokeWhere.class.getMethods())
-            .filter(it -> Modifier.isStatic(it.getModifiers()))
-            .filter(it -> !it.isAnnotationPresent(Deprecated.class))
+            .filter(method -> Modifier.isStatic(method.getModifiers()))
+            .filter(method -> !method.isAnnotationPresent(Deprecated.class))
             .toList();
     assertEquals(List.of(), factories);
   }

@@ -18,7 +18,7 @@ import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 import org.junit.jupiter.api.io.TempDir;
 
-/** A node that speaks only TLS, and answers only callers whom it knows. */
+/** Tests a node that requires TLS and authentication. */
 @Timeout(120)
 @EnabledIfEnvironmentVariable(named = "JETON", matches = ".+")
 class SecuredTest {
@@ -35,7 +35,7 @@ class SecuredTest {
   @TempDir private Path folder;
 
   @Test
-  void callersShowACertificateOrAKey() throws Exception {
+  void callersAuthenticateWithCertificateOrApiKey() throws Exception {
     jeton(Map.of(), "pki", "authority");
     jeton(Map.of(), "pki", "node", "node.example.com", "127.0.0.1", "--to", "node");
     jeton(Map.of(), "pki", "client", "admin.example.com", "--to", "admin");
@@ -87,14 +87,14 @@ class SecuredTest {
       jeton(operator, "access", "key", "add", "web", "--to", key.toString());
 
       Tls trust = Tls.trusting(admin.resolve("ca.pem"));
-      try (JetonClient client = patient(address).tls(trust).apiKeyFile(key).build()) {
+      try (JetonClient client = clientBuilder(address).tls(trust).apiKeyFile(key).build()) {
         client.tenant("acme").tokens().issue(new NewFamily("alice", "web")).orElseThrow();
       }
       Tls certified = trust.withCertificate(admin.resolve("cert.pem"), admin.resolve("key.pem"));
-      try (JetonClient client = patient(address).tls(certified).build()) {
+      try (JetonClient client = clientBuilder(address).tls(certified).build()) {
         assertTrue(client.tenant("acme").position() > 0);
       }
-      assertEquals("UNAUTHENTICATED", reason(patient(address).tls(trust)));
+      assertEquals("UNAUTHENTICATED", reason(clientBuilder(address).tls(trust)));
       // Without the CA, no node is trusted.
       reason(JetonClient.builder("https://" + address).timeout(Duration.ofSeconds(1)));
     } finally {
@@ -102,9 +102,9 @@ class SecuredTest {
     }
   }
 
-  private static JetonClient.Builder patient(String address) {
-    Duration patience = Duration.ofSeconds(30);
-    return JetonClient.builder(address).timeout(patience).connectTimeout(patience);
+  private static JetonClient.Builder clientBuilder(String address) {
+    Duration timeout = Duration.ofSeconds(30);
+    return JetonClient.builder(address).timeout(timeout).connectTimeout(timeout);
   }
 
   private static String reason(JetonClient.Builder builder) {

@@ -12,10 +12,10 @@ import java.util.Base64;
 import java.util.List;
 import org.junit.jupiter.api.Test;
 
-/** Tokens and digests are those of all other clients. */
+/** Tests that tokens and digests match those of the other client libraries. */
 class TokenTest {
   @Test
-  void halfASurrogatePairIsInNoKeyAndInNoToken() {
+  void keysAndTokensRejectUnpairedSurrogates() {
     String text = "a text with 128 random bits";
     String half = text + "\ud83d";
     assertThrows(IllegalArgumentException.class, () -> Digest.of(half));
@@ -35,8 +35,8 @@ class TokenTest {
       assertEquals(vector.text("text"), token.expose());
       assertEquals(vector.text("family_id"), token.familyId());
       assertEquals(vector.number("generation"), token.generation());
-      assertArrayEquals(hex(vector, "secret_digest"), token.presented().bytes("secretDigest"));
-      RefreshToken made =
+      assertArrayEquals(hex(vector, "secret_digest"), token.toWireFormat().bytes("secretDigest"));
+      RefreshToken rebuilt =
           RefreshToken.of(
               vector.text("tenant"),
               (int) vector.number("kid"),
@@ -44,7 +44,7 @@ class TokenTest {
               vector.number("generation"),
               hex(vector, "secret"),
               hex(vector, "mac"));
-      assertEquals(token, made);
+      assertEquals(token, rebuilt);
     }
     for (JsonObject vector : vectors.objects("malformed")) {
       assertTrue(RefreshToken.read(vector.text("text")).isEmpty(), vector.text("what"));
@@ -52,7 +52,7 @@ class TokenTest {
   }
 
   @Test
-  void digestsOfKeysAndTenants() {
+  void digestsAndTenantTagsMatchTestVectors() {
     JsonObject vectors = Vectors.read("digests.json");
     for (JsonObject vector : vectors.objects("digest")) {
       assertArrayEquals(hex(vector, "digest"), Digest.of(vector.text("text")).expose());
@@ -67,7 +67,7 @@ class TokenTest {
   }
 
   @Test
-  void vaultsAreShared() {
+  void vaultFormatMatchesTestVectors() {
     JsonObject vector = Vectors.read("vault.json");
     byte[] secret = hex(vector, "secret");
     for (String purpose : List.of("names", "records", "flights")) {
@@ -82,7 +82,7 @@ class TokenTest {
   }
 
   @Test
-  void secretsDontPrintThemselves() {
+  void toStringHidesSecrets() {
     RefreshToken token = RefreshToken.of("acme", 1, new byte[16], 0, new byte[32], new byte[16]);
     OpaqueToken opaque = OpaqueToken.of("a text that is long enough");
     UpstreamTokens upstream = UpstreamTokens.of("a secret", java.time.Instant.EPOCH, "a secret");

@@ -26,7 +26,7 @@ public final class Vectors {
     return HexFormat.of().parseHex(vector.text(name));
   }
 
-  /** Gives the named bytes in place of random ones, in order. */
+  /** Returns a fake random source that yields the bytes of the vector's field "random". */
   public static IntFunction<byte[]> random(JsonObject vector) {
     byte[] bytes = hex(vector, "random");
     int[] at = {0};

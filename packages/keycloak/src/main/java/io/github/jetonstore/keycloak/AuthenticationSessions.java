@@ -11,7 +11,7 @@ import org.keycloak.sessions.AuthenticationSessionProvider;
 import org.keycloak.sessions.AuthenticationSessionProviderFactory;
 import org.keycloak.sessions.RootAuthenticationSessionModel;
 
-/** Logins that have begun. One that begins and ends within a request is never stored. */
+/** Stores logins in progress. A login that begins and ends within one request is never stored. */
 public final class AuthenticationSessions implements AuthenticationSessionProvider {
   static final Kind<RootAuthenticationData> ROOTS =
       new Kind<>("keycloak:login", RootAuthenticationData.class);
@@ -24,7 +24,7 @@ public final class AuthenticationSessions implements AuthenticationSessionProvid
     this.store = JetonProviderFactory.store(session);
   }
 
-  /** Makes the provider. */
+  /** Creates the provider for each Keycloak session. */
   public static final class Factory extends JetonProviderFactory<AuthenticationSessions>
       implements AuthenticationSessionProviderFactory<AuthenticationSessions> {
     @Override
@@ -38,7 +38,7 @@ public final class AuthenticationSessions implements AuthenticationSessionProvid
     String id = SecretGenerator.SECURE_ID_GENERATOR.get();
     store.beginLogin();
     return new RootAuthenticationSession(
-        session, realm, store.place(ROOTS, realm, id).createUnique(data(realm, id)));
+        session, realm, store.documentFor(ROOTS, realm, id).createUnique(data(realm, id)));
   }
 
   @Override
@@ -50,7 +50,7 @@ public final class AuthenticationSessions implements AuthenticationSessionProvid
     RootAuthenticationSessionModel active = getRootAuthenticationSession(realm, id);
     return active == null
         ? new RootAuthenticationSession(
-            session, realm, store.place(ROOTS, realm, id).create(data(realm, id)))
+            session, realm, store.documentFor(ROOTS, realm, id).create(data(realm, id)))
         : active;
   }
 
@@ -72,13 +72,15 @@ public final class AuthenticationSessions implements AuthenticationSessionProvid
     return found.value() == null ? null : new RootAuthenticationSession(session, realm, found);
   }
 
-  /** Keycloak 26.8 calls it, and ends the logins of disabled users. */
+  /**
+   * Returns a user's logins in progress. Keycloak 26.8 calls this to end them for a disabled user.
+   */
   public Stream<RootAuthenticationSessionModel> getRootAuthenticationSessionsByAuthenticatedUser(
       RealmModel realm, UserModel user) {
     return store
         .findAll(TabData.KIND, realm, UserSessionData.ofUser(realm.getId(), user.getId()))
         .stream()
-        .map(tab -> tab.last().root)
+        .map(tab -> tab.lastValue().root)
         .distinct()
         .map(id -> getRootAuthenticationSession(realm, id))
         .filter(Objects::nonNull);

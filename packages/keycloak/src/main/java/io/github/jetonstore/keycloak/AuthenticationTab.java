@@ -12,7 +12,7 @@ import org.keycloak.models.UserModel;
 import org.keycloak.sessions.AuthenticationSessionModel;
 import org.keycloak.sessions.CommonClientSessionModel.ExecutionStatus;
 
-/** A tab of a browser that is logging in, as Keycloak sees it. */
+/** Keycloak's model of one browser tab with a login in progress. */
 final class AuthenticationTab implements AuthenticationSessionModel {
   private final KeycloakSession session;
   private final RootAuthenticationSession parent;
@@ -30,9 +30,9 @@ final class AuthenticationTab implements AuthenticationSessionModel {
     this.document = document;
   }
 
-  /** What it has, or had before it was removed. */
+  /** Returns the tab's data, or its last state if it was removed. */
   private TabData data() {
-    return document.last();
+    return document.lastValue();
   }
 
   private void change(Consumer<TabData> change) {
@@ -40,7 +40,7 @@ final class AuthenticationTab implements AuthenticationSessionModel {
   }
 
   /** Sets a note, or removes it. */
-  private void note(Function<TabData, Map<String, String>> notes, String name, String value) {
+  private void setNote(Function<TabData, Map<String, String>> notes, String name, String value) {
     if (name != null) {
       change(tab -> Notes.set(notes.apply(tab), name, value));
     }
@@ -160,7 +160,7 @@ final class AuthenticationTab implements AuthenticationSessionModel {
 
   @Override
   public void setUserSessionNote(String name, String value) {
-    note(tab -> tab.userSessionNotes, name, value);
+    setNote(tab -> tab.userSessionNotes, name, value);
   }
 
   @Override
@@ -180,7 +180,7 @@ final class AuthenticationTab implements AuthenticationSessionModel {
 
   @Override
   public void setAuthNote(String name, String value) {
-    note(tab -> tab.authNotes, name, value);
+    setNote(tab -> tab.authNotes, name, value);
   }
 
   @Override
@@ -200,7 +200,7 @@ final class AuthenticationTab implements AuthenticationSessionModel {
 
   @Override
   public void setClientNote(String name, String value) {
-    note(tab -> tab.clientNotes, name, value);
+    setNote(tab -> tab.clientNotes, name, value);
   }
 
   @Override

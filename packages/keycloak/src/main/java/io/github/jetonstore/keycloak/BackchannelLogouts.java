@@ -20,15 +20,15 @@ import org.keycloak.services.util.ResolveRelative;
 import org.keycloak.utils.StringUtil;
 
 /**
- * Sends back-channel logouts for the logins that were revoked in Jeton instead of in Keycloak.
- * Every server watches, and the first one to claim a family sends. Like Keycloak, it tries once.
+ * Sends back-channel logouts for logins that were revoked in Jeton rather than in Keycloak. The
+ * first server that claims a family sends its logout. Like Keycloak, it doesn't retry.
  */
 final class BackchannelLogouts {
   private static final Logger LOG = Logger.getLogger(BackchannelLogouts.class);
-  private static final String CLAIMS = "keycloak:notified";
+  private static final String CLAIM_KIND = "keycloak:notified";
 
-  /** Jeton lists a family for so long after its end. */
-  private static final long CLAIM_S = 24 * 60 * 60;
+  /** The lifetime of a claim, which matches how long Jeton lists an ended family. */
+  private static final long CLAIM_TTL_S = 24 * 60 * 60;
 
   private final KeycloakSessionFactory keycloak;
   private final SealedRecords records;
@@ -41,12 +41,18 @@ final class BackchannelLogouts {
     this.background = background;
   }
 
-  /** What a family must keep for its logout token, since the login's record is gone by then. */
-  static byte[] payload(UserSessionData.Client part) {
-    return part.notes.getOrDefault(OIDCLoginProtocol.ISSUER, "").getBytes(StandardCharsets.UTF_8);
+  /**
+   * Returns the family's payload: the issuer, which a logout token needs after the login is
+   * deleted.
+   */
+  static byte[] payload(UserSessionData.Client clientSession) {
+    return clientSession
+        .notes
+        .getOrDefault(OIDCLoginProtocol.ISSUER, "")
+        .getBytes(StandardCharsets.UTF_8);
   }
 
-  void sendSoon(Family family) {
+  void sendAsync(Family family) {
     senders.acquireUninterruptibly();
     background.execute(
         () -> {
@@ -61,7 +67,7 @@ final class BackchannelLogouts {
         });
   }
 
-  /** Returns null if there is nothing to send. */
+  /** Sends the logout token. Returns null if there is nothing to send. */
   private Response send(KeycloakSession job, RealmModel realm, Family family) {
     ClientModel client = ClientNames.find(realm, family.client());
     String url =
@@ -71,7 +77,7 @@ final class BackchannelLogouts {
     UserModel user =
         StringUtil.isBlank(url) ? null : job.users().getUserById(realm, family.subject());
     if (user == null
-        || !SingleUseObjects.create(records, records.key(CLAIMS, family.id()), CLAIM_S)) {
+        || !SingleUseObjects.create(records, records.key(CLAIM_KIND, family.id()), CLAIM_TTL_S)) {
       return null;
     }
     byte[] payload = records.tenant().families().get(family.id()).orElseThrow().payload();
@@ -90,14 +96,15 @@ final class BackchannelLogouts {
                 null,
                 null,
                 UserSessionModel.SessionPersistenceState.TRANSIENT);
-    AuthenticatedClientSessionModel part = job.sessions().createClientSession(realm, client, login);
-    part.setNote(OIDCLoginProtocol.ISSUER, issuer);
+    AuthenticatedClientSessionModel clientSession =
+        job.sessions().createClientSession(realm, client, login);
+    clientSession.setNote(OIDCLoginProtocol.ISSUER, issuer);
     String base = issuer.replaceFirst("realms/[^/]*$", "");
-    // Keycloak's public method resolves the address against a request, and here is none.
+    // Keycloak's public method needs a current HTTP request to resolve the URL.
     String address = ResolveRelative.resolveRelativeUri(base, base, client.getRootUrl(), url);
     return new ResourceAdminManager(job) {
       Response send() {
-        return sendBackChannelLogoutRequestToClientUri(client, part, address);
+        return sendBackChannelLogoutRequestToClientUri(client, clientSession, address);
       }
     }.send();
   }

@@ -4,13 +4,13 @@ import java.nio.charset.StandardCharsets;
 import org.keycloak.models.ClientModel;
 import org.keycloak.models.RealmModel;
 
-/** What Jeton calls Keycloak's OAuth clients. */
+/** Maps Keycloak's OAuth clients to their names in Jeton. */
 final class ClientNames {
   private static final int BYTES_MAX = 256;
 
   private ClientNames() {}
 
-  /** The client's name, or its internal id if Jeton doesn't allow that name. */
+  /** Returns the client's name, or its internal id if Jeton doesn't allow that name. */
   static String of(ClientModel client) {
     String name = client.getClientId();
     boolean isAllowed =
@@ -19,7 +19,7 @@ final class ClientNames {
     return isAllowed ? name : client.getId();
   }
 
-  /** The client with such a name, or null. */
+  /** Returns the client that has the given name in Jeton, or null. */
   static ClientModel find(RealmModel realm, String name) {
     ClientModel client = realm.getClientByClientId(name);
     return client == null ? realm.getClientById(name) : client;

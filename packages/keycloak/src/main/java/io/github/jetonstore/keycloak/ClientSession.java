@@ -9,8 +9,8 @@ import org.keycloak.models.ClientModel;
 import org.keycloak.models.RealmModel;
 import org.keycloak.models.UserSessionModel;
 
-/** What one client has of a user's login, as Keycloak sees it. */
-@SuppressWarnings("removal") // Keycloak still demands and uses them
+/** Keycloak's model of one OAuth client's session within a user session. */
+@SuppressWarnings("removal") // Keycloak still requires the deprecated methods
 final class ClientSession implements AuthenticatedClientSessionModel {
   private final UserSessionModel userSession;
   private final Login login;
@@ -18,7 +18,7 @@ final class ClientSession implements AuthenticatedClientSessionModel {
   private final ClientModel client;
   private UserSessionData.Client last = new UserSessionData.Client();
 
-  /** {@code login}: where it is stored, which may be another session than the user's. */
+  /** Creates the model. {@code login} stores the data, and may differ from {@code userSession}. */
   ClientSession(UserSessionModel userSession, Login login, ClientModel client) {
     this.userSession = userSession;
     this.login = login;
@@ -26,9 +26,9 @@ final class ClientSession implements AuthenticatedClientSessionModel {
     this.client = client;
   }
 
-  /** What it has, or had before it was detached. */
+  /** Returns the client session's data, or its last state if it was detached. */
   private UserSessionData.Client data() {
-    last = document.last().clients.getOrDefault(client.getId(), last);
+    last = document.lastValue().clients.getOrDefault(client.getId(), last);
     return last;
   }
 
@@ -44,24 +44,24 @@ final class ClientSession implements AuthenticatedClientSessionModel {
         });
   }
 
-  /** Begins now, with this content. */
+  /** Starts the client session with the given data. */
   ClientSession begin(UserSessionData.Client content) {
-    // An offline part begins after its tokens were made, so the redemption of its code has waited.
-    if (!document.last().offline) {
-      login.outwaitEndedTokens();
+    // An offline session starts after its tokens are issued, so Redemption has already waited.
+    if (!document.lastValue().offline) {
+      login.awaitSafeRestart();
     }
     login.attach(client, content.begin(userSession, login.requestOrigin()));
     return this;
   }
 
-  /** {@code reason}: what {@code jeton why} shows. */
+  /** Ends the client session. {@code jeton why} shows the reason. */
   void end(String reason) {
     data();
     login.detach(client.getId(), reason);
   }
 
-  /** Whether Keycloak's own notes may have shown that a token of that time is spent. */
-  boolean hasForgotten(String reuseId, long issuedAt) {
+  /** Returns whether Keycloak's reuse notes for this token may have been dropped. */
+  boolean hasDroppedReuseNotes(String reuseId, long issuedAt) {
     return issuedAt <= data().forgottenAt && getRefreshToken(reuseId) == null;
   }
 
@@ -146,7 +146,7 @@ final class ClientSession implements AuthenticatedClientSessionModel {
 
   @Override
   public void setNote(String name, String value) {
-    if (!name.endsWith(RefreshTokens.UNTRACKED)) {
+    if (!name.endsWith(RefreshTokens.UNTRACKED_REUSE_ID)) {
       change(data -> Notes.set(data.notes, name, value));
     }
   }

@@ -16,19 +16,20 @@ import org.keycloak.models.ModelDuplicateException;
 import org.keycloak.models.RealmModel;
 
 /**
- * One entity as a request reads and changes it. Changes are remembered as operations, so that they
- * can be made again on what another request has stored meanwhile.
+ * An entity within one request. Changes are recorded as operations, so that they can be replayed
+ * after a conflict with another request.
  */
 final class Document<T extends Entity> {
-  /** Writes more than the entity's own record, in the same transaction. */
+  /** Adds related writes to the transaction that stores the entity. */
   interface Companion<T> {
     /**
-     * Returns all steps. Either value may be null, and {@code after} may still be changed before
-     * {@code record} is called. Only steps that can't be refused may come after the first 32.
+     * Returns the transaction's steps. {@code before} and {@code after} may be null, and {@code
+     * after} may be modified until {@code record} is called. Steps beyond the first 32 go into a
+     * later transaction, so they must be steps that can't be refused.
      */
     List<Step<?>> steps(T before, T after, Supplier<List<Step<?>>> record);
 
-    /** The cluster has refused this step, which may be another document's. */
+    /** Called when the cluster refuses a step, which may belong to another document. */
     void refused(Step<?> step);
   }
 
@@ -49,17 +50,17 @@ final class Document<T extends Entity> {
   private T value;
   private T last;
 
-  /** {@code stored}: null if there is no record, or if it was not read. */
+  /** Creates a document. {@code stored} is null if the record doesn't exist or was not read. */
   Document(
       SealedRecords records, RecordKey key, Kind<T> kind, RealmModel realm, StoredRecord stored) {
     this.records = records;
     this.key = key;
     this.kind = kind;
     this.realm = realm;
-    begin(stored);
+    load(stored);
   }
 
-  private void begin(StoredRecord stored) {
+  private void load(StoredRecord stored) {
     this.stored = stored;
     before = stored == null ? null : records.open(stored, kind.type());
     value = copy(before);
@@ -67,7 +68,7 @@ final class Document<T extends Entity> {
   }
 
   private void apply(UnaryOperator<T> change) {
-    last();
+    lastValue();
     value = change.apply(value);
   }
 
@@ -83,32 +84,32 @@ final class Document<T extends Entity> {
     return kind;
   }
 
-  /** Null: there is none, or it was removed, by this request or another one. */
+  /** Returns the entity, or null if it doesn't exist or was removed. */
   T value() {
     return value;
   }
 
-  /** The same, or what it was before its removal: Keycloak still reads it then. */
-  T last() {
+  /** Returns the entity, or its last state if it was removed. Keycloak reads removed entities. */
+  T lastValue() {
     last = value == null ? last : value;
     return last;
   }
 
-  /** The position with which the cluster compares revocations. 0: it isn't stored yet. */
+  /** Returns the position after which revocations apply, or 0 if the entity is not stored yet. */
   long origin() {
     return stored == null ? 0 : stored.originPosition();
   }
 
-  void accompany(Companion<T> companion) {
+  void setCompanion(Companion<T> companion) {
     this.companion = companion;
   }
 
-  /** Creates it. If another request was first, both change the same one. */
+  /** Creates the entity. If another request has created it first, uses that entity instead. */
   Document<T> create(T first) {
     isRemoved = false;
     replace(
         existing -> {
-          if (existing != null && !existing.replaces(first)) {
+          if (existing != null && !existing.canSubstituteFor(first)) {
             throw new ModelDuplicateException("another login of this browser was faster");
           }
           return existing == null ? copy(first) : existing;
@@ -116,13 +117,13 @@ final class Document<T extends Entity> {
     return this;
   }
 
-  /** Creates it under a random id, which no other request knows. */
+  /** Creates the entity under a random id, which can't conflict with another request. */
   Document<T> createUnique(T first) {
     isUnique = true;
     return create(first);
   }
 
-  /** Changes it. The operation may run several times, each time on another object. */
+  /** Changes the entity. After a conflict, the operation runs again on a fresh copy. */
   void change(Consumer<T> change) {
     replace(
         existing -> {
@@ -133,12 +134,12 @@ final class Document<T extends Entity> {
         });
   }
 
-  /** Removes it, unless another request has changed it so that it doesn't match any more. */
+  /** Removes the entity if it matches. The predicate is evaluated again after a conflict. */
   void removeIf(Predicate<T> matches) {
     replace(existing -> existing == null || matches.test(existing) ? null : existing);
   }
 
-  /** Removes it, whatever other requests do. */
+  /** Removes the entity, regardless of concurrent changes. */
   void remove() {
     replace(existing -> null);
     isRemoved = true;
@@ -152,7 +153,7 @@ final class Document<T extends Entity> {
     changes.add(change);
   }
 
-  /** Stores it even if it is unchanged. */
+  /** Marks the entity to be stored even if it is unchanged. */
   void force() {
     isForced = true;
   }
@@ -162,18 +163,18 @@ final class Document<T extends Entity> {
     isReadOnly = true;
   }
 
-  /** It was removed in the cluster, together with others. */
+  /** Discards the entity and its pending changes after a bulk deletion. */
   void forget() {
-    last();
+    lastValue();
     changes.clear();
-    begin(null);
+    load(null);
   }
 
   boolean isUnique() {
     return isUnique;
   }
 
-  /** Whether there is anything to store. */
+  /** Returns whether there is anything to store. */
   boolean isChanged() {
     if (value == null) {
       return stored != null || isRemoved && !isUnique;
@@ -181,27 +182,27 @@ final class Document<T extends Entity> {
     return isForced || !changes.isEmpty() && !Arrays.equals(Json.write(before), Json.write(value));
   }
 
-  /** Reads it again after a conflict, and makes all changes again. */
+  /** Reloads the entity after a conflict, and replays all changes. */
   void refresh(Records reader, Step<?> refused) {
     if (companion != null) {
       companion.refused(refused);
     }
     if (!isRemoved && !isUnique) {
-      begin(SealedRecords.found(reader.get(key)).orElse(null));
+      load(SealedRecords.valueIfFound(reader.get(key)).orElse(null));
     }
   }
 
-  /** Reads it again. Returns whether another request has changed it. */
+  /** Reloads the entity, and returns whether another request has changed it. */
   boolean reload() {
     StoredRecord now = stored == null ? null : records.get(key).orElse(null);
     boolean isNewer = now != null && !Arrays.equals(now.value(), stored.value());
     if (isNewer) {
-      begin(now);
+      load(now);
     }
     return isNewer;
   }
 
-  /** What stores it. */
+  /** Returns the transaction steps that store the changes. */
   List<Step<?>> steps() {
     if (!isChanged()) {
       return List.of();
@@ -216,15 +217,16 @@ final class Document<T extends Entity> {
     if (after == null) {
       return List.of(isRemoved ? Step.deleteRecord(key) : Step.deleteRecord(stored));
     }
-    long left = after.end(realm) - Entity.now() + Entity.SLACK_S;
-    NewRecord record = records.create(key, after, Math.max(1, Math.min(left, LIFETIME_MAX_S)));
+    long remainingS = after.end(realm) - Entity.now() + Entity.EXPIRY_MARGIN_S;
+    NewRecord record =
+        records.create(key, after, Math.max(1, Math.min(remainingS, LIFETIME_MAX_S)));
     after.bind(record);
     after.indexKeys().forEach(text -> record.indexKey(records.key(kind.name(), text).digest()));
     if (stored == null) {
       return List.of(Step.putRecord(record.ifAbsent()));
     }
-    // A replaced record keeps its origin.
-    return after.isYoungerThan(stored.originPosition())
+    // Overwriting a record keeps its origin, so a newer origin needs a deletion first.
+    return after.hasOriginAfter(stored.originPosition())
         ? List.of(Step.deleteRecord(stored), Step.putRecord(record))
         : List.of(
             Step.putRecord(record.ifVersion(stored.version()).ifCreated(stored.createdPosition())));

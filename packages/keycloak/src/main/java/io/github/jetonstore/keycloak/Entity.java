@@ -6,36 +6,36 @@ import java.util.List;
 import org.keycloak.common.util.Time;
 import org.keycloak.models.RealmModel;
 
-/** Something that requests read and change. Its public fields are what is stored, as JSON. */
+/** The base class of stored objects. Public fields are stored as JSON. */
 @JsonIgnoreProperties(ignoreUnknown = true)
 abstract class Entity {
-  /** How long the cluster keeps it after its end, because the clocks of servers differ. */
-  static final long SLACK_S = 60;
+  /** How long the cluster keeps an expired entity, to allow for clock skew between servers. */
+  static final long EXPIRY_MARGIN_S = 60;
 
   public String realm;
 
-  /** What else it is found by. */
+  /** Returns the secondary keys by which the entity can be found. */
   List<String> indexKeys() {
     return List.of(ofRealm(realm));
   }
 
-  /** Whether only revocations after a later position than this apply to it. */
-  boolean isYoungerThan(long position) {
+  /** Returns whether the entity's origin is later than the given position. */
+  boolean hasOriginAfter(long position) {
     return false;
   }
 
-  /** Names what its record ends with. */
+  /** Sets the roots whose revocation ends the entity's record. */
   void bind(NewRecord record) {}
 
-  /** Whether a request that wanted to create {@code other} can use this one instead. */
-  boolean replaces(Entity other) {
+  /** Returns whether a request that wanted to create {@code other} can use this one instead. */
+  boolean canSubstituteFor(Entity other) {
     return realm.equals(other.realm);
   }
 
-  /** When it ends by the realm's settings, in seconds since 1970. */
+  /** Returns the expiry under the realm's settings, in Unix seconds. */
   abstract long end(RealmModel realm);
 
-  /** Keycloak's time, which its tests can shift, in seconds since 1970. */
+  /** Returns Keycloak's time, which its tests can shift, in seconds since 1970. */
   static int now() {
     return Math.toIntExact(Time.currentTimeSeconds());
   }

@@ -7,11 +7,11 @@ import org.keycloak.models.KeycloakSessionFactory;
 import org.keycloak.provider.Provider;
 import org.keycloak.provider.ProviderFactory;
 
-/** What the factories of all providers here have in common. */
+/** The base class of this extension's provider factories. */
 abstract class JetonProviderFactory<T extends Provider> implements ProviderFactory<T> {
   static final String ID = "jeton";
 
-  /** Keycloak's own providers have 0 or 1: the jar alone is enough to replace them. */
+  /** Outranks Keycloak's own providers (0 or 1), so installing the jar replaces them. */
   private static final int ORDER = 100;
 
   static JetonStore store(KeycloakSession session) {

@@ -4,7 +4,7 @@ import org.keycloak.provider.Provider;
 import org.keycloak.provider.ProviderFactory;
 import org.keycloak.provider.Spi;
 
-/** Gives the connection to Jeton a place among Keycloak's providers, and so its own settings. */
+/** Registers the connection to Jeton as a Keycloak SPI, which gives it its own settings. */
 public final class JetonSpi implements Spi {
   @Override
   public boolean isInternal() {

@@ -29,11 +29,11 @@ import org.keycloak.models.RealmModel;
 import org.keycloak.provider.Provider;
 
 /**
- * What one request of Keycloak's reads and changes in the cluster.
+ * The unit of work of one Keycloak request.
  *
- * <p>Reads are made once. Changes are sent together, before the database commits: if the cluster
- * can't store them, the database rolls back, and the user sees an error. If another request has
- * changed the same entities, they are read again, and changed again.
+ * <p>Reads are cached. Changes are sent together, before the database commits: if the cluster can't
+ * store them, the database rolls back, and the user sees an error. After a conflict with another
+ * request, the entities are reloaded and the changes are replayed.
  */
 public final class JetonStore extends AbstractKeycloakTransaction implements Provider {
   private static final int STEPS_MAX = 32;
@@ -43,12 +43,12 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
           Refusal.Code.VERSION_MISMATCH, Refusal.Code.ALREADY_EXISTS, Refusal.Code.NOT_FOUND);
 
   private final SealedRecords records;
-  private final BooleanSupplier seesSuspended;
+  private final BooleanSupplier includesSuspended;
   private final Map<RecordKey, Document<?>> documents = new LinkedHashMap<>();
 
   private final List<Function<Tenant, Answer<?>>> removals = new ArrayList<>();
 
-  // Positions. 0: there is none yet.
+  // Each of these positions is 0 until it is known.
   private long origin;
   private long newestRead;
   private long approval;
@@ -57,85 +57,96 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     this(records, () -> false);
   }
 
-  JetonStore(SealedRecords records, BooleanSupplier seesSuspended) {
+  JetonStore(SealedRecords records, BooleanSupplier includesSuspended) {
     this.records = records;
-    this.seesSuspended = seesSuspended;
+    this.includesSuspended = includesSuspended;
   }
 
-  /** Whether the request also finds suspended logins, because it can only end them. */
-  boolean seesSuspended() {
-    return seesSuspended.getAsBoolean();
+  /** Returns whether the request also finds suspended logins, because it can only end them. */
+  boolean includesSuspended() {
+    return includesSuspended.getAsBoolean();
   }
 
   private Records reader(Tenant tenant) {
-    return seesSuspended() ? tenant.records().includingSuspended() : tenant.records();
+    return includesSuspended() ? tenant.records().includingSuspended() : tenant.records();
   }
 
-  /** What is stored at once, without waiting for the request's end. */
+  /** Returns direct access to records, for writes that must not wait for the commit. */
   SealedRecords records() {
     return records;
   }
 
-  /** The position of this request's first read. Later revocations end the logins that it makes. */
+  /**
+   * Returns the position of this request's first read. Later revocations end the logins that it
+   * makes.
+   */
   long origin() {
     if (origin == 0) {
-      note(records.tenant().position());
+      trackPosition(records.tenant().position());
     }
     return origin;
   }
 
-  /** The request has read a one-time record, which may be a user's approval of a login (CIBA). */
-  void noteApproval(StoredRecord record) {
+  /**
+   * Remembers the origin of a one-time record, which may be a user's approval of a login (CIBA).
+   */
+  void recordApproval(StoredRecord record) {
     approval = record.originPosition();
   }
 
-  /** The request begins a login. If that rests on an approval, it is as old as the approval. */
+  /** Backdates a new login's origin to the user's approval, if the request has read one. */
   void beginLogin() {
     if (approval > 0) {
       origin = Math.min(origin(), approval);
     }
   }
 
-  /** For reads that follow from earlier ones. A node answers them without asking the others. */
-  Tenant following() {
+  /**
+   * Returns a handle whose reads are at least as fresh as this request's earlier reads. A node
+   * serves them locally.
+   */
+  Tenant monotonicReader() {
     origin();
     return records.tenant().readingFrom(newestRead);
   }
 
-  private <T> Answer<T> noted(Answer<T> read) {
-    note(read.position());
+  private <T> Answer<T> trackRead(Answer<T> read) {
+    trackPosition(read.position());
     return read;
   }
 
-  private void note(long position) {
+  private void trackPosition(long position) {
     origin = origin == 0 ? position : origin;
     newestRead = Math.max(newestRead, position);
   }
 
-  /** An entity of this realm, or null. */
+  /** Reads an entity of the realm, or returns null. */
   <T extends Entity> Document<T> find(Kind<T> kind, RealmModel realm, String id) {
     return find(records.tenant(), kind, realm, id);
   }
 
-  /** The same for one that is stored together with what this request has read before. */
-  <T extends Entity> Document<T> follow(Kind<T> kind, RealmModel realm, String id) {
-    return find(newestRead == 0 ? records.tenant() : following(), kind, realm, id);
+  /**
+   * Reads an entity at least as freshly as this request's earlier reads, or returns null. Use it
+   * for entities that were stored together.
+   */
+  <T extends Entity> Document<T> findMonotonic(Kind<T> kind, RealmModel realm, String id) {
+    return find(newestRead == 0 ? records.tenant() : monotonicReader(), kind, realm, id);
   }
 
   private <T extends Entity> Document<T> find(
       Tenant tenant, Kind<T> kind, RealmModel realm, String id) {
     RecordKey key = records.key(kind.name(), id);
     if (!documents.containsKey(key)) {
-      SealedRecords.found(noted(reader(tenant).get(key)))
+      SealedRecords.valueIfFound(trackRead(reader(tenant).get(key)))
           .map(stored -> new Document<>(records, key, kind, realm, stored))
           .filter(document -> belongs(document, realm))
           .ifPresent(document -> documents.put(key, document));
     }
-    return known(kind, realm, id);
+    return cached(kind, realm, id);
   }
 
-  /** An entity that this request has read or created, or null. */
-  <T extends Entity> Document<T> known(Kind<T> kind, RealmModel realm, String id) {
+  /** Returns an entity that this request has read or created, or null. */
+  <T extends Entity> Document<T> cached(Kind<T> kind, RealmModel realm, String id) {
     Document<T> document = cast(kind, documents.get(records.key(kind.name(), id)));
     return document != null && belongs(document, realm) ? document : null;
   }
@@ -144,17 +155,19 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     return document.value() != null && document.value().realm.equals(realm.getId());
   }
 
-  /** All entities with an index key, of which one user or browser has few. */
+  /**
+   * Loads all entities with an index key. Use it only for small sets, such as those of one user.
+   */
   <T extends Entity> List<Document<T>> findAll(Kind<T> kind, RealmModel realm, String index) {
     stream(kind, realm, index).forEach(found -> documents.putIfAbsent(found.key(), found));
     return indexed(kind, index).toList();
   }
 
-  /** The same for any number, which are read page by page. Their changes are not stored. */
+  /** Streams the entities with an index key, page by page. Changes to them are not stored. */
   <T extends Entity> Stream<Document<T>> stream(Kind<T> kind, RealmModel realm, String index) {
     RecordKey key = records.key(kind.name(), index);
     Function<String, Page<StoredRecord>> read =
-        next -> noted(reader(records.tenant()).page(key, next)).orElseThrow();
+        next -> trackRead(reader(records.tenant()).page(key, next)).orElseThrow();
     return Stream.iterate(
             read.apply(""),
             Objects::nonNull,
@@ -163,14 +176,15 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
         .map(stored -> new Document<>(records, stored.key(), kind, realm, stored));
   }
 
-  /** One of any number of entities, if it exists. Its changes are not stored. */
+  /** Reads an entity without caching it. Changes to it are not stored. */
   <T extends Entity> Optional<Document<T>> peek(Kind<T> kind, RealmModel realm, String id) {
-    return SealedRecords.found(noted(following().records().get(records.key(kind.name(), id))))
+    return SealedRecords.valueIfFound(
+            trackRead(monotonicReader().records().get(records.key(kind.name(), id))))
         .map(stored -> new Document<>(records, stored.key(), kind, realm, stored));
   }
 
-  /** The place for an entity that the request creates. It isn't read. */
-  <T extends Entity> Document<T> place(Kind<T> kind, RealmModel realm, String id) {
+  /** Returns the document for an id without reading it, for a creation or a removal. */
+  <T extends Entity> Document<T> documentFor(Kind<T> kind, RealmModel realm, String id) {
     return cast(
         kind,
         documents.computeIfAbsent(
@@ -184,7 +198,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     indexed(kind, index).forEach(Document::forget);
   }
 
-  /** Makes a write before all other changes, unless the request rolls back. */
+  /** Schedules a removal that runs first at the commit. A rollback discards it. */
   void removeAtCommit(Function<Tenant, Answer<?>> removal) {
     removals.add(removal);
   }
@@ -212,57 +226,59 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     List<Document<?>> changed = new ArrayList<>(documents.values());
     changed.removeIf(document -> !document.isChanged());
     while (!changed.isEmpty()) {
-      Conflict conflict = storeSome(changed);
+      Conflict conflict = storeBatch(changed);
       if (conflict != null) {
         resolve(changed, conflict);
       }
     }
   }
 
-  /** A write must be repeated, after these documents were read again. */
+  /** A refused write, with the documents to reload before the retry. */
   private record Conflict(List<Document<?>> documents, Step<?> refused) {}
 
   private void resolve(List<Document<?>> changed, Conflict first) {
-    // Requests of this server take turns, or most of them would meet again.
-    Lock turn = records.turn(changed.get(0).key());
-    turn.lock();
+    // Serialize this server's retries, or most of them would conflict again.
+    Lock lock = records.lockFor(changed.get(0).key());
+    lock.lock();
     try {
       Conflict conflict = first;
       for (int attempt = 0; conflict != null; attempt++) {
         if (attempt == ATTEMPTS_MAX) {
-          throw new ModelException("other servers change the same sessions all the time");
+          throw new ModelException(
+              "too many conflicts with other servers that update the same sessions");
         }
         for (Document<?> document : conflict.documents()) {
           document.refresh(reader(records.tenant()), conflict.refused());
         }
-        conflict = storeSome(changed);
+        conflict = storeBatch(changed);
       }
     } finally {
-      turn.unlock();
+      lock.unlock();
     }
   }
 
-  /** Stores the first documents and takes them from the list, or returns their conflict. */
-  private Conflict storeSome(List<Document<?>> changed) {
+  /** Stores one batch of documents and removes them from the list. Returns a conflict, or null. */
+  private Conflict storeBatch(List<Document<?>> changed) {
     List<Step<?>> steps = new ArrayList<>();
     int count = 0;
     for (; count < changed.size(); count++) {
-      List<Step<?>> its = changed.get(count).steps();
-      if (count > 0 && steps.size() + its.size() > STEPS_MAX) {
+      List<Step<?>> documentSteps = changed.get(count).steps();
+      if (count > 0 && steps.size() + documentSteps.size() > STEPS_MAX) {
         break;
       }
-      steps.addAll(its);
+      steps.addAll(documentSteps);
     }
-    List<Document<?>> part = changed.subList(0, count);
-    // Nothing is lost with a new login page, and in an outage those would hold all threads.
-    boolean isRepeated = !part.stream().allMatch(Document::isUnique);
+    List<Document<?>> batch = changed.subList(0, count);
+    // Don't retry for a new login page: it is cheap to lose, and in an outage such retries would
+    // occupy all threads.
+    boolean shouldRetry = !batch.stream().allMatch(Document::isUnique);
     for (int from = 0; from < steps.size(); from += STEPS_MAX) {
       Transaction transaction = new Transaction();
       steps.stream().skip(from).limit(STEPS_MAX).forEach(transaction::then);
       TransactionResult result;
       try {
         result =
-            isRepeated
+            shouldRetry
                 ? records.write(tenant -> tenant.transact(transaction))
                 : records.tenant().transact(transaction);
       } catch (JetonException e) {
@@ -274,11 +290,11 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
       }
       if (result instanceof TransactionResult.Stopped stopped
           && CONFLICTS.contains(stopped.refusal().code())) {
-        return new Conflict(List.copyOf(part), stopped.step());
+        return new Conflict(List.copyOf(batch), stopped.step());
       }
       result.orElseThrow();
     }
-    part.clear();
+    batch.clear();
     return null;
   }
 

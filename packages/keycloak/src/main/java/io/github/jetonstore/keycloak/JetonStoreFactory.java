@@ -20,15 +20,15 @@ import org.keycloak.models.KeycloakSessionFactory;
 import org.keycloak.models.utils.PostMigrationEvent;
 import org.keycloak.provider.ProviderFactory;
 
-/** The connection to the cluster and the work in the background, once for the whole server. */
+/** Owns the server's connection to the cluster, and its background tasks. */
 public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
-  /** What its tests have run with. Keycloak changes these interfaces in most minor releases. */
-  private static final String TESTED = "26.7.";
+  /** The tested Keycloak release. Keycloak changes its SPIs in most minor releases. */
+  private static final String TESTED_RELEASE = "26.7.";
 
   private static final Logger LOG = Logger.getLogger(JetonStoreFactory.class);
-  private static final Duration SECOND = Duration.ofSeconds(1);
+  private static final Duration POLL_INTERVAL = Duration.ofSeconds(1);
 
-  /** So long the start waits for sessions to move, which is enough for most installations. */
+  /** How long startup waits for the session migration. This is enough for most installations. */
   private static final long START_DELAY_MAX_S = 30;
 
   private static volatile JetonStoreFactory running;
@@ -49,7 +49,7 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
   private Migration migration;
   private LifetimeLimit lifetimeLimit;
 
-  /** The factory of this server. Null: the server has not started yet. */
+  /** Returns the factory of this server, or null if the server has not started yet. */
   static JetonStoreFactory running() {
     return running;
   }
@@ -81,10 +81,11 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
 
   @Override
   public void init(Config.Scope config) {
-    if (!Version.VERSION.startsWith(TESTED) && !Settings.flag(config, "any-release", false)) {
+    if (!Version.VERSION.startsWith(TESTED_RELEASE)
+        && !Settings.flag(config, "any-release", false)) {
       throw new IllegalStateException(
           "jeton-keycloak was tested with Keycloak "
-              + TESTED
+              + TESTED_RELEASE
               + "x, not with "
               + Version.VERSION
               + ": use the jar for this release, or try it with "
@@ -119,27 +120,27 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
 
   private void start(KeycloakSessionFactory keycloak) {
     checkOnce(keycloak);
-    CompletableFuture<Void> swept = new CompletableFuture<>();
+    CompletableFuture<Void> firstSweep = new CompletableFuture<>();
     TimeoutSweep timeouts = new TimeoutSweep(keycloak, records);
     Runnable sweep =
         () -> {
           lifetimeLimit.raise();
           migration.sweep(keycloak);
           timeouts.run();
-          swept.complete(null);
+          firstSweep.complete(null);
         };
     RevocationWatcher watcher =
         new RevocationWatcher(
             keycloak, records, new BackchannelLogouts(keycloak, records, background));
-    repeat("The check of Jeton", SECOND, () -> check.run(keycloak));
-    repeat("The sweep of sessions", TimeoutSweep.EVERY, whileReady(sweep));
-    repeat("The watch of revocations", SECOND, whileReady(watcher::watch));
+    repeat("The check of Jeton", POLL_INTERVAL, () -> check.run(keycloak));
+    repeat("The sweep of sessions", TimeoutSweep.SWEEP_INTERVAL, whileReady(sweep));
+    repeat("The watch of revocations", POLL_INTERVAL, whileReady(watcher::watch));
     if (check.problem() == null) {
-      swept.completeOnTimeout(null, START_DELAY_MAX_S, TimeUnit.SECONDS).join();
+      firstSweep.completeOnTimeout(null, START_DELAY_MAX_S, TimeUnit.SECONDS).join();
     }
   }
 
-  /** A cluster that is away doesn't stop the start: the server gets ready when it returns. */
+  /** Fails startup on a permanent problem. An unreachable cluster only delays readiness. */
   private void checkOnce(KeycloakSessionFactory keycloak) {
     if (!isChecked.get() && !isChecked.getAndSet(true) && !check.run(keycloak)) {
       throw new IllegalStateException("jeton-keycloak can't use Jeton: " + check.problem());
@@ -154,8 +155,8 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
     };
   }
 
-  /** Runs a task again and again, until the server stops. */
-  private void repeat(String name, Duration pause, Runnable task) {
+  /** Runs a task periodically until the server stops. */
+  private void repeat(String name, Duration interval, Runnable task) {
     background.execute(
         () -> {
           while (!background.isShutdown()) {
@@ -165,7 +166,7 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
               Logger.Level level = background.isShutdown() ? Logger.Level.DEBUG : Logger.Level.WARN;
               LOG.logf(level, "%s has failed, and will be repeated: %s", name, e);
             }
-            LockSupport.parkNanos(pause.toNanos());
+            LockSupport.parkNanos(interval.toNanos());
           }
         });
   }

@@ -9,7 +9,7 @@ import org.keycloak.models.KeycloakSessionFactory;
 import org.keycloak.models.RealmModel;
 import org.keycloak.models.utils.KeycloakModelUtils;
 
-/** Work outside of requests. Each job is a transaction of its own. */
+/** Runs background jobs, each in its own Keycloak transaction. */
 final class Jobs {
   private Jobs() {}
 
@@ -17,12 +17,12 @@ final class Jobs {
     return KeycloakModelUtils.runJobInTransactionWithResult(keycloak, job::apply);
   }
 
-  /** The ids of all realms. */
+  /** Returns the ids of all realms. */
   static List<String> realms(KeycloakSessionFactory keycloak) {
     return run(keycloak, job -> job.realms().getRealmsStream().map(RealmModel::getId).toList());
   }
 
-  /** Empty: the realm is gone, or the job has returned null. */
+  /** Runs a job in a realm. Returns empty if the realm was removed or the job returned null. */
   static <T> Optional<T> inRealm(
       KeycloakSessionFactory keycloak, String id, BiFunction<KeycloakSession, RealmModel, T> job) {
     return run(
@@ -30,7 +30,7 @@ final class Jobs {
         session -> {
           RealmModel realm = session.realms().getRealm(id);
           session.getContext().setRealm(realm);
-          return Optional.ofNullable(realm).map(it -> job.apply(session, it));
+          return Optional.ofNullable(realm).map(existing -> job.apply(session, existing));
         });
   }
 }

@@ -3,7 +3,7 @@ package io.github.jetonstore.keycloak;
 import java.io.IOException;
 import org.keycloak.util.JsonSerialization;
 
-/** Entities as JSON. */
+/** Converts entities to and from JSON. */
 final class Json {
   private Json() {}
 
@@ -11,7 +11,7 @@ final class Json {
     try {
       return JsonSerialization.writeValueAsBytes(value);
     } catch (IOException e) {
-      throw new IllegalStateException("all entities have a form as JSON", e);
+      throw new IllegalStateException("can't serialize the entity as JSON", e);
     }
   }
 
@@ -19,7 +19,8 @@ final class Json {
     try {
       return JsonSerialization.readValue(json, type);
     } catch (IOException e) {
-      throw new IllegalStateException("another release of jeton-keycloak has written this", e);
+      throw new IllegalStateException(
+          "can't decode a record, which another release of jeton-keycloak may have written", e);
     }
   }
 }

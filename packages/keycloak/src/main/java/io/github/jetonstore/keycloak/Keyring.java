@@ -17,8 +17,9 @@ import java.util.function.Supplier;
 import java.util.stream.Stream;
 
 /**
- * All secrets that this installation has ever had. They are in one record, which only the
- * configured secrets open. So a wrong secret is noticed, and a replaced one loses no session.
+ * Stores every secret that this installation has used, in one record that only the configured
+ * secrets decrypt. This detects a wrong secret, and lets a secret be replaced without losing
+ * sessions.
  *
  * <p>The first configured secret seals values. The oldest one makes the digests of keys, which must
  * never change.
@@ -32,7 +33,7 @@ final class Keyring {
   private final Records records;
   private final List<String> configured;
 
-  /** The oldest comes first. It is empty until the record was read. */
+  /** All secrets, oldest first. The list is empty until the record has been read. */
   private volatile List<String> secrets = List.of();
 
   Keyring(Records records, List<String> configured) {
@@ -48,7 +49,7 @@ final class Keyring {
    */
   synchronized void load(Supplier<String> oldest) {
     while (true) {
-      StoredRecord stored = SealedRecords.found(records.get(KEY)).orElse(null);
+      StoredRecord stored = SealedRecords.valueIfFound(records.get(KEY)).orElse(null);
       Set<String> all = new LinkedHashSet<>();
       if (stored != null) {
         all.addAll(List.of(Json.read(open(stored), String[].class)));
@@ -65,10 +66,10 @@ final class Keyring {
   }
 
   boolean isStored() {
-    return SealedRecords.found(records.get(KEY)).isPresent();
+    return SealedRecords.valueIfFound(records.get(KEY)).isPresent();
   }
 
-  /** Returns false if another server was faster. */
+  /** Writes the keyring. Returns false if another server changed it first. */
   private boolean store(Set<String> all, StoredRecord stored) {
     Opener[] openers = configured.stream().map(Keyring::opener).toArray(Opener[]::new);
     NewRecord record = new NewRecord(KEY).value(records.seal(KEY, Json.write(all), openers));

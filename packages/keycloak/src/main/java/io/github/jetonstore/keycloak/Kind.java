@@ -1,7 +1,7 @@
 package io.github.jetonstore.keycloak;
 
 /**
- * A kind of records, and what they contain.
+ * A record kind and the entity class that it stores.
  *
  * @param name its name in the cluster
  */

@@ -7,14 +7,14 @@ import java.time.Duration;
 import java.util.UUID;
 
 /**
- * The longest lifetime that the tenant allows for sessions and families. The role auth-server can't
- * read that setting, so this finds it by trying.
+ * Finds the tenant's maximum lifetime of sessions and families by binary search, because the role
+ * auth-server can't read that setting.
  */
 final class LifetimeLimit {
-  private static final long MAX_S = SealedRecords.LIFETIME_MAX.toSeconds();
+  private static final long LIFETIME_MAX_S = SealedRecords.LIFETIME_MAX.toSeconds();
 
   private final Tenant tenant;
-  private volatile long seconds = MAX_S;
+  private volatile long seconds = LIFETIME_MAX_S;
 
   LifetimeLimit(Tenant tenant) {
     this.tenant = tenant;
@@ -25,26 +25,27 @@ final class LifetimeLimit {
   }
 
   static boolean isExceeded(JetonException failure) {
-    return failure.violations().stream().anyMatch(it -> it.field().contains("lifetime"));
+    return failure.violations().stream()
+        .anyMatch(violation -> violation.field().contains("lifetime"));
   }
 
-  /** Follows a limit that an operator has lowered. */
+  /** Updates the limit if an operator has lowered it. */
   synchronized void lower() {
     if (!allows(seconds)) {
       search();
     }
   }
 
-  /** Follows a limit that an operator has raised. */
+  /** Updates the limit if an operator has raised it. */
   synchronized void raise() {
-    if (seconds < MAX_S && allows(seconds + 1)) {
+    if (seconds < LIFETIME_MAX_S && allows(seconds + 1)) {
       search();
     }
   }
 
   private void search() {
     long allowed = 1;
-    for (long refused = MAX_S + 1; refused - allowed > 1; ) {
+    for (long refused = LIFETIME_MAX_S + 1; refused - allowed > 1; ) {
       long middle = (allowed + refused) / 2;
       if (allows(middle)) {
         allowed = middle;
@@ -56,7 +57,7 @@ final class LifetimeLimit {
   }
 
   private boolean allows(long lifetimeS) {
-    // Its session doesn't exist, so the family is never created.
+    // The probe names a session that doesn't exist, so no family is created.
     NewFamily probe = new NewFamily("keycloak", "keycloak").session(UUID.randomUUID().toString());
     try {
       tenant.tokens().issue(probe.lifetime(Duration.ofSeconds(lifetimeS)));

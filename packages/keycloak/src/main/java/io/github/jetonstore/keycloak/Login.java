@@ -17,22 +17,22 @@ import org.keycloak.models.ClientModel;
 import org.keycloak.models.ModelException;
 import org.keycloak.models.RealmModel;
 
-/** A user session as one request has it: without the parts that have timed out or were revoked. */
+/** A user session within one request, without its expired or revoked client sessions. */
 final class Login {
   private static final int CLAIMS_MAX = 256;
 
-  /** A check of claims knows of a family's revocation for 24 hours. This leaves a margin. */
-  private static final long REMEMBERED_S = 12 * 60 * 60;
+  /** How long to rely on CheckAccess alone. It remembers a family's revocation for 24 hours. */
+  private static final long REVOCATION_RETENTION_S = 12 * 60 * 60;
 
   private final JetonStore store;
   private final RealmModel realm;
   private final Document<UserSessionData> document;
   private final LoginMirrors mirrors;
 
-  /** By Keycloak's ids. Suspended and removed OAuth clients are not among them. */
+  /** The OAuth clients by Keycloak's ids, except suspended and removed clients. */
   private final Map<String, ClientModel> clients = new HashMap<>();
 
-  /** The OAuth clients whose parts are suspended, if the request may find them to end them. */
+  /** The suspended OAuth clients. Only requests that end logins fill this map. */
   private final Map<String, ClientModel> suspendedClients = new HashMap<>();
 
   Login(JetonStore store, RealmModel realm, Document<UserSessionData> document) {
@@ -40,7 +40,7 @@ final class Login {
     this.realm = realm;
     this.document = document;
     this.mirrors = new LoginMirrors(store, realm, clients);
-    document.accompany(mirrors);
+    document.setCompanion(mirrors);
   }
 
   Document<UserSessionData> document() {
@@ -51,21 +51,21 @@ final class Login {
     return mirrors;
   }
 
-  /** The origin of what this request adds to it. A login of one request needs none. */
+  /** Returns the origin for new client sessions, or 0 for a transient login. */
   long requestOrigin() {
     return document.key() == null ? 0 : store.origin();
   }
 
-  /** An OAuth client that takes part in it, or null. */
+  /** Returns the OAuth client if it has a session in this login, or null. */
   ClientModel client(String id) {
     ClientModel client = clients.getOrDefault(id, suspendedClients.get(id));
-    return document.last().clients.containsKey(id) ? client : null;
+    return document.lastValue().clients.containsKey(id) ? client : null;
   }
 
-  /** Adds an OAuth client's part. If another request was first, both change the same one. */
-  void attach(ClientModel client, UserSessionData.Client part) {
+  /** Adds a client session. If another request has added it first, uses that session instead. */
+  void attach(ClientModel client, UserSessionData.Client clientData) {
     clients.put(client.getId(), client);
-    byte[] copy = Json.write(part);
+    byte[] copy = Json.write(clientData);
     document.change(
         data ->
             data.clients.putIfAbsent(
@@ -73,15 +73,17 @@ final class Login {
   }
 
   void detach(String client, String reason) {
-    mirrors.explainEnd(client, reason);
+    mirrors.setEndReason(client, reason);
     document.change(data -> data.detach(client));
   }
 
-  /** Waits until a new part revives no token of an ended one. Call it before tokens are made. */
-  void outwaitEndedTokens() {
+  /**
+   * Waits until a new client session can't revive an ended session's tokens. Call it before tokens
+   * are issued.
+   */
+  void awaitSafeRestart() {
     long ms =
-        Math.min(
-            2_000, document.last().endedTokensReturnUntil() * 1_000 - Time.currentTimeMillis());
+        Math.min(2_000, document.lastValue().safeRestartTime() * 1_000 - Time.currentTimeMillis());
     try {
       Thread.sleep(Math.max(0, ms));
     } catch (InterruptedException e) {
@@ -90,7 +92,7 @@ final class Login {
     }
   }
 
-  /** Removes what has ended from a login that was read. Returns whether the login can be used. */
+  /** Removes expired and revoked sessions. Returns whether the login is still usable. */
   boolean verify() {
     document.removeIf(data -> data.end(realm) <= Entity.now());
     UserSessionData data = document.value();
@@ -99,83 +101,86 @@ final class Login {
     }
     if (data.origin == 0) {
       long origin = document.origin();
-      document.change(it -> it.adopt(origin));
+      document.change(current -> current.adopt(origin));
     }
-    List<ClientModel> named =
+    List<ClientModel> attachedClients =
         data.clients.keySet().stream().map(realm::getClientById).filter(Objects::nonNull).toList();
     List<AccessClaims> claims = new ArrayList<>();
     claims.add(AccessClaims.of(data.user, "").withSession(data.id).withPosition(data.origin));
-    named.forEach(client -> claims.add(claims(data, client)));
-    Iterator<Access> answers = check(store.following(), claims).iterator();
+    attachedClients.forEach(client -> claims.add(claims(data, client)));
+    Iterator<Access> answers = check(store.monotonicReader(), claims).iterator();
     if (answers.next() instanceof Access.Denied denial) {
       boolean isSuspended = denial.cause() == RevocationCause.SUSPENSION;
-      if (!isSuspended || !store.seesSuspended()) {
-        document.removeIf(it -> !isSuspended);
+      if (!isSuspended || !store.includesSuspended()) {
+        document.removeIf(current -> !isSuspended);
         return false;
       }
-      mirrors.noteSuspension();
+      mirrors.markSuspended();
     }
     clients.clear();
-    for (ClientModel client : named) {
-      // A family also ends when another request replaces it.
+    for (ClientModel client : attachedClients) {
+      // Reload, because the family may only have been replaced by another request.
       if (removeIfEnded(data, client, answers.next()) && document.reload()) {
         return verify();
       }
     }
-    document.removeIf(it -> it.isDeserted() && it.endedTokensReturnUntil() <= Entity.now());
+    document.removeIf(
+        current -> current.isEmptyOfflineSession() && current.safeRestartTime() <= Entity.now());
     return document.value() != null;
   }
 
   private static AccessClaims claims(UserSessionData data, ClientModel client) {
-    UserSessionData.Client part = data.clients.get(client.getId());
+    UserSessionData.Client clientData = data.clients.get(client.getId());
     return AccessClaims.of(data.user, ClientNames.of(client))
         .withSession(data.id)
-        .withFamily(part.mirror == null ? "" : part.mirror.id)
-        .withPosition(part.origin(data));
+        .withFamily(clientData.mirror == null ? "" : clientData.mirror.id)
+        .withPosition(clientData.origin(data));
   }
 
   static List<Access> check(Tenant tenant, List<AccessClaims> claims) {
     List<Access> answers = new ArrayList<>();
     while (answers.size() < claims.size()) {
-      Stream<AccessClaims> some = claims.stream().skip(answers.size()).limit(CLAIMS_MAX);
-      answers.addAll(tenant.access().check(some.toArray(AccessClaims[]::new)).orElseThrow());
+      Stream<AccessClaims> batch = claims.stream().skip(answers.size()).limit(CLAIMS_MAX);
+      answers.addAll(tenant.access().check(batch.toArray(AccessClaims[]::new)).orElseThrow());
     }
     return answers;
   }
 
   private boolean removeIfEnded(UserSessionData data, ClientModel client, Access access) {
-    if (access instanceof Access.Denied no && no.cause() == RevocationCause.SUSPENSION) {
-      if (store.seesSuspended()) {
+    if (access instanceof Access.Denied denial && denial.cause() == RevocationCause.SUSPENSION) {
+      if (store.includesSuspended()) {
         suspendedClients.put(client.getId(), client);
       }
       return false;
     }
     String id = client.getId();
-    UserSessionData.Client read = data.clients.get(id);
+    UserSessionData.Client clientData = data.clients.get(id);
     boolean isTimedOut = Timeouts.of(data, realm, client).end() <= Entity.now();
-    if (!isTimedOut && access.isActive() && (read.mirror == null || isActive(read.mirror))) {
+    if (!isTimedOut
+        && access.isActive()
+        && (clientData.mirror == null || isActive(clientData.mirror))) {
       clients.put(id, client);
-      if (read.mirror == null) {
+      if (clientData.mirror == null) {
         document.force();
       }
       return false;
     }
-    mirrors.explainEnd(id, access.isActive() ? "timed out" : LoginMirrors.REVOKED);
-    byte[] ended = Json.write(read);
+    mirrors.setEndReason(id, access.isActive() ? "timed out" : LoginMirrors.REVOKED);
+    byte[] ended = Json.write(clientData);
     document.change(
-        it -> {
-          if (Arrays.equals(Json.write(it.clients.get(id)), ended)) {
-            it.detach(id);
+        current -> {
+          if (Arrays.equals(Json.write(current.clients.get(id)), ended)) {
+            current.detach(id);
           }
         });
     return true;
   }
 
   private boolean isActive(Mirror family) {
-    if (Entity.now() < Math.min(family.end(), family.renewedAt + REMEMBERED_S)) {
+    if (Entity.now() < Math.min(family.end(), family.renewedAt + REVOCATION_RETENTION_S)) {
       return true;
     }
-    return SealedRecords.found(store.following().families().get(family.id))
+    return SealedRecords.valueIfFound(store.monotonicReader().families().get(family.id))
         .filter(found -> found.ended().isEmpty())
         .isPresent();
   }

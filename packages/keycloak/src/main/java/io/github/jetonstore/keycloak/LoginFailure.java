@@ -2,7 +2,7 @@ package io.github.jetonstore.keycloak;
 
 import org.keycloak.models.UserLoginFailureModel;
 
-/** A user's failed attempts, as Keycloak sees them. */
+/** Keycloak's model of a user's failed login attempts. */
 final class LoginFailure implements UserLoginFailureModel {
   private final String id;
   private final Document<LoginFailureData> document;
@@ -13,7 +13,7 @@ final class LoginFailure implements UserLoginFailureModel {
   }
 
   private LoginFailureData data() {
-    return document.last();
+    return document.lastValue();
   }
 
   @Override

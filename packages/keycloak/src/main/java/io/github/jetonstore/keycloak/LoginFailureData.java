@@ -22,7 +22,7 @@ final class LoginFailureData extends Entity {
         + (long) Math.max(realm.getMaxDeltaTimeSeconds(), realm.getMaxFailureWaitSeconds());
   }
 
-  /** Forgets the failures to give the first credential. */
+  /** Resets the failures of the primary credential. */
   void clear() {
     notBefore = 0;
     failures = 0;

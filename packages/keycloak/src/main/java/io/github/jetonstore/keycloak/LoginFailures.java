@@ -8,7 +8,7 @@ import org.keycloak.models.UserLoginFailureProvider;
 import org.keycloak.models.UserLoginFailureProviderFactory;
 import org.keycloak.models.UserModel;
 
-/** Counts failed attempts to log in. None is lost, however many come at once. */
+/** Counts failed login attempts, without losing concurrent updates. */
 public final class LoginFailures implements UserLoginFailureProvider {
   static final Kind<LoginFailureData> KIND =
       new Kind<>("keycloak:failures", LoginFailureData.class);
@@ -19,7 +19,7 @@ public final class LoginFailures implements UserLoginFailureProvider {
     this.store = store;
   }
 
-  /** Makes the provider, and removes what it has of removed users and realms. */
+  /** Creates the provider, and deletes the counters of removed users and realms. */
   public static final class Factory extends JetonProviderFactory<LoginFailures>
       implements UserLoginFailureProviderFactory<LoginFailures> {
     @Override
@@ -61,7 +61,7 @@ public final class LoginFailures implements UserLoginFailureProvider {
     data.realm = realm.getId();
     data.user = userId;
     String id = id(realm, userId);
-    return new LoginFailure(id, store.place(KIND, realm, id).create(data));
+    return new LoginFailure(id, store.documentFor(KIND, realm, id).create(data));
   }
 
   @Override

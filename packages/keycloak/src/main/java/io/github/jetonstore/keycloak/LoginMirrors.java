@@ -20,7 +20,7 @@ import org.keycloak.models.RealmModel;
 import org.keycloak.models.UserSessionModel.State;
 
 /**
- * Keeps the mirrors of one login in step with its record, in the record's own transaction.
+ * Updates the {@link Mirror}s of a login in the same transaction as the login's record.
  *
  * <pre>
  * Keycloak                 Jeton
@@ -36,13 +36,13 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   static final String OFFLINE = "offline";
   static final String SID = "sid";
 
-  /** How the reasons of Keycloak's own revocations begin. */
-  static final String BY_KEYCLOAK = "Keycloak: ";
+  /** The prefix of the reason in revocations that Keycloak makes. */
+  static final String KEYCLOAK_REASON_PREFIX = "Keycloak: ";
 
-  /** The reason for what Keycloak ends only because of a revocation in Jeton. */
+  /** The reason when Keycloak ends a session because of a revocation in Jeton. */
   static final String REVOKED = "its session or client was revoked";
 
-  /** Leaves room in a transaction for one more family. Further ones wait for the next write. */
+  /** Low enough that one more family fits in the transaction. The rest wait for the next write. */
   private static final int STEPS_MAX = 26;
 
   private static final int IP_BYTES_MAX = 64;
@@ -57,26 +57,28 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   private boolean isSidTaken;
   private boolean isSuspended;
 
-  /** {@code clients}: the OAuth clients that the request can see, by Keycloak's ids. */
+  /**
+   * Creates the updater. {@code clients} has the request's visible OAuth clients by Keycloak's ids.
+   */
   LoginMirrors(JetonStore store, RealmModel realm, Map<String, ClientModel> clients) {
     this.store = store;
     this.realm = realm;
     this.clients = clients;
   }
 
-  /** Notes why the login ends, and whether no other login has the same sid. */
-  void explainEnd(String reason, boolean endsSid) {
+  /** Records why the login ends, and whether it is the last login with its sid. */
+  void setEndReason(String reason, boolean endsSid) {
     this.reason = reason;
     this.endsSid = endsSid;
   }
 
-  /** Notes why an OAuth client's part ends. */
-  void explainEnd(String client, String reason) {
+  /** Records why a client session ends. */
+  void setEndReason(String client, String reason) {
     reasons.put(client, reason);
   }
 
-  /** Notes that the login's record can be deleted, but not changed. */
-  void noteSuspension() {
+  /** Marks the login as suspended, so its record can be deleted but not changed. */
+  void markSuspended() {
     isSuspended = true;
   }
 
@@ -94,14 +96,14 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     List<Step<?>> steps = new ArrayList<>();
     List<Step<?>> later = new ArrayList<>();
     if (after != null) {
-      boolean isNew = !after.offline && keepSession(before, after, steps, later);
+      boolean isNew = !after.offline && syncSession(before, after, steps, later);
       for (ClientModel client : clients.values()) {
         if (after.clients.containsKey(client.getId())) {
-          keepFamily(after, client, isNew, later);
+          syncFamily(after, client, isNew, later);
         }
       }
     }
-    // The record comes before all that depends on its version, so a conflict shows as one.
+    // Write the record before dependent steps, so that a race is reported as a version conflict.
     steps.addAll(record.get());
     steps.addAll(later);
     if (before != null) {
@@ -111,15 +113,16 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   }
 
   /**
-   * Stores only what has ended. A revoked family ends its OAuth client's part at the next read. If
-   * only the record could show the end, the whole login ends.
+   * Returns only the steps that end sessions. Revoking a family ends its client session at the next
+   * read. If an ended client session has no family, the whole login ends.
    */
   private List<Step<?>> stepsWhileSuspended(UserSessionData before, UserSessionData after) {
     boolean lacksFamily =
         before.clients.entrySet().stream()
             .anyMatch(
-                part ->
-                    part.getValue().mirror == null && !after.clients.containsKey(part.getKey()));
+                clientData ->
+                    clientData.getValue().mirror == null
+                        && !after.clients.containsKey(clientData.getKey()));
     List<Step<?>> steps = new ArrayList<>();
     if (lacksFamily || after.state == State.LOGGING_OUT || after.state == State.LOGGED_OUT) {
       String kind = Logins.kind(before.offline).name();
@@ -131,8 +134,8 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     return steps;
   }
 
-  /** Returns whether it creates a session. */
-  private boolean keepSession(
+  /** Creates, replaces or renews the Jeton session. Returns whether a new session is created. */
+  private boolean syncSession(
       UserSessionData before, UserSessionData login, List<Step<?>> first, List<Step<?>> later) {
     Timeouts timeouts = Timeouts.of(login, realm);
     if (login.mirror != null && !login.mirror.isTooShort(timeouts)) {
@@ -143,8 +146,9 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
       return false;
     }
     if (login.mirror != null) {
-      // An earlier revocation may have spared only the old name. The login was verified since.
-      login.clients.values().forEach(part -> part.origin = part.origin(login));
+      // Advance the origin: an earlier revocation may have exempted only the old session id, and
+      // the login has been verified since.
+      login.clients.values().forEach(clientData -> clientData.origin = clientData.origin(login));
       login.origin = Math.max(login.origin, store.origin());
     }
     boolean isTaken = isSidTaken || before != null && before.mirror != null;
@@ -160,20 +164,20 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     return true;
   }
 
-  private void keepFamily(
+  private void syncFamily(
       UserSessionData login, ClientModel client, boolean isSessionNew, List<Step<?>> steps) {
-    UserSessionData.Client part = login.clients.get(client.getId());
+    UserSessionData.Client clientData = login.clients.get(client.getId());
     Timeouts timeouts = Timeouts.of(login, realm, client);
-    Mirror old = part.mirror;
-    boolean fits =
+    Mirror old = clientData.mirror;
+    boolean isReusable =
         old != null
             && !isSessionNew
             && !old.isTooShort(timeouts)
             && !old.isTooLong(timeouts)
             && old.client.equals(ClientNames.of(client));
     if (steps.size() > STEPS_MAX) {
-      part.mirror = fits ? old : null;
-    } else if (!fits) {
+      clientData.mirror = isReusable ? old : null;
+    } else if (!isReusable) {
       if (old != null) {
         // The cluster refuses this step if the old family was revoked meanwhile.
         steps.add(Step.touch(OpaqueToken.of(old.token)));
@@ -188,9 +192,10 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   }
 
   private Step<?> createFamily(UserSessionData login, ClientModel client, Timeouts timeouts) {
-    UserSessionData.Client part = login.clients.get(client.getId());
-    Mirror mirror = part.mirror = Mirror.of(randomHex(16), timeouts);
-    part.origin = store.origin();
+    UserSessionData.Client clientData = login.clients.get(client.getId());
+    Mirror mirror = Mirror.of(randomHex(16), timeouts);
+    clientData.mirror = mirror;
+    clientData.origin = store.origin();
     OpaqueToken first = OpaqueToken.random();
     mirror.token = first.expose();
     mirror.client = ClientNames.of(client);
@@ -199,10 +204,10 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
             .id(mirror.id)
             .attributes(attributes(login))
             .ip(address(login))
-            .payload(BackchannelLogouts.payload(part))
+            .payload(BackchannelLogouts.payload(clientData))
             .lifetime(mirror.lifetime())
             .idle(mirror.idle())
-            .authenticatedAt(part.origin);
+            .authenticatedAt(clientData.origin);
     if (!login.offline && (store.origin() == login.origin || mayBind(login, mirror.client))) {
       family.session(login.mirror.id);
     }
@@ -210,30 +215,33 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   }
 
   /**
-   * After a revocation of an OAuth client, Jeton binds no family of it to an older session. Single
-   * sign-on must still work, and the login's record ends with the session in any case.
+   * Returns whether a new family can be bound to the session. Jeton refuses that if the OAuth
+   * client was revoked after the session began. The family then stays unbound, so that single
+   * sign-on works; the login's record still ends with the session.
    */
   private boolean mayBind(UserSessionData login, String client) {
     AccessClaims claims =
         AccessClaims.of(login.user, client).withSession(login.mirror.id).withPosition(login.origin);
-    return store.following().access().check(claims).orElseThrow().isActive();
+    return store.monotonicReader().access().check(claims).orElseThrow().isActive();
   }
 
   private void endUnused(UserSessionData before, UserSessionData after, List<Step<?>> steps) {
     if (after == null && endsSid) {
-      steps.add(Step.endSession(before.id, BY_KEYCLOAK + reason));
+      steps.add(Step.endSession(before.id, KEYCLOAK_REASON_PREFIX + reason));
     }
     if (after == null && before.mirror != null && !before.mirror.id.equals(before.id)) {
-      steps.add(Step.endSession(before.mirror.id, BY_KEYCLOAK + reason));
+      steps.add(Step.endSession(before.mirror.id, KEYCLOAK_REASON_PREFIX + reason));
     }
     before.clients.forEach(
-        (client, was) -> {
-          UserSessionData.Client part = after == null ? null : after.clients.get(client);
-          Mirror kept = part == null ? null : part.mirror;
-          if (was.mirror != null && (kept == null || !kept.id.equals(was.mirror.id))) {
-            String why =
-                reasons.getOrDefault(client, part == null ? reason : "a new family continues it");
-            steps.add(Step.revokeFamily(was.mirror.id, BY_KEYCLOAK + why));
+        (client, previous) -> {
+          UserSessionData.Client clientData = after == null ? null : after.clients.get(client);
+          Mirror currentMirror = clientData == null ? null : clientData.mirror;
+          if (previous.mirror != null
+              && (currentMirror == null || !currentMirror.id.equals(previous.mirror.id))) {
+            String endReason =
+                reasons.getOrDefault(
+                    client, clientData == null ? reason : "a new family continues it");
+            steps.add(Step.revokeFamily(previous.mirror.id, KEYCLOAK_REASON_PREFIX + endReason));
           }
         });
   }
@@ -243,7 +251,9 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
         REALM, login.realm, SID, login.id, OFFLINE, "" + login.offline, "ip", address(login));
   }
 
-  /** Behind a proxy, the address is the text of a header. */
+  /**
+   * Returns the login's IP address if it is safe to store. Behind a proxy, it comes from a header.
+   */
   private static String address(UserSessionData login) {
     String text = Objects.toString(login.ipAddress, "");
     return text.length() <= IP_BYTES_MAX && text.matches("\\p{Graph}*") ? text : "";

@@ -29,24 +29,26 @@ final class Logins {
     return offline ? OFFLINE : ONLINE;
   }
 
-  /** An active login, or null. */
+  /** Returns an active login, or null. */
   Login find(RealmModel realm, String id, boolean offline) {
     return active(realm, document(realm, id, offline));
   }
 
   private Document<UserSessionData> document(RealmModel realm, String id, boolean offline) {
-    // A sweep may move the login between our look at the cluster and that at the database.
+    // A sweep may migrate the login between the read of the cluster and the read of the database.
     boolean mayMove = migration.isPending();
     Document<UserSessionData> document = store.find(kind(offline), realm, id);
     if (document == null
-        && (migration.move(session, it -> Stream.ofNullable(it.loadUserSession(realm, id, offline)))
+        && (migration.move(
+                session,
+                database -> Stream.ofNullable(database.loadUserSession(realm, id, offline)))
             || mayMove)) {
       return store.find(kind(offline), realm, id);
     }
     return document;
   }
 
-  /** The active logins with an index key of one user. */
+  /** Returns the active logins under a per-user index key. */
   Stream<Login> findAll(RealmModel realm, String index, boolean offline) {
     return store.findAll(kind(offline), realm, index).stream()
         .map(document -> active(realm, document))
@@ -61,27 +63,30 @@ final class Logins {
     }
     Login login = new Login(store, realm, document);
     if (!login.verify()) {
-      boolean isTimedOut = document.last().end(realm) <= Entity.now();
+      boolean isTimedOut = document.lastValue().end(realm) <= Entity.now();
       login
           .mirrors()
-          .explainEnd(isTimedOut ? "timed out" : LoginMirrors.REVOKED, isLast(realm, document));
+          .setEndReason(isTimedOut ? "timed out" : LoginMirrors.REVOKED, isLast(realm, document));
       return null;
     }
     verified.put(document, login);
     return login;
   }
 
-  /** An online and an offline session share their sid, whose end would end the tokens of both. */
+  /**
+   * Returns whether no other login uses this sid. An online and an offline session share a sid, and
+   * ending it revokes the tokens of both.
+   */
   private boolean isLast(RealmModel realm, Document<UserSessionData> document) {
-    UserSessionData data = document.last();
+    UserSessionData data = document.lastValue();
     if (document.origin() == 0) {
       return false;
     }
-    Document<UserSessionData> twin = document(realm, data.id, !data.offline);
-    return twin == null || twin.value().isDeserted();
+    Document<UserSessionData> counterpart = document(realm, data.id, !data.offline);
+    return counterpart == null || counterpart.value().isEmptyOfflineSession();
   }
 
-  /** The active ones among logins from a listing. They can't be changed. */
+  /** Filters a listing down to its active logins, and makes them read-only. */
   Stream<Login> readOnly(RealmModel realm, Stream<Document<UserSessionData>> documents) {
     return documents.mapMulti(
         (document, active) -> {
@@ -95,17 +100,18 @@ final class Logins {
 
   Login create(RealmModel realm, UserSessionData data) {
     data.origin = store.origin();
-    Document<UserSessionData> document = store.place(kind(data.offline), realm, data.id);
-    return verified.computeIfAbsent(document.create(data), it -> new Login(store, realm, it));
+    Document<UserSessionData> document = store.documentFor(kind(data.offline), realm, data.id);
+    return verified.computeIfAbsent(
+        document.create(data), created -> new Login(store, realm, created));
   }
 
   /**
-   * Keycloak names a login after its browser's cookie, which may outlast an earlier login. An ended
-   * sid must stay ended, so all tabs of that browser derive the same new one.
+   * Returns a usable sid. Keycloak takes the sid from a browser cookie, which may outlast an
+   * earlier login. An ended sid must not be reused, so all tabs derive the same replacement.
    */
-  String freeSid(RealmModel realm, String wanted) {
-    String id = wanted;
-    while (SealedRecords.found(store.following().sessions().get(id)).isPresent()
+  String availableSid(RealmModel realm, String requestedSid) {
+    String id = requestedSid;
+    while (SealedRecords.valueIfFound(store.monotonicReader().sessions().get(id)).isPresent()
         && find(realm, id, false) == null) {
       id = Base64Url.encode(store.records().key(ONLINE.name(), "after:" + id).digest().expose());
     }
@@ -117,7 +123,7 @@ final class Logins {
     if (login != null) {
       boolean isLast = isLast(realm, login.document());
       String reason = isLast || offline ? "logout" : "only its offline session continues";
-      login.mirrors().explainEnd(reason, isLast);
+      login.mirrors().setEndReason(reason, isLast);
       login.document().remove();
     }
   }
@@ -130,7 +136,7 @@ final class Logins {
   }
 
   void revoke(RevokeWhere mirrors, String reason) {
-    mirrors.reason(LoginMirrors.BY_KEYCLOAK + reason);
+    mirrors.reason(LoginMirrors.KEYCLOAK_REASON_PREFIX + reason);
     store.removeAtCommit(tenant -> tenant.revocations().revoke(mirrors));
   }
 }

@@ -23,22 +23,21 @@ import org.keycloak.models.session.UserSessionPersisterProvider;
 import org.keycloak.models.utils.KeycloakModelUtils;
 
 /**
- * Moves sessions from Keycloak's database to the cluster. A sweep moves all of them, and a request
- * moves one that it needs earlier.
+ * Migrates sessions from Keycloak's database to the cluster, in a background sweep or on demand.
  *
- * <p>A move stores the session together with a mark, and only the sweep deletes its row. So after a
- * crash, a row may be left, but it never moves twice.
+ * <p>Each session is stored together with a marker, and only the sweep deletes its database row. A
+ * crash may leave the row behind, but the session never migrates twice.
  */
 final class Migration {
   private static final Logger LOG = Logger.getLogger(Migration.class);
-  private static final Kind<Mark> MARKS = new Kind<>("keycloak:moved", Mark.class);
-  private static final int PAGE = 100;
+  private static final Kind<Mark> MARKER_KIND = new Kind<>("keycloak:moved", Mark.class);
+  private static final int PAGE_SIZE = 100;
 
   private final SealedRecords records;
   private final boolean importsSessions;
   private volatile boolean isPending = true;
 
-  /** Records that a session has moved. */
+  /** A marker which records that a session was migrated. */
   static final class Mark extends Entity {
     @Override
     List<String> indexKeys() {
@@ -46,7 +45,7 @@ final class Migration {
     }
 
     @Override
-    boolean replaces(Entity other) {
+    boolean canSubstituteFor(Entity other) {
       return false;
     }
 
@@ -61,17 +60,17 @@ final class Migration {
     this.importsSessions = importsSessions;
   }
 
-  /** The sessions that Keycloak stored itself. */
+  /** Returns the provider for the sessions in Keycloak's database. */
   static UserSessionPersisterProvider database(KeycloakSession session) {
     return session.getProvider(UserSessionPersisterProvider.class);
   }
 
-  /** Whether the database may still have sessions. */
+  /** Returns whether the database may still have sessions. */
   boolean isPending() {
     return isPending;
   }
 
-  /** Moves the sessions that a query finds. Returns whether it has found any. */
+  /** Migrates the sessions that a query finds, and returns whether there were any. */
   boolean move(
       KeycloakSession session,
       Function<UserSessionPersisterProvider, Stream<UserSessionModel>> query) {
@@ -84,34 +83,39 @@ final class Migration {
     return !rows.isEmpty();
   }
 
-  /** Returns false if the row must wait for the end of a suspension. */
+  /** Migrates one session. Returns false if it must wait for the end of a suspension. */
   private boolean move(UserSessionModel row) {
     RealmModel realm = row.getRealm();
     UserSessionData data = UserSessionData.of(row, row.isOffline());
     JetonStore store = new JetonStore(records);
     String name = data.id + ":" + data.offline + ":" + data.started;
-    if (data.end(realm) <= Entity.now() || store.find(MARKS, realm, name) != null) {
+    if (data.end(realm) <= Entity.now() || store.find(MARKER_KIND, realm, name) != null) {
       return true;
     }
-    List<AuthenticatedClientSessionModel> parts =
+    List<AuthenticatedClientSessionModel> clientSessions =
         List.copyOf(row.getAuthenticatedClientSessions().values());
     List<AccessClaims> claims = new ArrayList<>(List.of(claims(data, "", data.started)));
-    parts.forEach(it -> claims.add(claims(data, ClientNames.of(it.getClient()), it.getStarted())));
-    List<Access> answers = Login.check(store.following(), claims);
+    clientSessions.forEach(
+        clientSession ->
+            claims.add(
+                claims(
+                    data, ClientNames.of(clientSession.getClient()), clientSession.getStarted())));
+    List<Access> answers = Login.check(store.monotonicReader(), claims);
     if (answers.get(0) instanceof Access.Denied denial) {
       return denial.cause() != RevocationCause.SUSPENSION;
     }
-    for (int at = 0; at < parts.size(); at++) {
-      AuthenticatedClientSessionModel part = parts.get(at);
-      UserSessionData.Client copy = UserSessionData.Client.of(part);
-      if (answers.get(at + 1) instanceof Access.Denied) {
-        // A suspension may hide a revocation. With the oldest origin, every revocation ends it.
+    for (int index = 0; index < clientSessions.size(); index++) {
+      AuthenticatedClientSessionModel clientSession = clientSessions.get(index);
+      UserSessionData.Client copy = UserSessionData.Client.of(clientSession);
+      if (answers.get(index + 1) instanceof Access.Denied) {
+        // A suspension may mask a revocation. Use the oldest origin, so all revocations apply.
         copy.origin = 1;
       }
-      data.clients.put(part.getClient().getId(), copy);
+      data.clients.put(clientSession.getClient().getId(), copy);
     }
     data.adopt(store.origin());
-    Document<UserSessionData> document = store.place(Logins.kind(data.offline), realm, data.id);
+    Document<UserSessionData> document =
+        store.documentFor(Logins.kind(data.offline), realm, data.id);
     new Login(store, realm, document.create(data)).verify();
     try {
       mark(store, realm, name);
@@ -127,11 +131,11 @@ final class Migration {
         .withIssuedAt(Instant.ofEpochSecond(Math.max(started, data.started)));
   }
 
-  /** Stores the changes together with a mark, unless another server has stored that mark. */
+  /** Stores the session with its marker, unless another server has already migrated it. */
   private static void mark(JetonStore store, RealmModel realm, String name) {
     Mark mark = new Mark();
     mark.realm = realm.getId();
-    store.place(MARKS, realm, name).create(mark);
+    store.documentFor(MARKER_KIND, realm, name).create(mark);
     try {
       store.flush();
     } catch (ModelDuplicateException e) {
@@ -139,36 +143,37 @@ final class Migration {
     }
   }
 
-  /** Moves all sessions, if there may be any. */
+  /** Migrates all sessions that remain in the database. */
   void sweep(KeycloakSessionFactory keycloak) {
     if (!isPending) {
       return;
     }
-    int left = sweepRows(keycloak, false) + sweepRows(keycloak, true);
-    isPending = left > 0;
-    if (left == 0) {
+    int remaining = sweepRows(keycloak, false) + sweepRows(keycloak, true);
+    isPending = remaining > 0;
+    if (remaining == 0) {
       LOG.info("All sessions have moved to Jeton");
     } else {
-      LOG.warnf("%d sessions can't move to Jeton yet: they are suspended, or have failed", left);
+      LOG.warnf(
+          "%d sessions can't move to Jeton yet: they are suspended, or have failed", remaining);
     }
   }
 
-  /** Returns how many rows are left. */
+  /** Migrates all online or all offline sessions, and returns how many remain. */
   private int sweepRows(KeycloakSessionFactory keycloak, boolean offline) {
-    int left = 0;
+    int remaining = 0;
     List<Object[]> page = List.of();
     do {
-      // Oracle treats an empty text as null.
+      // Oracle treats an empty string as null.
       Object after = page.isEmpty() ? " " : page.get(page.size() - 1)[0];
       page = Jobs.run(keycloak, job -> rowsAfter(job, offline, after));
       for (Object[] row : page) {
-        left += sweepRow(keycloak, (String) row[1], (String) row[0], offline) ? 0 : 1;
+        remaining += sweepRow(keycloak, (String) row[1], (String) row[0], offline) ? 0 : 1;
       }
-    } while (page.size() == PAGE);
-    return left;
+    } while (page.size() == PAGE_SIZE);
+    return remaining;
   }
 
-  /** The ids of sessions, each with that of its realm. */
+  /** Returns the next page of (session id, realm id) pairs. */
   private static List<Object[]> rowsAfter(KeycloakSession job, boolean offline, Object after) {
     String query =
         "select userSessionId, realmId from PersistentUserSessionEntity"
@@ -178,7 +183,7 @@ final class Migration {
         .createQuery(query, Object[].class)
         .setParameter("offline", offline ? "1" : "0")
         .setParameter("after", after)
-        .setMaxResults(PAGE)
+        .setMaxResults(PAGE_SIZE)
         .getResultList();
   }
 

@@ -4,8 +4,8 @@ import com.fasterxml.jackson.annotation.JsonIgnoreProperties;
 import java.time.Duration;
 
 /**
- * A session or family in Jeton that stands for a login of Keycloak, or for one OAuth client's part
- * of it. Jeton fixes its lifetimes at its creation, so it is replaced if Keycloak's grow.
+ * The Jeton session or family that represents a Keycloak user session or client session. Its
+ * lifetimes are fixed at creation, so it is replaced if Keycloak's timeouts grow.
  */
 @JsonIgnoreProperties(ignoreUnknown = true)
 final class Mirror {
@@ -21,19 +21,21 @@ final class Mirror {
   public long renewedAt;
   public long endsAt;
 
-  /** One that begins now, and outlasts what it stands for by a little. */
+  /** Creates a mirror that starts now, and expires shortly after Keycloak's session. */
   static Mirror of(String id, Timeouts timeouts) {
     Mirror mirror = new Mirror();
     mirror.id = id;
     mirror.renewedAt = Entity.now();
     mirror.idleS = idleS(timeouts);
-    long left = Math.max(0, timeouts.endsAt() - mirror.renewedAt);
-    mirror.endsAt = mirror.renewedAt + Math.min(left + Entity.SLACK_S, lifetimeMaxS());
+    long remainingS = Math.max(0, timeouts.endsAt() - mirror.renewedAt);
+    mirror.endsAt =
+        mirror.renewedAt + Math.min(remainingS + Entity.EXPIRY_MARGIN_S, lifetimeMaxS());
     return mirror;
   }
 
   private static long idleS(Timeouts timeouts) {
-    return Math.min(timeouts.idleS() + Entity.SLACK_S, SealedRecords.LIFETIME_MAX.toSeconds());
+    return Math.min(
+        timeouts.idleS() + Entity.EXPIRY_MARGIN_S, SealedRecords.LIFETIME_MAX.toSeconds());
   }
 
   private static long lifetimeMaxS() {
@@ -48,7 +50,7 @@ final class Mirror {
     return Duration.ofSeconds(idleS);
   }
 
-  /** When Jeton lets it expire, in seconds since 1970. */
+  /** Returns the mirror's expiry in Jeton, in Unix seconds. */
   long end() {
     return Math.min(endsAt, renewedAt + idleS);
   }
@@ -62,8 +64,10 @@ final class Mirror {
     return idleS > idleS(timeouts);
   }
 
-  /** Not every use renews it, because Jeton limits how fast a family rotates. */
+  /**
+   * Returns whether a renewal is due. Renewals are throttled, because Jeton rate-limits rotations.
+   */
   boolean needsRenewal(Timeouts timeouts) {
-    return Math.min(timeouts.usedAt(), Entity.now()) - renewedAt >= Entity.SLACK_S / 2;
+    return Math.min(timeouts.usedAt(), Entity.now()) - renewedAt >= Entity.EXPIRY_MARGIN_S / 2;
   }
 }

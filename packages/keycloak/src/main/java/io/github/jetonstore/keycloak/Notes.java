@@ -2,7 +2,7 @@ package io.github.jetonstore.keycloak;
 
 import java.util.Map;
 
-/** Texts under names, which Keycloak and its extensions attach to sessions. */
+/** Edits notes, the key-value pairs that Keycloak and its extensions attach to sessions. */
 final class Notes {
   private Notes() {}
 

@@ -21,8 +21,8 @@ import org.keycloak.services.ErrorResponseException;
 final class PresentedToken {
   static final String GENERATION = "jeton_generation";
 
-  /** Tokens of one generation are issued at most so far apart. */
-  private static final long SIBLINGS_S = 60 * 60;
+  /** The maximum time between the issue of two tokens of one generation. */
+  private static final long GENERATION_SPREAD_MAX_S = 60 * 60;
 
   private final KeycloakSession session;
   private final JetonStore store;
@@ -31,10 +31,12 @@ final class PresentedToken {
   private final RealmModel realm;
   private final String reuseId;
   private final String chainId;
-  private final RefreshChain.Allowance allowed;
+  private final RefreshChain.ReusePolicy policy;
   private final long presentedAtMs;
 
-  /** {@code presentedAtMs}: when its request began, since a wait must not use up its grace. */
+  /**
+   * Wraps a token. {@code presentedAtMs} is the request's start, so that waiting uses up no grace.
+   */
   PresentedToken(
       KeycloakSession session, RefreshToken token, ClientSession owner, long presentedAtMs) {
     this.session = session;
@@ -45,54 +47,55 @@ final class PresentedToken {
     this.reuseId = new TokenManager().getReuseIdKey(token);
     this.chainId = owner.getId() + ":" + token.getType() + ":" + reuseId;
     long graceMs = JetonStoreFactory.running().settings().refreshGraceS() * 1_000;
-    this.allowed = new RefreshChain.Allowance(graceMs, realm.getRefreshTokenMaxReuse());
+    this.policy = new RefreshChain.ReusePolicy(graceMs, realm.getRefreshTokenMaxReuse());
     this.presentedAtMs = presentedAtMs;
   }
 
-  /** A token from before the installation has no generation, and counts as the first. */
+  /** Returns the token's generation, or 0 if it was issued before the extension was installed. */
   static long generation(RefreshToken token) {
     return ((Number) token.getOtherClaims().getOrDefault(GENERATION, 0)).longValue();
   }
 
-  RefreshChain.Standing standing() {
-    // No record lasts long enough to show that so old a token is unspent.
+  RefreshChain.TokenStatus status() {
+    // The token is older than any record can be, so nothing proves that it is unspent.
     if (token.getIat() + SealedRecords.LIFETIME_MAX.toSeconds() < Entity.now()) {
-      return RefreshChain.Standing.SUPERSEDED;
+      return RefreshChain.TokenStatus.SUPERSEDED;
     }
     if (!token.getOtherClaims().containsKey(GENERATION)) {
-      if (owner.hasForgotten(reuseId, token.getIat())) {
-        return RefreshChain.Standing.SUPERSEDED;
+      if (owner.hasDroppedReuseNotes(reuseId, token.getIat())) {
+        return RefreshChain.TokenStatus.SUPERSEDED;
       }
       try {
         new TokenManager().validateTokenReuse(session, realm, token, owner, false);
       } catch (OAuthErrorException spentBeforeTheInstallation) {
-        return RefreshChain.Standing.STOLEN;
+        return RefreshChain.TokenStatus.STOLEN;
       }
     }
-    Document<RefreshChain> chain = store.follow(RefreshChain.KIND, realm, chainId);
+    Document<RefreshChain> chain = store.findMonotonic(RefreshChain.KIND, realm, chainId);
     return (chain == null ? new RefreshChain() : chain.value())
-        .judge(generation(token), allowed, presentedAtMs);
+        .classify(generation(token), policy, presentedAtMs);
   }
 
-  /** Whether it would be accepted even without a grace. */
+  /** Returns whether the token would be accepted even without a grace period. */
   boolean isUnspent() {
-    RefreshChain.Standing standing = standing();
-    return standing == RefreshChain.Standing.UNSPENT
-        || standing == RefreshChain.Standing.REPEATED
-            && store.known(RefreshChain.KIND, realm, chainId).value().reuses < allowed.reuses();
+    RefreshChain.TokenStatus status = status();
+    return status == RefreshChain.TokenStatus.UNSPENT
+        || status == RefreshChain.TokenStatus.REPEATED
+            && store.cached(RefreshChain.KIND, realm, chainId).value().reuses < policy.reuses();
   }
 
-  /** Spends it when the request commits, and lets its grace begin after that. */
+  /** Spends the token when the request commits, and then starts its grace period. */
   void spend() {
     RefreshChain first = new RefreshChain();
     first.realm = realm.getId();
     boolean expires = token.getExp() != null && token.getExp() > 0;
-    long endsAt = expires ? token.getExp() + SIBLINGS_S : Long.MAX_VALUE / 2;
-    Document<RefreshChain> chain = store.place(RefreshChain.KIND, realm, chainId).create(first);
+    long endsAt = expires ? token.getExp() + GENERATION_SPREAD_MAX_S : Long.MAX_VALUE / 2;
+    Document<RefreshChain> chain =
+        store.documentFor(RefreshChain.KIND, realm, chainId).create(first);
     chain.change(
-        it -> {
-          it.endsAt = Math.max(it.endsAt, endsAt);
-          if (!it.spend(generation(token), allowed, presentedAtMs)) {
+        current -> {
+          current.endsAt = Math.max(current.endsAt, endsAt);
+          if (!current.spend(generation(token), policy, presentedAtMs)) {
             throw new ErrorResponseException(
                 OAuthErrorException.INVALID_GRANT, "Stale token", Response.Status.BAD_REQUEST);
           }
@@ -114,15 +117,15 @@ final class PresentedToken {
             });
   }
 
-  /** If this fails or meets another write, a later refresh of the chain lets the grace begin. */
+  /** Starts the grace period. After a failure or a conflict, a later refresh starts it instead. */
   private void beginGrace(RecordKey key, long nowMs) {
     SealedRecords records = store.records();
     try {
-      Records patient = records.tenant().withTimeout(Duration.ofMinutes(5)).records();
-      StoredRecord stored = SealedRecords.found(patient.get(key)).orElse(null);
+      Records reader = records.tenant().withTimeout(Duration.ofMinutes(5)).records();
+      StoredRecord stored = SealedRecords.valueIfFound(reader.get(key)).orElse(null);
       RefreshChain chain = stored == null ? null : records.open(stored, RefreshChain.class);
       if (chain != null && chain.beginGrace(generation(token), nowMs)) {
-        patient.update(
+        reader.update(
             new RecordChange(key).value(records.seal(key, chain)).ifVersion(stored.version()));
       }
     } catch (JetonException e) {

@@ -6,28 +6,32 @@ import org.keycloak.models.RealmModel;
 import org.keycloak.protocol.oidc.utils.OAuth2Code;
 
 /**
- * Keycloak binds codes and tokens only to a session and an OAuth client. This keeps those of an
- * ended part from working again when single sign-on gives the client a new part.
+ * Prevents the codes and tokens of an ended client session from working again when single sign-on
+ * starts a new one. Keycloak binds them only to the user session and the OAuth client.
  */
 final class Redemption {
   private Redemption() {}
 
-  /** Returns the notes of a code that is being redeemed: as an expired one's, if its part ended. */
+  /**
+   * Returns the notes of a code being redeemed, marked as expired if its client session has ended.
+   */
   static Map<String, String> prepare(KeycloakSession session, Map<String, String> notes) {
     RealmModel realm = session.getContext().getRealm();
     JetonStore store = JetonProviderFactory.store(session);
     OAuth2Code code = OAuth2Code.deserializeCode(notes);
     String sid = code.getUserSessionId();
-    if (store.follow(Logins.OFFLINE, realm, sid) != null
+    if (store.findMonotonic(Logins.OFFLINE, realm, sid) != null
         && session.sessions().getOfflineUserSession(realm, sid) instanceof UserSession offline) {
-      offline.login().outwaitEndedTokens();
+      offline.login().awaitSafeRestart();
     }
-    Document<UserSessionData> online = store.known(Logins.ONLINE, realm, sid);
+    Document<UserSessionData> online = store.cached(Logins.ONLINE, realm, sid);
     UserSessionData login = online == null ? null : online.value();
-    UserSessionData.Client part = login == null ? null : login.clients.get(code.getClientUUID());
+    UserSessionData.Client clientData =
+        login == null ? null : login.clients.get(code.getClientUUID());
     int issuedAt = code.getExpiration() - realm.getAccessCodeLifespan();
-    if (part != null && issuedAt < Math.min(part.started(login), login.endedTokensReturnUntil())) {
-      // A missing code would count as presented again, and end the new part.
+    if (clientData != null
+        && issuedAt < Math.min(clientData.started(login), login.safeRestartTime())) {
+      // Keycloak would treat a missing code as a replay, and end the new client session.
       notes.put(OAuth2Code.EXPIRATION_NOTE, "0");
     }
     return notes;

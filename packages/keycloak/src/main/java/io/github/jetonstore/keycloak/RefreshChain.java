@@ -5,8 +5,8 @@ import java.util.TreeMap;
 import org.keycloak.models.RealmModel;
 
 /**
- * Which refresh tokens of one chain are spent. Each token carries its generation, and parallel
- * refreshes get successors of the same generation. Using one of them spends all.
+ * Tracks the spent refresh tokens of one chain. Each token carries its generation, and parallel
+ * refreshes get successors of the same generation. Using one successor spends them all.
  *
  * <p>A token's grace begins only once a server has responded to its refresh. So a refresh that was
  * stored, but failed in an outage, can be repeated however long the outage lasts.
@@ -19,63 +19,63 @@ final class RefreshChain extends Entity {
   /** The newest generation that was presented. */
   public long spent = -1;
 
-  /** How often it was accepted after its grace, as "Refresh token max reuse" allows. */
+  /** How often that generation was accepted after its grace, under "Refresh token max reuse". */
   public int reuses;
 
-  /** When the graces of the newest generations began, in milliseconds since 1970. */
+  /** The start of each recent generation's grace period, in Unix milliseconds. */
   public TreeMap<Long, Long> graces = new TreeMap<>();
 
   /** When the last spent token expires, in seconds since 1970. */
   public long endsAt;
 
-  /** What a presented token is. */
-  enum Standing {
-    /** It is the newest one. */
+  /** The status of a presented token. */
+  enum TokenStatus {
+    /** The token has not been used yet. */
     UNSPENT,
-    /** It is spent, but gets another successor. */
+    /** The token is spent, but gets another successor. */
     REPEATED,
-    /** It is within its grace, but its successor is spent, too. The login continues. */
+    /** The token is within its grace, but its successor is spent too. The login continues. */
     SUPERSEDED,
-    /** It is spent, and ends the login. */
+    /** The token was reused after its grace, which ends the client session. */
     STOLEN
   }
 
-  /** What the settings allow a spent token. */
-  record Allowance(long graceMs, int reuses) {}
+  /** The configured limits on reusing a spent token. */
+  record ReusePolicy(long graceMs, int reuses) {}
 
-  Standing judge(long generation, Allowance allowed, long nowMs) {
+  TokenStatus classify(long generation, ReusePolicy policy, long nowMs) {
     if (generation > spent) {
-      return Standing.UNSPENT;
+      return TokenStatus.UNSPENT;
     }
-    boolean hasGrace = hasGrace(generation, allowed, nowMs);
-    if (generation == spent && (hasGrace || reuses < allowed.reuses())) {
-      return Standing.REPEATED;
+    boolean hasGrace = hasGrace(generation, policy, nowMs);
+    if (generation == spent && (hasGrace || reuses < policy.reuses())) {
+      return TokenStatus.REPEATED;
     }
-    return hasGrace ? Standing.SUPERSEDED : Standing.STOLEN;
+    return hasGrace ? TokenStatus.SUPERSEDED : TokenStatus.STOLEN;
   }
 
-  private boolean hasGrace(long generation, Allowance allowed, long nowMs) {
-    Long began = graces.get(generation);
-    return allowed.graceMs() > 0
-        && (began == null ? generation == spent : nowMs < began + allowed.graceMs());
+  private boolean hasGrace(long generation, ReusePolicy policy, long nowMs) {
+    Long startedAtMs = graces.get(generation);
+    return policy.graceMs() > 0
+        && (startedAtMs == null ? generation == spent : nowMs < startedAtMs + policy.graceMs());
   }
 
-  /** Notes a refresh. Returns false if the token gets no successor. */
-  boolean spend(long generation, Allowance allowed, long nowMs) {
-    Standing standing = judge(generation, allowed, nowMs);
-    if (standing == Standing.UNSPENT) {
+  /** Records a refresh. Returns false if the token gets no successor. */
+  boolean spend(long generation, ReusePolicy policy, long nowMs) {
+    TokenStatus status = classify(generation, policy, nowMs);
+    if (status == TokenStatus.UNSPENT) {
       beginGrace(spent, nowMs);
       spent = generation;
       reuses = 0;
-      graces.values().removeIf(began -> began + allowed.graceMs() <= nowMs);
+      graces.values().removeIf(startedAtMs -> startedAtMs + policy.graceMs() <= nowMs);
       graces.headMap(generation - GRACES_MAX).clear();
-    } else if (standing == Standing.REPEATED && !hasGrace(generation, allowed, nowMs)) {
+    } else if (status == TokenStatus.REPEATED && !hasGrace(generation, policy, nowMs)) {
       reuses++;
     }
-    return standing == Standing.UNSPENT || standing == Standing.REPEATED;
+    return status == TokenStatus.UNSPENT || status == TokenStatus.REPEATED;
   }
 
-  /** Notes that a successor was handed out. Returns whether that is news. */
+  /** Starts a generation's grace once its successor was sent. Returns whether the chain changed. */
   boolean beginGrace(long generation, long nowMs) {
     return generation == spent && spent >= 0 && graces.putIfAbsent(generation, nowMs) == null;
   }

@@ -29,16 +29,16 @@ import org.keycloak.representations.RefreshToken;
 /** Refreshes as Keycloak does, but a {@link RefreshChain} decides which tokens are spent. */
 public final class RefreshTokens extends DefaultRefreshTokenProvider {
   /**
-   * What Keycloak takes for the name of every chain. Its lock and its notes under that name are not
-   * stored. The name is random, so that no client can choose it for something else.
+   * The reuse id that Keycloak sees for every chain. Locks and notes under this id are not stored.
+   * It is random, so that no client can choose it for another purpose.
    */
-  static final String UNTRACKED = UUID.randomUUID().toString();
+  static final String UNTRACKED_REUSE_ID = UUID.randomUUID().toString();
 
-  private static final TokenManager UNTRACKING =
+  private static final TokenManager UNTRACKED_TOKEN_MANAGER =
       new TokenManager() {
         @Override
         public String getReuseIdKey(AccessToken token) {
-          return UNTRACKED;
+          return UNTRACKED_REUSE_ID;
         }
       };
 
@@ -49,7 +49,7 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
     super(session);
   }
 
-  /** Makes the provider. */
+  /** Creates the provider for each Keycloak session. */
   public static final class Factory extends JetonProviderFactory<RefreshTokenProvider>
       implements RefreshTokenProviderFactory {
     @Override
@@ -57,14 +57,14 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
       return new RefreshTokens(session);
     }
 
-    /** It comes before the default provider, but after that for verifiable credentials. */
+    /** Ranks this provider above the default, but below the provider for verifiable credentials. */
     @Override
     public int order() {
       return 1;
     }
   }
 
-  /** Makes introspection call a spent token inactive, also during its grace. */
+  /** Makes introspection report a spent token as inactive, even during its grace period. */
   public static final class Introspection extends RefreshTokenIntrospectionProviderFactory {
     @Override
     public TokenIntrospectionProvider create(KeycloakSession request) {
@@ -91,7 +91,7 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
     }
   }
 
-  /** Every token names its chain, so that an administrator can turn rotation on at any time. */
+  /** Adds a chain id to every token, so that an administrator can enable rotation at any time. */
   @Override
   public RefreshToken generateRefreshToken(InitialRefreshTokenContext context) {
     RefreshToken token = super.generateRefreshToken(context);
@@ -110,7 +110,7 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
                 old,
                 context.grantContext(),
                 context.grant(),
-                UNTRACKING,
+                UNTRACKED_TOKEN_MANAGER,
                 context.scopeParameter(),
                 context.resourceParameter()));
     RefreshToken next = response.getRefreshToken();
@@ -143,13 +143,13 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
     if (realm.isRevokeRefreshToken()) {
       ClientSession owner = (ClientSession) valid.clientSessionCtx.getClientSession();
       presented = new PresentedToken(session, token, owner, begunAtMs);
-      RefreshChain.Standing standing = presented.standing();
-      if (standing == RefreshChain.Standing.STOLEN) {
+      RefreshChain.TokenStatus status = presented.status();
+      if (status == RefreshChain.TokenStatus.STOLEN) {
         owner.end("a spent refresh token was presented again");
         throw new OAuthErrorException(
             OAuthErrorException.INVALID_GRANT, "Maximum allowed refresh token reuse exceeded");
       }
-      if (standing == RefreshChain.Standing.SUPERSEDED) {
+      if (status == RefreshChain.TokenStatus.SUPERSEDED) {
         throw new OAuthErrorException(OAuthErrorException.INVALID_GRANT, "Stale token");
       }
     }

@@ -16,14 +16,14 @@ import org.keycloak.models.KeycloakSessionFactory;
 import org.keycloak.models.RealmModel;
 
 /**
- * Follows the revocations that are made in Jeton. They are in force without it: it only notifies
- * OAuth clients, and removes sessions before their next use would.
+ * Watches Jeton's revocations to notify OAuth clients and remove sessions early. Revocations are
+ * enforced even without this class.
  */
 final class RevocationWatcher {
   private final KeycloakSessionFactory keycloak;
   private final SealedRecords records;
   private final BackchannelLogouts logouts;
-  private String place;
+  private String cursor;
 
   RevocationWatcher(
       KeycloakSessionFactory keycloak, SealedRecords records, BackchannelLogouts logouts) {
@@ -32,37 +32,43 @@ final class RevocationWatcher {
     this.logouts = logouts;
   }
 
-  /** Runs until the server stops or a call fails. The next call continues from there. */
+  /**
+   * Watches until the server stops or a request fails. The next call resumes at the saved cursor.
+   */
   void watch() {
     Tenant tenant = records.tenant();
-    try (RevocationWatch notices = place == null ? tenant.watch() : tenant.watch(place)) {
+    try (RevocationWatch notices = cursor == null ? tenant.watch() : tenant.watch(cursor)) {
       for (RevocationNotice notice : notices) {
         if (notice.snapshot() == RevocationNotice.Snapshot.NONE) {
-          notice.changes().forEach(it -> follow(tenant.readingFrom(notice.position()), notice, it));
+          notice
+              .changes()
+              .forEach(
+                  change -> handleChange(tenant.readingFrom(notice.position()), notice, change));
         }
-        place = notice.place();
+        cursor = notice.place();
       }
     }
   }
 
-  private void follow(Tenant tenant, RevocationNotice notice, RevocationChange change) {
-    if (change instanceof RevocationChange.SessionEnded it) {
-      verify(tenant, it.session());
-    } else if (change instanceof RevocationChange.Cutoff it && !it.session().isEmpty()) {
-      verify(tenant, it.session());
+  private void handleChange(Tenant tenant, RevocationNotice notice, RevocationChange change) {
+    if (change instanceof RevocationChange.SessionEnded event) {
+      verify(tenant, event.session());
+    } else if (change instanceof RevocationChange.Cutoff event && !event.session().isEmpty()) {
+      verify(tenant, event.session());
     }
-    named(tenant.families(), change)
-        .filter(it -> needsLogout(it, notice))
-        .forEach(logouts::sendSoon);
+    affectedFamilies(tenant.families(), change)
+        .filter(family -> needsLogout(family, notice))
+        .forEach(logouts::sendAsync);
   }
 
   /**
-   * The cluster doesn't know that an offline or renamed session belongs to a sid. Reading such a
-   * session ends it.
+   * Reads the logins of a revoked sid, which ends them. The cluster can't end an offline or renamed
+   * session itself, because it doesn't know that session's sid.
    */
   private void verify(Tenant tenant, String sid) {
     for (boolean offline : List.of(false, true)) {
-      SealedRecords.found(tenant.records().get(records.key(Logins.kind(offline).name(), sid)))
+      SealedRecords.valueIfFound(
+              tenant.records().get(records.key(Logins.kind(offline).name(), sid)))
           .map(stored -> records.open(stored, UserSessionData.class).realm)
           .ifPresent(
               id ->
@@ -71,23 +77,23 @@ final class RevocationWatcher {
     }
   }
 
-  /** The families that a change may have ended. */
-  private Stream<Family> named(Families families, RevocationChange change) {
+  /** Returns the families that a change may have ended. */
+  private Stream<Family> affectedFamilies(Families families, RevocationChange change) {
     Supplier<FamilyFilter> all = () -> new FamilyFilter().includeEnded();
-    if (change instanceof RevocationChange.FamilyRevoked it) {
-      return SealedRecords.found(families.get(it.familyId())).stream();
-    } else if (change instanceof RevocationChange.SessionEnded it) {
-      return families.list(all.get().session(it.session()));
-    } else if (change instanceof RevocationChange.ReauthenticationRequired it) {
-      return families.list(all.get().subject(it.subject()));
-    } else if (!(change instanceof RevocationChange.Cutoff it) || !it.device().isEmpty()) {
+    if (change instanceof RevocationChange.FamilyRevoked event) {
+      return SealedRecords.valueIfFound(families.get(event.familyId())).stream();
+    } else if (change instanceof RevocationChange.SessionEnded event) {
+      return families.list(all.get().session(event.session()));
+    } else if (change instanceof RevocationChange.ReauthenticationRequired event) {
+      return families.list(all.get().subject(event.subject()));
+    } else if (!(change instanceof RevocationChange.Cutoff event) || !event.device().isEmpty()) {
       return Stream.empty();
-    } else if (!it.session().isEmpty()) {
-      return families.list(all.get().session(it.session()));
-    } else if (!it.subject().isEmpty()) {
-      return families.list(all.get().subject(it.subject()));
+    } else if (!event.session().isEmpty()) {
+      return families.list(all.get().session(event.session()));
+    } else if (!event.subject().isEmpty()) {
+      return families.list(all.get().subject(event.subject()));
     } else {
-      List<String> clients = it.client().isEmpty() ? clients() : List.of(it.client());
+      List<String> clients = event.client().isEmpty() ? clients() : List.of(event.client());
       return clients.stream().flatMap(client -> families.list(all.get().client(client)));
     }
   }
@@ -104,15 +110,18 @@ final class RevocationWatcher {
                 .toList());
   }
 
-  /** A predicate is older than the notices of its sweep, so a position can't be compared there. */
+  /**
+   * Returns whether this notice requires a back-channel logout for the family. Positions are
+   * compared only for cutoffs, since a predicate revocation precedes its sweep's notices.
+   */
   private static boolean needsLogout(Family family, RevocationNotice notice) {
     return family.attributes().containsKey(LoginMirrors.SID)
-        && family.ended().orElse(null) instanceof Refusal.Revoked by
-        && by.position() > 0
-        && by.cause() != RevocationCause.SUSPENSION
-        && (!by.reason().startsWith(LoginMirrors.BY_KEYCLOAK)
-            || by.reason().endsWith(LoginMirrors.REVOKED))
-        && (by.position() == notice.position()
+        && family.ended().orElse(null) instanceof Refusal.Revoked revocation
+        && revocation.position() > 0
+        && revocation.cause() != RevocationCause.SUSPENSION
+        && (!revocation.reason().startsWith(LoginMirrors.KEYCLOAK_REASON_PREFIX)
+            || revocation.reason().endsWith(LoginMirrors.REVOKED))
+        && (revocation.position() == notice.position()
             || notice.changes().stream().noneMatch(RevocationChange.Cutoff.class::isInstance));
   }
 }

@@ -9,9 +9,9 @@ import org.keycloak.models.RevokedTokenProviderFactory;
 import org.keycloak.models.session.RevokedTokenPersisterProvider;
 
 /**
- * The ids of revoked access tokens and used links. They are in the cluster and in Keycloak's
- * database, and either one is enough. So none returns when the extension is installed or removed,
- * when the cluster is restored, or when the database fails over.
+ * Stores the ids of revoked access tokens and used links, both in the cluster and in Keycloak's
+ * database. Either copy suffices, so revocations survive installing or removing the extension, a
+ * cluster restore and a database failover.
  */
 public final class RevokedTokens implements RevokedTokenProvider {
   private static final String KIND = "keycloak:revoked";
@@ -24,7 +24,7 @@ public final class RevokedTokens implements RevokedTokenProvider {
     this.records = JetonProviderFactory.store(session).records();
   }
 
-  /** Makes the provider. */
+  /** Creates the provider for each Keycloak session. */
   public static final class Factory extends JetonProviderFactory<RevokedTokens>
       implements RevokedTokenProviderFactory<RevokedTokens> {
     @Override
@@ -46,7 +46,7 @@ public final class RevokedTokens implements RevokedTokenProvider {
     return true;
   }
 
-  /** Keycloak has checked that the token was issued to the OAuth client that revokes it. */
+  /** Revokes the token for resource servers. Keycloak has checked that it belongs to the caller. */
   private void denyForWatchers(String id, Instant expiresAt) {
     String client = ClientNames.of(session.getContext().getClient());
     try {
@@ -55,7 +55,7 @@ public final class RevokedTokens implements RevokedTokenProvider {
       if (!e.reason().equals("INVALID_REQUEST")) {
         throw e;
       }
-      // It outlasts the tenant's access_ttl_max, so it is denied for that long.
+      // The token outlives the tenant's access_ttl_max, so revoke it for that maximum.
       records.write(tenant -> tenant.access().revoke(id, client, Instant.EPOCH)).orElseThrow();
     }
   }

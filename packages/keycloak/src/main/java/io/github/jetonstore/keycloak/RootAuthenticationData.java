@@ -12,10 +12,10 @@ final class RootAuthenticationData extends Entity {
   public String id;
   public int timestamp;
 
-  /** The oldest comes first. A tab that isn't listed has ended. */
+  /** The ids of the active tabs, oldest first. */
   public List<String> tabIds = new ArrayList<>();
 
-  /** Where release 0.2.0 kept the tabs. */
+  /** The tabs as release 0.2.0 stored them, inside this record. */
   public Map<String, TabData> tabs = new HashMap<>();
 
   @Override

@@ -16,9 +16,9 @@ import org.keycloak.sessions.AuthenticationSessionModel;
 import org.keycloak.sessions.CommonClientSessionModel;
 import org.keycloak.sessions.RootAuthenticationSessionModel;
 
-/** A browser that is logging in, as Keycloak sees it. */
+/** Keycloak's model of a browser with a login in progress. */
 final class RootAuthenticationSession implements RootAuthenticationSessionModel {
-  /** Of more tabs, the oldest ones end, as with Keycloak's own storage. */
+  /** Beyond this limit the oldest tabs are removed, as in Keycloak's own storage. */
   private static final int TABS_MAX = 300;
 
   private static final int TAB_ID_BYTES = 8;
@@ -34,14 +34,14 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
     this.realm = realm;
     this.store = JetonProviderFactory.store(session);
     this.document = document;
-    List.copyOf(document.last().tabs.keySet()).forEach(this::moveOut);
+    List.copyOf(document.lastValue().tabs.keySet()).forEach(this::migrateLegacyTab);
   }
 
-  /** Gives a tab that release 0.2.0 has stored a record of its own. */
-  private void moveOut(String id) {
-    TabData tab = document.last().tabs.get(id);
+  /** Migrates a tab that release 0.2.0 stored into its own record. */
+  private void migrateLegacyTab(String id) {
+    TabData tab = document.lastValue().tabs.get(id);
     tab.origin = document.origin();
-    place(id, tab).create(tab);
+    documentFor(id, tab).create(tab);
     document.change(
         data -> {
           if (data.tabs.remove(id) != null) {
@@ -50,11 +50,11 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
         });
   }
 
-  private Document<TabData> place(String id, TabData tab) {
+  private Document<TabData> documentFor(String id, TabData tab) {
     tab.realm = realm.getId();
     tab.root = getId();
     tab.id = id;
-    return store.place(TabData.KIND, realm, key(id));
+    return store.documentFor(TabData.KIND, realm, key(id));
   }
 
   private String key(String tabId) {
@@ -62,19 +62,19 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
   }
 
   private List<Document<TabData>> tabs() {
-    List<String> ids = document.last().tabIds;
-    if (ids.stream().anyMatch(id -> store.known(TabData.KIND, realm, key(id)) == null)) {
+    List<String> ids = document.lastValue().tabIds;
+    if (ids.stream().anyMatch(id -> store.cached(TabData.KIND, realm, key(id)) == null)) {
       store.findAll(TabData.KIND, realm, TabData.ofRoot(getId()));
     }
     return ids.stream()
-        .map(id -> store.known(TabData.KIND, realm, key(id)))
+        .map(id -> store.cached(TabData.KIND, realm, key(id)))
         .filter(Objects::nonNull)
         .toList();
   }
 
   @Override
   public String getId() {
-    return document.last().id;
+    return document.lastValue().id;
   }
 
   @Override
@@ -84,7 +84,7 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
 
   @Override
   public int getTimestamp() {
-    return document.last().timestamp;
+    return document.lastValue().timestamp;
   }
 
   @Override
@@ -96,9 +96,9 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
   public Map<String, AuthenticationSessionModel> getAuthenticationSessions() {
     Map<String, AuthenticationSessionModel> tabs = new HashMap<>();
     for (Document<TabData> tab : tabs()) {
-      ClientModel client = realm.getClientById(tab.last().client);
+      ClientModel client = realm.getClientById(tab.lastValue().client);
       if (client != null) {
-        tabs.put(tab.last().id, new AuthenticationTab(session, this, client, tab));
+        tabs.put(tab.lastValue().id, new AuthenticationTab(session, this, client, tab));
       }
     }
     return tabs;
@@ -106,8 +106,8 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
 
   @Override
   public AuthenticationSessionModel getAuthenticationSession(ClientModel client, String tabId) {
-    boolean isListed = client != null && document.last().tabIds.contains(tabId);
-    Document<TabData> tab = isListed ? store.follow(TabData.KIND, realm, key(tabId)) : null;
+    boolean isListed = client != null && document.lastValue().tabIds.contains(tabId);
+    Document<TabData> tab = isListed ? store.findMonotonic(TabData.KIND, realm, key(tabId)) : null;
     if (tab == null || !tab.value().client.equals(client.getId())) {
       return null;
     }
@@ -119,14 +119,15 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
     return current(new AuthenticationTab(session, this, client, tab));
   }
 
-  /** Whether a revocation has come since the tab's user was authenticated. */
+  /** Returns whether a revocation has come since the tab's user was authenticated. */
   private boolean isRevoked(TabData tab, ClientModel client) {
     if (tab.user == null || CommonClientSessionModel.Action.LOGGING_OUT.name().equals(tab.action)) {
       return false;
     }
     AccessClaims user = AccessClaims.of(tab.user, ClientNames.of(client)).withPosition(tab.origin);
-    // The browser's session may have ended before this login began, and that hides other causes.
-    for (Access access : Login.check(store.following(), List.of(user, user.withSession(getId())))) {
+    // Also check without the sid: a session that ended before this login would mask other causes.
+    for (Access access :
+        Login.check(store.monotonicReader(), List.of(user, user.withSession(getId())))) {
       if (access instanceof Access.Denied denial && denial.cause() == RevocationCause.SUSPENSION) {
         throw StoreErrors.denied(session, denial);
       }
@@ -150,10 +151,11 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
     document.create(AuthenticationSessions.data(realm, getId()));
     document.change(data -> data.tabIds.add(id));
     setTimestamp(tab.timestamp);
-    return current(new AuthenticationTab(session, this, client, place(id, tab).createUnique(tab)));
+    return current(
+        new AuthenticationTab(session, this, client, documentFor(id, tab).createUnique(tab)));
   }
 
-  /** Keycloak's pages and error messages need to know which tab they are for. */
+  /** Sets the request's current tab, which Keycloak's pages and error messages need. */
   private AuthenticationTab current(AuthenticationTab tab) {
     session.getContext().setAuthenticationSession(tab);
     return tab;
@@ -167,11 +169,11 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
 
   private void removeTab(String id) {
     document.change(data -> data.tabIds.remove(id));
-    store.place(TabData.KIND, realm, key(id)).remove();
+    store.documentFor(TabData.KIND, realm, key(id)).remove();
   }
 
   void removeTabs() {
-    List.copyOf(document.last().tabIds).forEach(this::removeTab);
+    List.copyOf(document.lastValue().tabIds).forEach(this::removeTab);
   }
 
   @Override

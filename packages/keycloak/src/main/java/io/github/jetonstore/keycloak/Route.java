@@ -5,8 +5,8 @@ import org.keycloak.http.HttpRequest;
 import org.keycloak.models.KeycloakSession;
 
 /**
- * What a request is for. Keycloak reads a session in the same way to use it and to end it, so only
- * the method and the path show the difference. No route that can grant anything may be listed here.
+ * Classifies a request by its method and path, because Keycloak reads a session in the same way to
+ * use it and to end it. Never list a route that can grant access.
  */
 final class Route {
   private static final String OIDC = "(GET|POST) /realms/[^/]+/protocol/openid-connect/";
@@ -23,12 +23,12 @@ final class Route {
     this.session = session;
   }
 
-  /** Whether an OAuth client revokes one of its tokens (RFC 7009). */
+  /** Returns whether an OAuth client revokes one of its tokens (RFC 7009). */
   boolean revokesToken() {
     return matches(REVOCATION);
   }
 
-  /** Whether the rest of the request does nothing with a login but end it. */
+  /** Returns whether the rest of the request can only end logins. */
   boolean onlyEndsLogins() {
     // Until Keycloak has accepted an administrator's token, it reads that administrator's login.
     return revokesToken()

@@ -18,16 +18,16 @@ import java.util.function.Function;
 import java.util.stream.Stream;
 import org.keycloak.common.util.SecretGenerator;
 
-/** Records that the cluster can't read: it has digests of their keys, and sealed values. */
+/** Stores records with hashed keys and encrypted values, which the cluster can't read. */
 final class SealedRecords {
   static final Duration LIFETIME_MAX = Duration.ofDays(400);
 
   /** How long a request waits for the outcome of a write that the cluster may have stored. */
-  private static final Duration REPEAT_FOR = Duration.ofSeconds(30);
+  private static final Duration WRITE_RETRY_TIMEOUT = Duration.ofSeconds(30);
 
   private final Tenant tenant;
   private final Keyring keyring;
-  private final List<Lock> turns =
+  private final List<Lock> locks =
       Stream.<Lock>generate(() -> new ReentrantLock(true)).limit(64).toList();
 
   SealedRecords(Tenant tenant, Keyring keyring) {
@@ -47,30 +47,30 @@ final class SealedRecords {
     return new RecordKey(kind, keyring.digest(text));
   }
 
-  /** Whose turn it is to change a record that many requests of this server change at once. */
-  Lock turn(RecordKey key) {
-    return turns.get(Math.floorMod(key.hashCode(), turns.size()));
+  /** Returns the lock that serializes this server's writes to a contended record. */
+  Lock lockFor(RecordKey key) {
+    return locks.get(Math.floorMod(key.hashCode(), locks.size()));
   }
 
   Optional<StoredRecord> get(RecordKey key) {
-    return found(all().get(key));
+    return valueIfFound(all().get(key));
   }
 
-  /** Throws all refusals but one. */
-  static <T> Optional<T> found(Answer<T> answer) {
+  /** Returns the value, or empty for {@code NOT_FOUND}. Throws for any other refusal. */
+  static <T> Optional<T> valueIfFound(Answer<T> answer) {
     return answer.isRefusedWith(Refusal.Code.NOT_FOUND)
         ? Optional.empty()
         : Optional.of(answer.orElseThrow());
   }
 
-  /** Makes one write, and repeats it under its id while its outcome is unknown. */
+  /** Performs a write, and retries it under the same request id while its outcome is unknown. */
   <T> T write(Function<Tenant, T> write) {
-    Tenant named = tenant.withRequestId(SecretGenerator.getInstance().randomBytes(16));
-    long deadline = System.nanoTime() + REPEAT_FOR.toNanos();
+    Tenant idempotent = tenant.withRequestId(SecretGenerator.getInstance().randomBytes(16));
+    long deadline = System.nanoTime() + WRITE_RETRY_TIMEOUT.toNanos();
     boolean isUnknown = false;
     while (true) {
       try {
-        return write.apply(named);
+        return write.apply(idempotent);
       } catch (JetonException e) {
         isUnknown |= !e.outcomeKnown();
         if (!isUnknown || !e.retriable() || System.nanoTime() - deadline > 0) {
@@ -81,10 +81,10 @@ final class SealedRecords {
     }
   }
 
-  /** A record with a sealed value, which ends after {@code seconds}, but not before. */
+  /** Builds a record with a sealed value and a lifetime of at least {@code seconds}. */
   NewRecord create(RecordKey key, Object value, long seconds) {
     NewRecord record = new NewRecord(key).value(seal(key, value));
-    // The store has no end that is so far away.
+    // Beyond the maximum lifetime, store the record without an expiry.
     return seconds > LIFETIME_MAX.toSeconds()
         ? record
         : record.lifetime(Duration.ofSeconds(seconds));

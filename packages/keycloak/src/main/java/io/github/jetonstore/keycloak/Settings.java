@@ -13,7 +13,7 @@ import org.keycloak.Config;
 /**
  * The extension's settings, except those of the connection.
  *
- * @param secrets the first one seals, and all of them open
+ * @param secrets the secrets that decrypt records. The first one also encrypts
  */
 record Settings(
     String tenant,
@@ -53,20 +53,21 @@ record Settings(
     return builder.build();
   }
 
-  /** Keycloak itself would treat "yes" as false. */
-  static boolean flag(Config.Scope config, String name, boolean usual) {
-    String text = config.get(name, String.valueOf(usual)).strip();
+  /** Parses a boolean strictly. Keycloak itself would treat "yes" as false. */
+  static boolean flag(Config.Scope config, String name, boolean defaultValue) {
+    String text = config.get(name, String.valueOf(defaultValue)).strip();
     if (!text.matches("(?i)true|false")) {
-      throw wrong(name, "is \"" + text + "\": give true or false");
+      throw invalidSetting(name, "is \"" + text + "\": give true or false");
     }
     return Boolean.parseBoolean(text);
   }
 
-  private static long number(Config.Scope config, String name, long usual, long min, long max) {
-    String text = config.get(name, String.valueOf(usual)).strip();
+  private static long number(
+      Config.Scope config, String name, long defaultValue, long min, long max) {
+    String text = config.get(name, String.valueOf(defaultValue)).strip();
     long number = text.matches("\\d{1,9}") ? Long.parseLong(text) : -1;
     if (number < min || number > max) {
-      throw wrong(name, "is \"" + text + "\": give a number from " + min + " to " + max);
+      throw invalidSetting(name, "is \"" + text + "\": give a number from " + min + " to " + max);
     }
     return number;
   }
@@ -76,12 +77,13 @@ record Settings(
     String file = config.get("secret-file");
     String advice = "the output of \"openssl rand -base64 32\", the same on all servers";
     if ((secret == null) == (file == null)) {
-      throw wrong("secret-file", "or " + PREFIX + "secret is needed, but not both: use " + advice);
+      throw invalidSetting(
+          "secret-file", "or " + PREFIX + "secret is needed, but not both: use " + advice);
     }
     List<String> secrets = file == null ? List.of(secret) : secretsIn(Path.of(file.strip()));
-    for (String each : secrets) {
-      if (each.getBytes(StandardCharsets.UTF_8).length < SECRET_BYTES_MIN) {
-        throw wrong(
+    for (String candidate : secrets) {
+      if (candidate.getBytes(StandardCharsets.UTF_8).length < SECRET_BYTES_MIN) {
+        throw invalidSetting(
             file == null ? "secret" : "secret-file", "has too short a secret: use " + advice);
       }
     }
@@ -93,24 +95,25 @@ record Settings(
     try {
       text = Files.readString(file).replace("\uFEFF", "");
     } catch (IOException e) {
-      throw wrong("secret-file", "names " + file + ", which can't be read as UTF-8: " + e);
+      throw invalidSetting("secret-file", "names " + file + ", which can't be read as UTF-8: " + e);
     }
     List<String> lines = text.lines().map(String::strip).filter(line -> !line.isEmpty()).toList();
     if (lines.isEmpty() || lines.size() > SECRETS_MAX) {
-      throw wrong("secret-file", "has " + lines.size() + " lines: give 1 to 8 secrets");
+      throw invalidSetting("secret-file", "has " + lines.size() + " lines: give 1 to 8 secrets");
     }
-    // A comment that passed as a secret would open all sessions.
+    // A comment line must not be accepted as a secret, since it would decrypt all sessions.
     if (lines.stream().anyMatch(line -> line.startsWith("#") || line.contains("\0"))) {
-      throw wrong("secret-file", "has a comment, or is not UTF-8: put one secret on each line");
+      throw invalidSetting(
+          "secret-file", "has a comment, or is not UTF-8: put one secret on each line");
     }
     return lines;
   }
 
-  private static IllegalStateException wrong(String name, String problem) {
+  private static IllegalStateException invalidSetting(String name, String problem) {
     return new IllegalStateException(PREFIX + name + " " + problem);
   }
 
-  /** Doesn't print the secrets. */
+  /** Returns a description that contains no secrets. */
   @Override
   public String toString() {
     return "Settings(" + tenant + ")";

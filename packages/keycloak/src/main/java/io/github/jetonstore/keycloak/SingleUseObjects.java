@@ -15,8 +15,8 @@ import org.keycloak.models.SingleUseObjectProviderFactory;
 import org.keycloak.protocol.oidc.utils.OAuth2CodeParser;
 
 /**
- * Codes, pushed requests and one-time proofs. Each call is in force when it returns: Keycloak uses
- * some of them between two requests that run at the same time.
+ * Stores codes, pushed requests and one-time proofs. Writes take effect immediately rather than at
+ * the commit, because Keycloak uses them to coordinate concurrent requests.
  */
 public final class SingleUseObjects implements SingleUseObjectProvider {
   private static final String KIND = "keycloak:once";
@@ -31,7 +31,7 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
     this.records = store.records();
   }
 
-  /** Makes the provider. */
+  /** Creates the provider for each Keycloak session. */
   public static final class Factory extends JetonProviderFactory<SingleUseObjects>
       implements SingleUseObjectProviderFactory<SingleUseObjects> {
     @Override
@@ -52,7 +52,7 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
     return lifespanSeconds;
   }
 
-  /** What is stored. */
+  /** The stored form of a single-use object. */
   static final class Content {
     public Map<String, String> notes = new HashMap<>();
 
@@ -66,7 +66,7 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
   }
 
   private Map<String, String> notes(StoredRecord record) {
-    store.noteApproval(record);
+    store.recordApproval(record);
     return records.open(record, Content.class).notes;
   }
 
@@ -83,7 +83,7 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
 
   @Override
   public Map<String, String> remove(String key) {
-    if (key.endsWith(RefreshTokens.UNTRACKED)) {
+    if (key.endsWith(RefreshTokens.UNTRACKED_REUSE_ID)) {
       return null;
     }
     while (true) {
@@ -96,26 +96,27 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
           isCode ? Redemption.prepare(session, notes(stored)) : notes(stored);
       Answer<Boolean> deleted = records.write(tenant -> tenant.records().delete(stored));
       if (!deleted.isRefusedWith(Refusal.Code.VERSION_MISMATCH)) {
-        return SealedRecords.found(deleted).isPresent() ? notes : null;
+        return SealedRecords.valueIfFound(deleted).isPresent() ? notes : null;
       }
     }
   }
 
   @Override
   public boolean replace(String key, Map<String, String> notes) {
-    RecordKey place = key(key);
-    RecordChange change = new RecordChange(place).value(records.seal(place, Content.of(notes)));
-    return SealedRecords.found(records.write(tenant -> tenant.records().update(change)))
+    RecordKey recordKey = key(key);
+    RecordChange change =
+        new RecordChange(recordKey).value(records.seal(recordKey, Content.of(notes)));
+    return SealedRecords.valueIfFound(records.write(tenant -> tenant.records().update(change)))
         .isPresent();
   }
 
   @Override
   public boolean putIfAbsent(String key, long lifespanInSeconds) {
-    return key.endsWith(RefreshTokens.UNTRACKED)
+    return key.endsWith(RefreshTokens.UNTRACKED_REUSE_ID)
         || create(records, key(key), checked(lifespanInSeconds));
   }
 
-  /** Creates a record without content. Returns false if there is one. */
+  /** Creates an empty record. Returns false if it already exists. */
   static boolean create(SealedRecords records, RecordKey key, long lifespanSeconds) {
     NewRecord record = records.create(key, new Content(), lifespanSeconds).ifAbsent();
     Answer<Long> answer = records.write(tenant -> tenant.records().put(record));

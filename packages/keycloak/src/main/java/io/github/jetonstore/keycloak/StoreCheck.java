@@ -14,11 +14,13 @@ import java.util.stream.Stream;
 import org.jboss.logging.Logger;
 import org.keycloak.models.KeycloakSessionFactory;
 
-/** Checks that this server can use the cluster: at its start, and then all the time. */
+/** Checks that this server can use the cluster, at startup and then periodically. */
 final class StoreCheck {
   private static final Logger LOG = Logger.getLogger(StoreCheck.class);
 
-  /** The level of release 0.2.0, from which no late write undoes a revocation. */
+  /**
+   * The feature level of release 0.2.0, the first in which a late write can't undo a revocation.
+   */
   private static final int LEVEL_MIN = 12;
 
   private final JetonClient client;
@@ -35,12 +37,12 @@ final class StoreCheck {
     this.keyring = keyring;
   }
 
-  /** Why the server can't serve logins. Null: it can. */
+  /** Returns why the server can't serve logins, or null if it can. */
   String problem() {
     return problem;
   }
 
-  /** Returns false if there is a problem that waiting doesn't solve. */
+  /** Runs the check. Returns false if it finds a permanent problem. */
   boolean run(KeycloakSessionFactory keycloak) {
     try {
       if (!hasLevel) {
@@ -56,21 +58,22 @@ final class StoreCheck {
       return e.retriable();
     } catch (RuntimeException e) {
       report(Objects.toString(e.getMessage(), e.toString()));
-      return e instanceof RefusedException no && no.refusal().code() == Refusal.Code.SUSPENDED;
+      return e instanceof RefusedException refused
+          && refused.refusal().code() == Refusal.Code.SUSPENDED;
     }
   }
 
-  private void report(String found) {
-    if (found == null && problem != null) {
+  private void report(String newProblem) {
+    if (newProblem == null && problem != null) {
       LOG.infof("Sessions are stored in Jeton, in the tenant %s", tenant.name());
-    } else if (found != null && !found.equals(problem)) {
-      LOG.warnf("This server is not ready, because it can't use Jeton: %s", found);
+    } else if (newProblem != null && !newProblem.equals(problem)) {
+      LOG.warnf("This server is not ready, because it can't use Jeton: %s", newProblem);
     }
-    problem = found;
+    problem = newProblem;
   }
 
   private void checkLevel() {
-    // A node that answers this read knows its cluster's level.
+    // Read first, so that the node knows the cluster's current level.
     tenant.position();
     long level = client.level();
     if (level < LEVEL_MIN) {
@@ -79,7 +82,7 @@ final class StoreCheck {
     }
   }
 
-  /** Release 0.2.0 stored no keyring. Its secret is the one under which its records are found. */
+  /** Finds the secret that release 0.2.0 used for its records. That release stored no keyring. */
   private String oldestSecret(KeycloakSessionFactory keycloak) {
     List<String> realms = Jobs.realms(keycloak);
     for (String secret : settings.secrets()) {

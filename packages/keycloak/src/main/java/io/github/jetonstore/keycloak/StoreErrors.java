@@ -19,7 +19,7 @@ import org.keycloak.services.ErrorResponseException;
 import org.keycloak.services.error.KeycloakErrorHandler;
 import org.keycloak.services.messages.Messages;
 
-/** The HTTP responses to what the cluster refuses or doesn't answer. */
+/** Maps the cluster's refusals and failures to HTTP responses. */
 public final class StoreErrors {
   static final String UNAVAILABLE = OAuthErrorException.TEMPORARILY_UNAVAILABLE;
 
@@ -37,7 +37,7 @@ public final class StoreErrors {
         session, status, isSuspended ? Messages.ACCOUNT_DISABLED : Messages.SESSION_NOT_ACTIVE);
   }
 
-  /** A failure that passes is a 503, so that clients keep their tokens and try again. */
+  /** Maps a transient failure to status 503, so that clients keep their tokens and retry. */
   @jakarta.ws.rs.ext.Provider
   public static class OfFailures implements ExceptionMapper<JetonException> {
     @Context KeycloakSession session;
@@ -48,7 +48,7 @@ public final class StoreErrors {
     }
   }
 
-  /** A login that has ended while its request was running is a 400. */
+  /** Responds with status 400 if a login ended while its request was running. */
   @jakarta.ws.rs.ext.Provider
   public static class OfRefusals implements ExceptionMapper<RefusedException> {
     @Context KeycloakSession session;
@@ -66,7 +66,7 @@ public final class StoreErrors {
     if (!isExpected) {
       return KeycloakErrorHandler.getResponse(session, cause);
     }
-    // Keycloak's pages need a transaction, and that of the request may have ended.
+    // Keycloak's pages need a transaction, and the request's transaction may have ended.
     session.getTransactionManager().setRollbackOnly();
     Logger.getLogger(StoreErrors.class).warnf("A request gets %d: %s", status, cause.getMessage());
     String description = status == 400 ? "Session not active" : "Please try again";

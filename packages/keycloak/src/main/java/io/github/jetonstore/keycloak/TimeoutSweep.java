@@ -13,19 +13,20 @@ import org.keycloak.models.RealmModel;
 import org.keycloak.models.utils.RealmExpiration;
 
 /**
- * Applies changed timeouts of a realm to the logins that nobody uses, and gives those of release
- * 0.2.0 their mirrors. A record notes the timeouts once all logins have them, so a sweep that a
- * crash has stopped begins again.
+ * Applies a realm's changed timeouts to idle logins, and creates mirrors for the logins of release
+ * 0.2.0. The timeouts are recorded only after a complete sweep, so an interrupted sweep restarts.
  */
 final class TimeoutSweep {
-  /** Shorter than the slack, so that a longer timeout reaches a login before its record expires. */
-  static final Duration EVERY = Duration.ofSeconds(Entity.SLACK_S / 3);
+  /**
+   * Shorter than the expiry margin, so that a raised timeout is applied before a record expires.
+   */
+  static final Duration SWEEP_INTERVAL = Duration.ofSeconds(Entity.EXPIRY_MARGIN_S / 3);
 
   private static final String KIND = "keycloak:timeouts";
 
   private final KeycloakSessionFactory keycloak;
   private final SealedRecords records;
-  private final Map<String, String> swept = new HashMap<>();
+  private final Map<String, String> appliedTimeouts = new HashMap<>();
 
   TimeoutSweep(KeycloakSessionFactory keycloak, SealedRecords records) {
     this.keycloak = keycloak;
@@ -34,30 +35,33 @@ final class TimeoutSweep {
 
   void run() {
     List<String> realms = Jobs.realms(keycloak);
-    swept.keySet().retainAll(realms);
+    appliedTimeouts.keySet().retainAll(realms);
     for (String id : realms) {
       Jobs.inRealm(keycloak, id, (job, realm) -> RealmExpiration.fromRealm(realm).toString())
-          .filter(timeouts -> !timeouts.equals(swept.get(id)))
+          .filter(timeouts -> !timeouts.equals(appliedTimeouts.get(id)))
           .ifPresent(timeouts -> sweep(id, timeouts));
     }
   }
 
   private void sweep(String realmId, String timeouts) {
-    RecordKey note = records.key(KIND, realmId);
-    if (records.get(note).filter(it -> records.open(it, String.class).equals(timeouts)).isEmpty()) {
+    RecordKey markerKey = records.key(KIND, realmId);
+    if (records
+        .get(markerKey)
+        .filter(marker -> records.open(marker, String.class).equals(timeouts))
+        .isEmpty()) {
       long failures = sweep(realmId, Logins.ONLINE) + sweep(realmId, Logins.OFFLINE);
       if (failures > 0) {
         return;
       }
       records
           .all()
-          .put(records.create(note, timeouts, SealedRecords.LIFETIME_MAX.toSeconds()))
+          .put(records.create(markerKey, timeouts, SealedRecords.LIFETIME_MAX.toSeconds()))
           .orElseThrow();
     }
-    swept.put(realmId, timeouts);
+    appliedTimeouts.put(realmId, timeouts);
   }
 
-  /** Returns how many logins have failed. None of them keeps the others from their timeouts. */
+  /** Updates all logins of a kind, continuing after failures. Returns the number of failures. */
   private long sweep(String realmId, Kind<UserSessionData> kind) {
     long failures = 0;
     Iterable<StoredRecord> all =
@@ -75,11 +79,12 @@ final class TimeoutSweep {
     return failures;
   }
 
-  /** Returns the login if it is stored again. */
+  /** Applies the timeouts to one login. Returns the login if it will be rewritten, or null. */
   private Login update(KeycloakSession job, RealmModel realm, StoredRecord stored) {
     UserSessionData data = records.open(stored, UserSessionData.class);
-    long slack = stored.expiresAt().orElseThrow().getEpochSecond() - data.end(realm);
-    if (data.origin > 0 && Math.abs(slack - Entity.SLACK_S) < Entity.SLACK_S / 2) {
+    long marginS = stored.expiresAt().orElseThrow().getEpochSecond() - data.end(realm);
+    if (data.origin > 0
+        && Math.abs(marginS - Entity.EXPIRY_MARGIN_S) < Entity.EXPIRY_MARGIN_S / 2) {
       return null;
     }
     Login login = new Logins(job).find(realm, data.id, data.offline);

@@ -5,13 +5,13 @@ import org.keycloak.models.RealmModel;
 import org.keycloak.models.utils.SessionExpirationUtils;
 
 /**
- * When a login, or one OAuth client's part of it, ends by Keycloak's settings. Instants are seconds
- * since 1970.
+ * The timeouts of a user session or client session under Keycloak's settings. Times are Unix
+ * seconds.
  *
- * @param endsAt its end even if it is used all the time
+ * @param endsAt the absolute expiry
  */
 record Timeouts(long usedAt, long idleS, long endsAt) {
-  private static final long MS = 1_000;
+  private static final long MS_PER_SECOND = 1_000;
 
   static Timeouts of(UserSessionData login, RealmModel realm) {
     return of(
@@ -19,22 +19,28 @@ record Timeouts(long usedAt, long idleS, long endsAt) {
         SessionExpirationUtils.calculateUserSessionIdleTimestamp(
             login.offline, login.rememberMe, 0, realm),
         SessionExpirationUtils.calculateUserSessionMaxLifespanTimestamp(
-            login.offline, login.rememberMe, login.started * MS, realm));
+            login.offline, login.rememberMe, login.started * MS_PER_SECOND, realm));
   }
 
   static Timeouts of(UserSessionData login, RealmModel realm, ClientModel client) {
-    UserSessionData.Client part = login.clients.get(client.getId());
-    long started = part.started(login) * MS;
+    UserSessionData.Client clientData = login.clients.get(client.getId());
+    long started = clientData.started(login) * MS_PER_SECOND;
     return of(
-        part.timestamp,
+        clientData.timestamp,
         SessionExpirationUtils.calculateClientSessionIdleTimestamp(
             login.offline, login.rememberMe, 0, realm, client),
         SessionExpirationUtils.calculateClientSessionMaxLifespanTimestamp(
-            login.offline, login.rememberMe, started, login.started * MS, realm, client));
+            login.offline,
+            login.rememberMe,
+            started,
+            login.started * MS_PER_SECOND,
+            realm,
+            client));
   }
 
   private static Timeouts of(long usedAt, long idleMs, long endsAtMs) {
-    return new Timeouts(usedAt, idleMs / MS, (endsAtMs < 0 ? Long.MAX_VALUE : endsAtMs) / MS);
+    return new Timeouts(
+        usedAt, idleMs / MS_PER_SECOND, (endsAtMs < 0 ? Long.MAX_VALUE : endsAtMs) / MS_PER_SECOND);
   }
 
   long end() {

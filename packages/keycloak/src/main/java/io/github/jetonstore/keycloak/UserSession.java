@@ -9,7 +9,7 @@ import org.keycloak.models.RealmModel;
 import org.keycloak.models.UserModel;
 import org.keycloak.models.UserSessionModel;
 
-/** A user's login, as Keycloak sees it. */
+/** Keycloak's model of a user's login. */
 final class UserSession implements UserSessionModel {
   private final Login login;
   private final Document<UserSessionData> document;
@@ -31,7 +31,7 @@ final class UserSession implements UserSessionModel {
 
   @Override
   public String getId() {
-    return document.last().id;
+    return document.lastValue().id;
   }
 
   @Override
@@ -41,12 +41,12 @@ final class UserSession implements UserSessionModel {
 
   @Override
   public String getBrokerSessionId() {
-    return document.last().brokerSession;
+    return document.lastValue().brokerSession;
   }
 
   @Override
   public String getBrokerUserId() {
-    return document.last().brokerUser;
+    return document.lastValue().brokerUser;
   }
 
   @Override
@@ -56,33 +56,33 @@ final class UserSession implements UserSessionModel {
 
   @Override
   public String getLoginUsername() {
-    String name = document.last().loginUsername;
+    String name = document.lastValue().loginUsername;
     return name == null ? user.getUsername() : name;
   }
 
   @Override
   public String getIpAddress() {
-    return document.last().ipAddress;
+    return document.lastValue().ipAddress;
   }
 
   @Override
   public String getAuthMethod() {
-    return document.last().authMethod;
+    return document.lastValue().authMethod;
   }
 
   @Override
   public boolean isRememberMe() {
-    return document.last().rememberMe;
+    return document.lastValue().rememberMe;
   }
 
   @Override
   public int getStarted() {
-    return document.last().started;
+    return document.lastValue().started;
   }
 
   @Override
   public int getLastSessionRefresh() {
-    return document.last().lastRefresh;
+    return document.lastValue().lastRefresh;
   }
 
   @Override
@@ -94,13 +94,13 @@ final class UserSession implements UserSessionModel {
 
   @Override
   public boolean isOffline() {
-    return document.last().offline;
+    return document.lastValue().offline;
   }
 
   @Override
   public Map<String, AuthenticatedClientSessionModel> getAuthenticatedClientSessions() {
     Map<String, AuthenticatedClientSessionModel> sessions = new HashMap<>();
-    for (String id : document.last().clients.keySet()) {
+    for (String id : document.lastValue().clients.keySet()) {
       ClientModel client = login.client(id);
       if (client != null) {
         sessions.put(id, new ClientSession(this, login, client));
@@ -122,7 +122,7 @@ final class UserSession implements UserSessionModel {
 
   @Override
   public String getNote(String name) {
-    return document.last().notes.get(name);
+    return document.lastValue().notes.get(name);
   }
 
   @Override
@@ -137,12 +137,12 @@ final class UserSession implements UserSessionModel {
 
   @Override
   public Map<String, String> getNotes() {
-    return Map.copyOf(document.last().notes);
+    return Map.copyOf(document.lastValue().notes);
   }
 
   @Override
   public State getState() {
-    return document.last().state;
+    return document.lastValue().state;
   }
 
   @Override

@@ -20,7 +20,7 @@ import org.keycloak.models.OfflineUserSessionModel;
 import org.keycloak.models.RealmModel;
 import org.keycloak.models.UserSessionModel;
 
-/** A user's login, with the clients that take part in it. */
+/** The stored form of a user session and its client sessions. */
 final class UserSessionData extends Entity {
   public String id;
   public boolean offline;
@@ -37,19 +37,19 @@ final class UserSessionData extends Entity {
   public Map<String, String> notes = new HashMap<>();
   public Map<String, Client> clients = new HashMap<>();
 
-  /** The position with which revocations are compared. 0: release 0.2.0 has stored it. */
+  /** The position after which revocations apply, or 0 if release 0.2.0 stored the session. */
   public long origin;
 
-  /** Its session in Jeton. An offline session has none. */
+  /** The corresponding Jeton session, or null for an offline session. */
   public Mirror mirror;
 
-  /** When the newest token of a client that has left it was issued. */
+  /** The latest time of issue among the tokens of detached client sessions. */
   public int endedTokensAt;
 
-  /** What one client has of it. */
+  /** The stored form of a client session. */
   @JsonIgnoreProperties(ignoreUnknown = true)
   static final class Client {
-    /** Of so many chains of refresh tokens, it keeps the notes that Keycloak has made itself. */
+    /** The maximum number of refresh token chains for which Keycloak's reuse notes are kept. */
     private static final int CHAINS_MAX = 100;
 
     public String redirectUri;
@@ -58,13 +58,13 @@ final class UserSessionData extends Entity {
     public int timestamp;
     public Map<String, String> notes = new HashMap<>();
 
-    /** The position with which revocations are compared. 0: that of the login. */
+    /** The position after which revocations apply, or 0 to use the login's origin. */
     public long origin;
 
-    /** Its family in Jeton. */
+    /** The corresponding Jeton family. */
     public Mirror mirror;
 
-    /** The last refresh of the chains whose notes it has dropped. */
+    /** The time of the last refresh among the chains whose notes were dropped. */
     public int forgottenAt;
 
     @SuppressWarnings("removal") // Keycloak still uses the timestamp
@@ -78,7 +78,7 @@ final class UserSessionData extends Entity {
       return client;
     }
 
-    /** Lets it begin now. */
+    /** Initializes the client session to start now. */
     Client begin(UserSessionModel login, long origin) {
       this.origin = origin;
       timestamp = now();
@@ -116,19 +116,22 @@ final class UserSessionData extends Entity {
     }
   }
 
-  /** Prepares one that Keycloak or release 0.2.0 has stored. */
+  /** Upgrades a session that Keycloak or release 0.2.0 stored. */
   void adopt(long origin) {
     this.origin = origin;
     clients.values().forEach(Client::forgetOldChains);
   }
 
-  /** Until when a new part would revive ended tokens: Keycloak allows them to be a second older. */
-  long endedTokensReturnUntil() {
+  /**
+   * Returns the time until which a new client session would revive ended tokens. Keycloak accepts
+   * tokens that are one second older than their session.
+   */
+  long safeRestartTime() {
     return endedTokensAt + 2L;
   }
 
-  /** Whether it is an offline session whose last client has left. */
-  boolean isDeserted() {
+  /** Returns whether this is an offline session whose last client was detached. */
+  boolean isEmptyOfflineSession() {
     return offline && clients.isEmpty() && endedTokensAt > 0;
   }
 
@@ -137,7 +140,7 @@ final class UserSessionData extends Entity {
     endedTokensAt = Math.max(endedTokensAt, ended == null ? 0 : ended.timestamp);
   }
 
-  /** A copy of another session, without its clients. */
+  /** Returns a copy of another session, without its clients. */
   static UserSessionData of(UserSessionModel session, boolean offline) {
     UserSessionData data = new UserSessionData();
     data.realm = session.getRealm().getId();
@@ -195,14 +198,14 @@ final class UserSessionData extends Entity {
   }
 
   @Override
-  boolean isYoungerThan(long position) {
+  boolean hasOriginAfter(long position) {
     return origin > position;
   }
 
-  /** Two tabs of a browser may log in at the same time, but not as two users. */
+  /** Lets concurrent logins in two tabs share this session, if they are for the same user. */
   @Override
-  boolean replaces(Entity other) {
-    return super.replaces(other) && user.equals(((UserSessionData) other).user);
+  boolean canSubstituteFor(Entity other) {
+    return super.canSubstituteFor(other) && user.equals(((UserSessionData) other).user);
   }
 
   @Override

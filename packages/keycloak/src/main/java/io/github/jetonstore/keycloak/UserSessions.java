@@ -25,15 +25,17 @@ import org.keycloak.models.UserSessionModel.SessionPersistenceState;
 import org.keycloak.models.UserSessionProvider;
 import org.keycloak.models.UserSessionProviderFactory;
 
-/** Users' logins, online and offline, as Keycloak asks for them. */
-@SuppressWarnings("removal") // Keycloak still demands one of them
+/** Provides Keycloak with online and offline user sessions. */
+@SuppressWarnings("removal") // Keycloak still requires a deprecated method
 public final class UserSessions implements UserSessionProvider {
   private final KeycloakSession session;
   private final JetonStore store;
   private final Logins logins;
   private final Migration migration = JetonStoreFactory.running().migration();
 
-  /** Logins that end with the request. In a token exchange, one has the id of a stored login. */
+  /**
+   * Logins that end with the request. In a token exchange, such a login shares a stored login's id.
+   */
   private final Map<String, UserSession> transients = new HashMap<>();
 
   private UserSessions(KeycloakSession session) {
@@ -42,7 +44,7 @@ public final class UserSessions implements UserSessionProvider {
     this.logins = new Logins(session);
   }
 
-  /** Makes the provider, and removes the sessions of removed users. */
+  /** Creates the provider, and deletes the sessions of removed users. */
   public static final class Factory extends JetonProviderFactory<UserSessions>
       implements UserSessionProviderFactory<UserSessions> {
     @Override
@@ -71,7 +73,7 @@ public final class UserSessions implements UserSessionProvider {
     logins.removeAll(index, new RevokeWhere().subject(user.getId()), reason);
   }
 
-  // One session
+  // Operations on one user session
 
   @Override
   public UserSessionModel createUserSession(
@@ -98,14 +100,15 @@ public final class UserSessions implements UserSessionProvider {
     data.started = Entity.now();
     data.lastRefresh = data.started;
     if (persistence == SessionPersistenceState.TRANSIENT) {
-      transients.put(data.id, new UserSession(unstored(realm, data), realm, user, persistence));
+      transients.put(
+          data.id, new UserSession(transientLogin(realm, data), realm, user, persistence));
       return transients.get(data.id);
     }
-    data.id = logins.freeSid(realm, data.id);
+    data.id = logins.availableSid(realm, data.id);
     return new UserSession(logins.create(realm, data), realm, user, persistence);
   }
 
-  private Login unstored(RealmModel realm, UserSessionData data) {
+  private Login transientLogin(RealmModel realm, UserSessionData data) {
     return new Login(
         store, realm, new Document<>(null, null, Logins.ONLINE, realm, null).create(data));
   }
@@ -131,16 +134,18 @@ public final class UserSessions implements UserSessionProvider {
     if (id == null) {
       return null;
     }
-    if (!offline && transients.containsKey(id) && store.known(Logins.ONLINE, realm, id) == null) {
+    if (!offline && transients.containsKey(id) && store.cached(Logins.ONLINE, realm, id) == null) {
       return transients.get(id);
     }
     return model(realm, logins.find(realm, id, offline));
   }
 
-  /** Null: there is no login, or its user was removed. */
+  /** Returns the login's model, or null if the login is null or its user was removed. */
   private UserSession model(RealmModel realm, Login login) {
     UserModel user =
-        login == null ? null : session.users().getUserById(realm, login.document().last().user);
+        login == null
+            ? null
+            : session.users().getUserById(realm, login.document().lastValue().user);
     return user == null
         ? null
         : new UserSession(login, realm, user, SessionPersistenceState.PERSISTENT);
@@ -176,19 +181,19 @@ public final class UserSessions implements UserSessionProvider {
         SessionPersistenceState.PERSISTENT);
   }
 
-  // Its clients
+  // Operations on client sessions
 
   @Override
   public AuthenticatedClientSessionModel createClientSession(
       RealmModel realm, ClientModel client, UserSessionModel userSession) {
-    // Keycloak copies it to an offline session itself.
+    // Keycloak itself copies the client session to an offline session.
     return attach(userSession, false, client, new UserSessionData.Client());
   }
 
-  /** Keycloak may wrap our sessions, so this finds them by their ids. */
+  /** Adds a client session. The login is found by its id, because Keycloak may wrap the model. */
   private ClientSession attach(
       UserSessionModel model, boolean offline, ClientModel client, UserSessionData.Client content) {
-    UserSession place =
+    UserSession owner =
         isTransient(model)
             ? transients.get(model.getId())
             : find(model.getRealm(), model.getId(), offline);
@@ -197,25 +202,25 @@ public final class UserSessions implements UserSessionProvider {
       throw StoreErrors.denied(session, denial);
     }
     Login login =
-        place == null
-            ? unstored(model.getRealm(), UserSessionData.of(model, offline))
-            : place.login();
+        owner == null
+            ? transientLogin(model.getRealm(), UserSessionData.of(model, offline))
+            : owner.login();
     return new ClientSession(model, login, client).begin(content);
   }
 
   private Access check(UserModel user, String client) {
     AccessClaims claims = AccessClaims.of(user.getId(), client).withPosition(store.origin());
-    return store.following().access().check(claims).orElseThrow();
+    return store.monotonicReader().access().check(claims).orElseThrow();
   }
 
   @Override
   public AuthenticatedClientSessionModel getClientSession(
       UserSessionModel userSession, ClientModel client, boolean offline) {
-    UserSessionModel place =
+    UserSessionModel owner =
         userSession.isOffline() == offline
             ? userSession
             : find(userSession.getRealm(), userSession.getId(), offline);
-    return place == null ? null : place.getAuthenticatedClientSessionByClient(client.getId());
+    return owner == null ? null : owner.getAuthenticatedClientSessionByClient(client.getId());
   }
 
   @Override
@@ -228,7 +233,7 @@ public final class UserSessions implements UserSessionProvider {
         UserSessionData.Client.of(clientSession));
   }
 
-  // Many sessions
+  // Listings and bulk removals
 
   private Stream<UserSessionModel> models(RealmModel realm, Stream<Login> found) {
     return found.map(login -> (UserSessionModel) model(realm, login)).filter(Objects::nonNull);
@@ -239,11 +244,11 @@ public final class UserSessions implements UserSessionProvider {
   }
 
   private Stream<UserSessionModel> ofUser(RealmModel realm, UserModel user, boolean offline) {
-    // An administrator's "Sign out" sets this time, and then ends what this method returns. A
-    // suspension hides all of that.
+    // An administrator's "Sign out" sets the user's not-before time, and then ends the sessions
+    // that this method returns. A suspension would hide those sessions.
     if (Math.abs(Entity.now() - session.users().getNotBeforeOfUser(realm, user)) <= 1
-        && check(user, "") instanceof Access.Denied no
-        && no.cause() == RevocationCause.SUSPENSION) {
+        && check(user, "") instanceof Access.Denied denial
+        && denial.cause() == RevocationCause.SUSPENSION) {
       removeAll(realm, user, "logout");
     }
     migration.move(session, rows -> rows.loadUserSessionsStream(realm, user, offline, 0, null));
@@ -272,7 +277,10 @@ public final class UserSessions implements UserSessionProvider {
     return ofBrokerUser(realm, brokerUserId, true);
   }
 
-  /** {@code id}: the provider's alias, a dot, and the user's id there. Both may contain dots. */
+  /**
+   * Finds a brokered user's sessions. {@code id} is "alias.userId", and both parts may contain
+   * dots.
+   */
   private Stream<UserSessionModel> ofBrokerUser(RealmModel realm, String id, boolean offline) {
     for (int dot = id.indexOf('.'); dot >= 0; dot = id.indexOf('.', dot + 1)) {
       var link = new FederatedIdentityModel(id.substring(0, dot), id.substring(dot + 1), null);
@@ -341,7 +349,7 @@ public final class UserSessions implements UserSessionProvider {
     Map<String, String> attributes =
         Map.of(LoginMirrors.REALM, realm.getId(), LoginMirrors.OFFLINE, "" + offline);
     return store
-        .following()
+        .monotonicReader()
         .families()
         .list(new FamilyFilter().client(ClientNames.of(client)).attributes(attributes));
   }
@@ -386,7 +394,7 @@ public final class UserSessions implements UserSessionProvider {
   @Override
   public void onClientRemoved(RealmModel realm, ClientModel client) {
     Migration.database(session).onClientRemoved(realm, client);
-    // Each such revocation starts a sweep in the cluster.
+    // Revoke only if there are families, since each such revocation starts a sweep.
     if (Stream.of(false, true)
         .anyMatch(offline -> families(realm, client, offline).findAny().isPresent())) {
       logins.revoke(inRealm(realm).client(ClientNames.of(client)), "the client was removed");

@@ -16,7 +16,7 @@ import java.util.List;
 /** A real Keycloak with this extension, and a realm. */
 final class KeycloakServer implements AutoCloseable {
   private static final Path TARGET = Path.of("target");
-  private static final String SERVES = "Listening on:";
+  private static final String READY_MESSAGE = "Listening on:";
 
   private final HttpClient http = HttpClient.newHttpClient();
   private final Path home;
@@ -27,8 +27,8 @@ final class KeycloakServer implements AutoCloseable {
 
   KeycloakServer(List<String> endpoints) throws IOException {
     this.endpoints = String.join(",", endpoints);
-    try (ServerSocket one = free();
-        ServerSocket other = free()) {
+    try (ServerSocket one = freeSocket();
+        ServerSocket other = freeSocket()) {
       port = one.getLocalPort();
       managementPort = other.getLocalPort();
     }
@@ -45,13 +45,13 @@ final class KeycloakServer implements AutoCloseable {
     start();
   }
 
-  private static ServerSocket free() throws IOException {
+  private static ServerSocket freeSocket() throws IOException {
     return new ServerSocket(0, 1, InetAddress.getLoopbackAddress());
   }
 
   private static void copy(Path from, Path to) throws IOException {
     Files.createDirectories(to.getParent());
-    // Keycloak builds itself anew if a jar has another time than before.
+    // Preserve the modification time, or Keycloak rebuilds itself.
     Files.copy(from, to, StandardCopyOption.REPLACE_EXISTING, StandardCopyOption.COPY_ATTRIBUTES);
   }
 
@@ -72,7 +72,7 @@ final class KeycloakServer implements AutoCloseable {
             .redirectOutput(log.toFile());
     command.environment().put("JAVA_OPTS_KC_HEAP", "-Xms64m -Xmx512m");
     process = command.start();
-    while (!Files.readString(log).contains(SERVES)) {
+    while (!Files.readString(log).contains(READY_MESSAGE)) {
       if (!process.isAlive()) {
         throw new IOException("Keycloak has ended:\n" + Files.readString(log));
       }
@@ -99,7 +99,7 @@ final class KeycloakServer implements AutoCloseable {
     return http.send(request.build(), BodyHandlers.ofString());
   }
 
-  /** The script has started Java in its place. */
+  /** Stops Keycloak. The start script has replaced itself with the JVM. */
   @Override
   public void close() {
     process.destroy();

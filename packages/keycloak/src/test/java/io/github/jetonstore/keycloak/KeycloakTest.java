@@ -11,7 +11,7 @@ import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
-/** What no story over HTTP can arrange: exact races and shifted clocks, within a real Keycloak. */
+/** Tests exact races and shifted clocks inside a real Keycloak, which HTTP tests can't arrange. */
 @Timeout(1_200)
 class KeycloakTest {
   private static Cluster cluster;
@@ -34,25 +34,26 @@ class KeycloakTest {
       strings = {
         "aRemovedKeyIsFreeAgain",
         "tabsOfABrowserLogInTogether",
-        "sessionsEndByTheRealmsSettings",
+        "sessionsExpireByRealmTimeouts",
         "sessionsAreFoundAndChanged",
-        "sessionsOfOneRequestAreNeverStored",
-        "offlineSessionsOutliveTheOthers",
-        "mirrorsFollowALoginForAYearAndAHalf",
-        "aLoginHasMoreClientsThanATransactionHasSteps",
+        "transientSessionsAreNeverStored",
+        "offlineSessionOutlivesOnlineSession",
+        "offlineSessionOutlivesMaximumFamilyLifetime",
+        "loginSupportsMoreClientsThanFitInOneTransaction",
         "anEndedSidIsNotUsedAgain",
-        "aChangeUndoesNoRevocation",
-        "anOfflineSessionUndoesNoRevocation",
-        "aMoveFromTheDatabaseUndoesNoRevocation",
-        "aProvidersLogoutFindsASessionThatHasNotMoved",
+        "updateDoesNotUndoRevocation",
+        "offlineSessionDoesNotUndoRevocation",
+        "migrationDoesNotUndoRevocation",
+        "brokerLogoutFindsUnmigratedSession",
       })
-  void itIsAsKeycloakExpects(String name) throws Exception {
+  void providerCasePasses(String name) throws Exception {
     assertEquals("passed", keycloak.run(name));
   }
 
   @Test
-  void nothingIsLostOrWonTwiceWhileTheLeaderIsKilled() throws Exception {
-    FutureTask<String> failures = new FutureTask<>(() -> keycloak.run("noFailureIsLost"));
+  void countersAndSingleUseObjectsStayCorrectAcrossFailover() throws Exception {
+    FutureTask<String> failures =
+        new FutureTask<>(() -> keycloak.run("concurrentLoginFailuresAreAllCounted"));
     new Thread(failures, "login failures").start();
     FutureTask<Void> kill =
         new FutureTask<>(
@@ -61,7 +62,7 @@ class KeycloakTest {
               return null;
             });
     new Thread(kill, "kills the leader").start();
-    assertEquals("passed", keycloak.run("eachKeyHasOneWinner"));
+    assertEquals("passed", keycloak.run("singleUseObjectIsRemovedByExactlyOneCaller"));
     assertEquals("passed", failures.get());
     kill.get();
   }

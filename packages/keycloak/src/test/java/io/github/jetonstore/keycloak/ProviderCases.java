@@ -1,9 +1,9 @@
 package io.github.jetonstore.keycloak;
 
-import static io.github.jetonstore.keycloak.ServerCases.equal;
+import static io.github.jetonstore.keycloak.ServerCases.assertEqual;
 import static io.github.jetonstore.keycloak.ServerCases.request;
+import static io.github.jetonstore.keycloak.ServerCases.runConcurrently;
 import static io.github.jetonstore.keycloak.ServerCases.shop;
-import static io.github.jetonstore.keycloak.ServerCases.together;
 
 import io.github.jetonstore.Family;
 import io.github.jetonstore.FamilyFilter;
@@ -36,7 +36,7 @@ import org.keycloak.sessions.AuthenticationSessionModel;
 import org.keycloak.sessions.CommonClientSessionModel.ExecutionStatus;
 import org.keycloak.sessions.RootAuthenticationSessionModel;
 
-/** What Keycloak expects of its storage of sessions. */
+/** Tests the contracts of Keycloak's session providers. */
 final class ProviderCases {
   private static final int KEYS = 100;
 
@@ -77,7 +77,7 @@ final class ProviderCases {
     return session.sessions().getUserSession(shop(session), id);
   }
 
-  void eachKeyHasOneWinner(KeycloakSessionFactory factory) throws Exception {
+  void singleUseObjectIsRemovedByExactlyOneCaller(KeycloakSessionFactory factory) throws Exception {
     String prefix = UUID.randomUUID() + "/";
     request(
         factory,
@@ -87,8 +87,8 @@ final class ProviderCases {
           }
           return null;
         });
-    List<List<Integer>> won =
-        together(
+    List<List<Integer>> removedKeys =
+        runConcurrently(
             () ->
                 request(
                     factory,
@@ -102,9 +102,9 @@ final class ProviderCases {
                                 })
                             .boxed()
                             .toList()));
-    equal(
+    assertEqual(
         IntStream.range(0, KEYS).boxed().toList(),
-        won.stream().flatMap(List::stream).sorted().toList());
+        removedKeys.stream().flatMap(List::stream).sorted().toList());
   }
 
   void aRemovedKeyIsFreeAgain(KeycloakSessionFactory factory) {
@@ -114,33 +114,33 @@ final class ProviderCases {
           factory,
           session -> {
             SingleUseObjectProvider objects = session.singleUseObjects();
-            equal(true, objects.putIfAbsent(key, 60));
-            equal(false, objects.putIfAbsent(key, 60));
-            equal(Map.of(), objects.get(key));
-            equal(true, objects.replace(key, Map.of("a", "b")));
-            equal(Map.of("a", "b"), objects.remove(key));
-            equal(false, objects.contains(key));
-            equal(false, objects.replace(key, Map.of()));
+            assertEqual(true, objects.putIfAbsent(key, 60));
+            assertEqual(false, objects.putIfAbsent(key, 60));
+            assertEqual(Map.of(), objects.get(key));
+            assertEqual(true, objects.replace(key, Map.of("a", "b")));
+            assertEqual(Map.of("a", "b"), objects.remove(key));
+            assertEqual(false, objects.contains(key));
+            assertEqual(false, objects.replace(key, Map.of()));
             return null;
           });
     }
     request(
         factory,
         session -> {
-          equal(true, session.revokedTokens().put(key, 60));
-          equal(false, session.revokedTokens().put(key, 60));
-          equal(true, session.revokedTokens().contains(key));
-          equal(false, session.revokedTokens().contains("another"));
+          assertEqual(true, session.revokedTokens().put(key, 60));
+          assertEqual(false, session.revokedTokens().put(key, 60));
+          assertEqual(true, session.revokedTokens().contains(key));
+          assertEqual(false, session.revokedTokens().contains("another"));
           return null;
         });
   }
 
-  void noFailureIsLost(KeycloakSessionFactory factory) throws Exception {
+  void concurrentLoginFailuresAreAllCounted(KeycloakSessionFactory factory) throws Exception {
     String user = UUID.randomUUID().toString();
-    int each = 5;
-    together(
+    int failuresPerThread = 5;
+    runConcurrently(
         () -> {
-          for (int failure = 0; failure < each; failure++) {
+          for (int failure = 0; failure < failuresPerThread; failure++) {
             request(
                 factory,
                 session -> {
@@ -158,19 +158,19 @@ final class ProviderCases {
         session -> {
           UserLoginFailureModel failures =
               session.loginFailures().getUserLoginFailure(shop(session), user);
-          equal(ServerCases.THREADS * each, failures.getNumFailures());
+          assertEqual(ServerCases.THREADS * failuresPerThread, failures.getNumFailures());
           failures.incrementSecondaryAuthFailures();
           failures.clearFailures();
-          equal(0, failures.getNumFailures());
-          equal(1, failures.getNumSecondaryAuthFailures());
+          assertEqual(0, failures.getNumFailures());
+          assertEqual(1, failures.getNumSecondaryAuthFailures());
           session.loginFailures().removeUserLoginFailure(shop(session), user);
-          equal(null, session.loginFailures().getUserLoginFailure(shop(session), user));
+          assertEqual(null, session.loginFailures().getUserLoginFailure(shop(session), user));
           return null;
         });
     request(
         factory,
         session -> {
-          equal(null, session.loginFailures().getUserLoginFailure(shop(session), user));
+          assertEqual(null, session.loginFailures().getUserLoginFailure(shop(session), user));
           return null;
         });
   }
@@ -185,7 +185,7 @@ final class ProviderCases {
                     .createRootAuthenticationSession(shop(session))
                     .getId());
     List<String> tabs =
-        together(
+        runConcurrently(
             () ->
                 request(
                     factory,
@@ -201,17 +201,18 @@ final class ProviderCases {
     request(
         factory,
         session -> {
-          equal(Set.copyOf(tabs), root(session, id).getAuthenticationSessions().keySet());
+          assertEqual(Set.copyOf(tabs), root(session, id).getAuthenticationSessions().keySet());
           for (String tab : tabs) {
             AuthenticationSessionModel found =
                 root(session, id).getAuthenticationSession(client(session, "web"), tab);
-            equal(tab, found.getAuthNote("tab"));
-            equal(Map.of("password", ExecutionStatus.SUCCESS), found.getExecutionStatus());
-            equal("alice", found.getAuthenticatedUser().getUsername());
-            equal(Set.of("openid"), found.getClientScopes());
-            equal(null, root(session, id).getAuthenticationSession(client(session, "wiki"), tab));
+            assertEqual(tab, found.getAuthNote("tab"));
+            assertEqual(Map.of("password", ExecutionStatus.SUCCESS), found.getExecutionStatus());
+            assertEqual("alice", found.getAuthenticatedUser().getUsername());
+            assertEqual(Set.of("openid"), found.getClientScopes());
+            assertEqual(
+                null, root(session, id).getAuthenticationSession(client(session, "wiki"), tab));
           }
-          equal(
+          assertEqual(
               List.of(id),
               ((AuthenticationSessions) session.authenticationSessions())
                   .getRootAuthenticationSessionsByAuthenticatedUser(
@@ -225,17 +226,17 @@ final class ProviderCases {
     request(
         factory,
         session -> {
-          equal(Map.of(), root(session, id).getAuthenticationSessions());
+          assertEqual(Map.of(), root(session, id).getAuthenticationSessions());
           String last =
               root(session, id).createAuthenticationSession(client(session, "web")).getTabId();
           root(session, id).removeAuthenticationSessionByTabId(last);
-          equal(null, root(session, id));
+          assertEqual(null, root(session, id));
           return null;
         });
     request(
         factory,
         session -> {
-          equal(null, root(session, id));
+          assertEqual(null, root(session, id));
           return null;
         });
   }
@@ -244,7 +245,7 @@ final class ProviderCases {
     return session.authenticationSessions().getRootAuthenticationSession(shop(session), id);
   }
 
-  void sessionsEndByTheRealmsSettings(KeycloakSessionFactory factory) {
+  void sessionsExpireByRealmTimeouts(KeycloakSessionFactory factory) {
     String login = request(factory, session -> login(session, "alice", "web"));
     String root =
         request(
@@ -257,10 +258,10 @@ final class ProviderCases {
     int idle = request(factory, session -> shop(session).getSsoSessionIdleTimeout());
     try {
       Time.setOffset(idle - 60);
-      equal(true, request(factory, session -> find(session, login) != null));
+      assertEqual(true, request(factory, session -> find(session, login) != null));
       Time.setOffset(idle + 60);
-      equal(true, request(factory, session -> find(session, login) == null));
-      equal(true, request(factory, session -> root(session, root) == null));
+      assertEqual(true, request(factory, session -> find(session, login) == null));
+      assertEqual(true, request(factory, session -> root(session, root) == null));
     } finally {
       Time.setOffset(0);
     }
@@ -270,7 +271,7 @@ final class ProviderCases {
     String name = "user-" + UUID.randomUUID();
     String one = request(factory, session -> login(session, name, "web", "wiki"));
     String other = request(factory, session -> login(session, name, "web"));
-    together(
+    runConcurrently(
         () ->
             request(
                 factory,
@@ -284,12 +285,12 @@ final class ProviderCases {
           RealmModel realm = shop(session);
           UserModel user = user(session, name);
           UserSessionModel found = find(session, one);
-          equal(ServerCases.THREADS, found.getNotes().size());
-          equal(name, found.getUser().getUsername());
+          assertEqual(ServerCases.THREADS, found.getNotes().size());
+          assertEqual(name, found.getUser().getUsername());
           Set<String> clients =
               Set.of(client(session, "web").getId(), client(session, "wiki").getId());
-          equal(clients, found.getAuthenticatedClientSessions().keySet());
-          equal(
+          assertEqual(clients, found.getAuthenticatedClientSessions().keySet());
+          assertEqual(
               Set.of(one, other),
               Set.copyOf(
                   session
@@ -297,21 +298,21 @@ final class ProviderCases {
                       .getUserSessionsStream(realm, user)
                       .map(UserSessionModel::getId)
                       .toList()));
-          equal(
+          assertEqual(
               2L,
               session
                   .sessions()
                   .getUserSessionByBrokerUserIdStream(realm, "idp.user." + name)
                   .count());
-          equal(
+          assertEqual(
               true,
               session.sessions().getUserSessionByBrokerSessionId(realm, "idp." + name) != null);
-          equal(
+          assertEqual(
               List.of(one),
               session
                   .sessions()
                   .readOnlyStreamUserSessions(realm, client(session, "wiki"), -1, -1)
-                  .filter(its -> its.getUser().equals(user))
+                  .filter(model -> model.getUser().equals(user))
                   .map(UserSessionModel::getId)
                   .toList());
           AuthenticatedClientSessionModel wiki =
@@ -328,31 +329,31 @@ final class ProviderCases {
         session -> {
           UserSessionModel found = find(session, one);
           String web = client(session, "web").getId();
-          equal(Set.of(web), found.getAuthenticatedClientSessions().keySet());
-          AuthenticatedClientSessionModel its = found.getAuthenticatedClientSessionByClient(web);
-          equal("go", its.getAction());
+          assertEqual(Set.of(web), found.getAuthenticatedClientSessions().keySet());
+          AuthenticatedClientSessionModel model = found.getAuthenticatedClientSessionByClient(web);
+          assertEqual("go", model.getAction());
           found.restartSession(
               shop(session), user(session, "bob"), "bob", "127.0.0.2", "form", true, null, null);
-          its.restartClientSession();
+          model.restartClientSession();
           return null;
         });
     request(
         factory,
         session -> {
           UserSessionModel found = find(session, one);
-          equal("bob", found.getUser().getUsername());
-          equal(Map.of(), found.getNotes());
-          equal(1, found.getAuthenticatedClientSessions().size());
+          assertEqual("bob", found.getUser().getUsername());
+          assertEqual(Map.of(), found.getNotes());
+          assertEqual(1, found.getAuthenticatedClientSessions().size());
           session.sessions().removeUserSession(shop(session), found);
-          equal(null, find(session, one));
+          assertEqual(null, find(session, one));
           session.sessions().removeUserSessions(shop(session), user(session, name));
           return null;
         });
-    equal(true, request(factory, session -> find(session, one) == null));
-    equal(true, request(factory, session -> find(session, other) == null));
+    assertEqual(true, request(factory, session -> find(session, one) == null));
+    assertEqual(true, request(factory, session -> find(session, other) == null));
   }
 
-  void sessionsOfOneRequestAreNeverStored(KeycloakSessionFactory factory) {
+  void transientSessionsAreNeverStored(KeycloakSessionFactory factory) {
     String id =
         request(
             factory,
@@ -372,13 +373,13 @@ final class ProviderCases {
                           null,
                           SessionPersistenceState.TRANSIENT);
               session.sessions().createClientSession(shop(session), client(session, "web"), login);
-              equal(1, find(session, login.getId()).getAuthenticatedClientSessions().size());
+              assertEqual(1, find(session, login.getId()).getAuthenticatedClientSessions().size());
               return login.getId();
             });
-    equal(true, request(factory, session -> find(session, id) == null));
+    assertEqual(true, request(factory, session -> find(session, id) == null));
   }
 
-  void offlineSessionsOutliveTheOthers(KeycloakSessionFactory factory) {
+  void offlineSessionOutlivesOnlineSession(KeycloakSessionFactory factory) {
     String name = "user-" + UUID.randomUUID();
     String id = request(factory, session -> login(session, name, "web"));
     request(
@@ -398,34 +399,35 @@ final class ProviderCases {
         factory,
         session -> {
           RealmModel realm = shop(session);
-          equal(null, find(session, id));
+          assertEqual(null, find(session, id));
           UserSessionModel offline = session.sessions().getOfflineUserSession(realm, id);
-          equal(true, offline.isOffline());
-          equal(1, offline.getAuthenticatedClientSessions().size());
-          equal(
+          assertEqual(true, offline.isOffline());
+          assertEqual(1, offline.getAuthenticatedClientSessions().size());
+          assertEqual(
               1L,
               session.sessions().getOfflineUserSessionsStream(realm, user(session, name)).count());
           session.users().removeUser(realm, user(session, name));
           return null;
         });
-    equal(
+    assertEqual(
         true,
         request(
             factory,
             session -> session.sessions().getOfflineUserSession(shop(session), id) == null));
   }
 
-  void aChangeUndoesNoRevocation(KeycloakSessionFactory factory) {
+  void updateDoesNotUndoRevocation(KeycloakSessionFactory factory) {
     String id = request(factory, session -> login(session, "user-" + UUID.randomUUID()));
-    staysRevoked(factory, id, (session, read) -> read.setNote("a", "b"));
+    assertStaysRevoked(factory, id, (session, read) -> read.setNote("a", "b"));
   }
 
-  void anOfflineSessionUndoesNoRevocation(KeycloakSessionFactory factory) {
+  void offlineSessionDoesNotUndoRevocation(KeycloakSessionFactory factory) {
     String id = request(factory, session -> login(session, "user-" + UUID.randomUUID()));
-    staysRevoked(factory, id, (session, read) -> session.sessions().createOfflineUserSession(read));
+    assertStaysRevoked(
+        factory, id, (session, read) -> session.sessions().createOfflineUserSession(read));
   }
 
-  void aMoveFromTheDatabaseUndoesNoRevocation(KeycloakSessionFactory factory) {
+  void migrationDoesNotUndoRevocation(KeycloakSessionFactory factory) {
     String id =
         request(
             factory,
@@ -437,10 +439,10 @@ final class ProviderCases {
                   .createUserSession(login, false);
               return login.getId();
             });
-    staysRevoked(factory, id, (session, read) -> {});
+    assertStaysRevoked(factory, id, (session, read) -> {});
   }
 
-  void aProvidersLogoutFindsASessionThatHasNotMoved(KeycloakSessionFactory factory) {
+  void brokerLogoutFindsUnmigratedSession(KeycloakSessionFactory factory) {
     String name = "user-" + UUID.randomUUID();
     String id =
         request(
@@ -462,11 +464,11 @@ final class ProviderCases {
                     .getUserSessionByBrokerUserIdStream(shop(session), "idp.user." + name)
                     .map(UserSessionModel::getId)
                     .toList());
-    equal(List.of(id), found);
+    assertEqual(List.of(id), found);
   }
 
   /** Revokes the user of a session that a slow request has read, and lets that request continue. */
-  private static void staysRevoked(
+  private static void assertStaysRevoked(
       KeycloakSessionFactory factory,
       String id,
       BiConsumer<KeycloakSession, UserSessionModel> rest) {
@@ -486,18 +488,18 @@ final class ProviderCases {
             return null;
           });
     } catch (RefusedException e) {
-      equal(Refusal.Code.REVOKED, e.refusal().code());
+      assertEqual(Refusal.Code.REVOKED, e.refusal().code());
     }
     request(
         factory,
         session -> {
-          equal(null, find(session, id));
-          equal(null, session.sessions().getOfflineUserSession(shop(session), id));
+          assertEqual(null, find(session, id));
+          assertEqual(null, session.sessions().getOfflineUserSession(shop(session), id));
           return null;
         });
   }
 
-  /** The active families of a user. */
+  /** Returns the active families of a user. */
   private static List<Family> families(KeycloakSessionFactory factory, String name) {
     return request(
         factory,
@@ -511,7 +513,7 @@ final class ProviderCases {
   }
 
   @SuppressWarnings("removal") // Keycloak still sets the timestamp
-  void mirrorsFollowALoginForAYearAndAHalf(KeycloakSessionFactory factory) {
+  void offlineSessionOutlivesMaximumFamilyLifetime(KeycloakSessionFactory factory) {
     String name = "user-" + UUID.randomUUID();
     String id =
         request(
@@ -522,13 +524,13 @@ final class ProviderCases {
               online
                   .getAuthenticatedClientSessions()
                   .values()
-                  .forEach(its -> session.sessions().createOfflineClientSession(its, offline));
+                  .forEach(model -> session.sessions().createOfflineClientSession(model, offline));
               session.sessions().removeUserSession(shop(session), online);
               return online.getId();
             });
     Function<KeycloakSession, UserSessionModel> offline =
         session -> session.sessions().getOfflineUserSession(shop(session), id);
-    Set<String> seen = new HashSet<>();
+    Set<String> familyIds = new HashSet<>();
     try {
       for (int day = 28; day < 550; day += 28) {
         Time.setOffset(day * 86_400);
@@ -540,42 +542,42 @@ final class ProviderCases {
                   login
                       .getAuthenticatedClientSessions()
                       .values()
-                      .forEach(its -> its.setTimestamp(Entity.now()));
+                      .forEach(model -> model.setTimestamp(Entity.now()));
                   return null;
                 }));
-        equal(1, families(factory, name).size());
-        seen.add(families(factory, name).get(0).id());
+        assertEqual(1, families(factory, name).size());
+        familyIds.add(families(factory, name).get(0).id());
       }
-      equal(2, seen.size());
+      assertEqual(2, familyIds.size());
       Family last = families(factory, name).get(0);
-      equal(true, last.generation() > 0);
+      assertEqual(true, last.generation() > 0);
       request(
           factory,
           session ->
               JetonProviderFactory.store(session).records().tenant().families().revoke(last.id()));
-      equal(null, request(factory, offline));
+      assertEqual(null, request(factory, offline));
     } finally {
       Time.setOffset(0);
     }
   }
 
-  void aLoginHasMoreClientsThanATransactionHasSteps(KeycloakSessionFactory factory) {
+  void loginSupportsMoreClientsThanFitInOneTransaction(KeycloakSessionFactory factory) {
     String name = "user-" + UUID.randomUUID();
     String[] clients = IntStream.range(0, 40).mapToObj(at -> name + at).toArray(String[]::new);
     request(factory, session -> Stream.of(clients).map(shop(session)::addClient).toList());
     String id = request(factory, session -> login(session, name, clients));
-    equal(
+    assertEqual(
         40, request(factory, session -> find(session, id).getAuthenticatedClientSessions().size()));
-    equal(40, families(factory, name).size());
+    assertEqual(40, families(factory, name).size());
     logOut(factory, id);
-    equal(List.of(), families(factory, name));
+    assertEqual(List.of(), families(factory, name));
   }
 
   void anEndedSidIsNotUsedAgain(KeycloakSessionFactory factory) throws Exception {
     String ended = request(factory, session -> login(session, "alice", "web"));
     logOut(factory, ended);
     List<String> ids =
-        together(
+        runConcurrently(
             () ->
                 request(
                     factory,
@@ -594,9 +596,9 @@ final class ProviderCases {
                                 null,
                                 SessionPersistenceState.PERSISTENT)
                             .getId()));
-    equal(1, Set.copyOf(ids).size());
-    equal(null, request(factory, session -> find(session, ended)));
-    equal(ids.get(0), request(factory, session -> find(session, ids.get(0)).getId()));
+    assertEqual(1, Set.copyOf(ids).size());
+    assertEqual(null, request(factory, session -> find(session, ended)));
+    assertEqual(ids.get(0), request(factory, session -> find(session, ids.get(0)).getId()));
   }
 
   private static void logOut(KeycloakSessionFactory factory, String id) {

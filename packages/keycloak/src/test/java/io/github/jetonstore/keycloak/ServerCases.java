@@ -23,8 +23,8 @@ import org.keycloak.services.resource.RealmResourceProvider;
 import org.keycloak.services.resource.RealmResourceProviderFactory;
 
 /**
- * Runs test cases within a real Keycloak, as {@code GET /realms/shop/cases/NAME}. What fails is in
- * the answer.
+ * Runs test cases inside a real Keycloak, at {@code GET /realms/shop/cases/NAME}. The response
+ * reports any failure.
  */
 public final class ServerCases implements RealmResourceProviderFactory {
   static final int THREADS = 20;
@@ -57,7 +57,7 @@ public final class ServerCases implements RealmResourceProviderFactory {
   @Override
   public void close() {}
 
-  /** The cases by their names. */
+  /** The REST resource that runs a test case by name. */
   public static final class Resource {
     private final KeycloakSessionFactory factory;
 
@@ -81,7 +81,7 @@ public final class ServerCases implements RealmResourceProviderFactory {
     }
   }
 
-  /** A request of its own, with the realm {@code shop}. */
+  /** Runs a task in its own Keycloak transaction, with the realm {@code shop}. */
   static <T> T request(KeycloakSessionFactory factory, Function<KeycloakSession, T> request) {
     return KeycloakModelUtils.runJobInTransactionWithResult(
         factory,
@@ -95,8 +95,8 @@ public final class ServerCases implements RealmResourceProviderFactory {
     return session.realms().getRealmByName("shop");
   }
 
-  /** The same task in many threads at once. */
-  static <T> List<T> together(Callable<T> task) throws Exception {
+  /** Runs a task in many threads concurrently. */
+  static <T> List<T> runConcurrently(Callable<T> task) throws Exception {
     ExecutorService threads = Executors.newFixedThreadPool(THREADS);
     try {
       List<T> results = new ArrayList<>();
@@ -109,7 +109,7 @@ public final class ServerCases implements RealmResourceProviderFactory {
     }
   }
 
-  static void equal(Object expected, Object actual) {
+  static void assertEqual(Object expected, Object actual) {
     if (!Objects.equals(expected, actual)) {
       throw new AssertionError("expected " + expected + ", but it is " + actual);
     }

@@ -18,36 +18,36 @@ import java.util.regex.Pattern;
  * arrays lists, whole numbers {@link Long}, others {@link BigDecimal}.
  */
 public final class Json {
-  /** Deeper values are refused, before they exhaust the stack. */
+  /** The maximum nesting depth, which prevents a stack overflow. */
   private static final int DEPTH_MAX = 100;
 
   private static final Pattern LITERAL =
       Pattern.compile("true|false|null|-?(0|[1-9][0-9]*)(\\.[0-9]+)?([eE][+-]?[0-9]+)?");
 
   private final String text;
-  private int at;
+  private int offset;
 
   private Json(String text) {
     this.text = text;
   }
 
   /**
-   * Reads one value, in UTF-8.
+   * Parses one JSON value from UTF-8.
    *
-   * @throws IllegalArgumentException if it is no JSON
+   * @throws IllegalArgumentException if the input is not valid JSON
    */
   public static Object read(byte[] bytes) {
     try {
       Json json =
           new Json(StandardCharsets.UTF_8.newDecoder().decode(ByteBuffer.wrap(bytes)).toString());
       Object value = json.value(0);
-      json.skipBlanks();
-      if (json.at < json.text.length()) {
-        throw json.wrong("something follows the value");
+      json.skipWhitespace();
+      if (json.offset < json.text.length()) {
+        throw json.syntaxError("something follows the value");
       }
       return value;
     } catch (CharacterCodingException e) {
-      throw new IllegalArgumentException("no JSON: it is not UTF-8", e);
+      throw new IllegalArgumentException("invalid JSON: it is not UTF-8", e);
     }
   }
 
@@ -66,22 +66,22 @@ public final class Json {
     if (value instanceof String text) {
       quote(text, out);
     } else if (value instanceof Map<?, ?> members) {
-      char before = '{';
+      char separator = '{';
       for (Map.Entry<?, ?> member : members.entrySet()) {
         if (member.getValue() != null) {
-          quote(String.valueOf(member.getKey()), out.append(before));
+          quote(String.valueOf(member.getKey()), out.append(separator));
           write(member.getValue(), out.append(':'));
-          before = ',';
+          separator = ',';
         }
       }
-      out.append(before == '{' ? "{}" : "}");
+      out.append(separator == '{' ? "{}" : "}");
     } else if (value instanceof Iterable<?> items) {
-      char before = '[';
+      char separator = '[';
       for (Object item : items) {
-        write(item, out.append(before));
-        before = ',';
+        write(item, out.append(separator));
+        separator = ',';
       }
-      out.append(before == '[' ? "[]" : "]");
+      out.append(separator == '[' ? "[]" : "]");
     } else if (value == null || value instanceof Boolean || value instanceof Number) {
       if (value instanceof Double number && !Double.isFinite(number)) {
         throw new IllegalArgumentException("JSON has no number " + number);
@@ -94,8 +94,8 @@ public final class Json {
 
   private static void quote(String text, StringBuilder out) {
     out.append('"');
-    for (int place = 0; place < text.length(); place++) {
-      char character = text.charAt(place);
+    for (int index = 0; index < text.length(); index++) {
+      char character = text.charAt(index);
       if (character == '"' || character == '\\') {
         out.append('\\').append(character);
       } else if (character < ' ') {
@@ -109,7 +109,7 @@ public final class Json {
 
   private Object value(int depth) {
     if (depth > DEPTH_MAX) {
-      throw wrong("it is nested deeper than " + DEPTH_MAX);
+      throw syntaxError("it is nested deeper than " + DEPTH_MAX);
     }
     if (accept('{')) {
       Map<String, Object> members = new LinkedHashMap<>();
@@ -141,7 +141,7 @@ public final class Json {
     return name;
   }
 
-  /** Reads what follows an opening quote. */
+  /** Parses a string whose opening quote has been consumed. */
   private String string() {
     StringBuilder out = new StringBuilder();
     for (char character = next(); character != '"'; character = next()) {
@@ -160,17 +160,17 @@ public final class Json {
       case 'r' -> '\r';
       case 't' -> '\t';
       case 'u' -> (char) HexFormat.fromHexDigits("" + next() + next() + next() + next());
-      default -> throw wrong("there is no escape \\" + character);
+      default -> throw syntaxError("there is no escape \\" + character);
     };
   }
 
   private Object literal() {
-    Matcher found = LITERAL.matcher(text).region(at, text.length());
-    if (!found.lookingAt()) {
-      throw wrong("a value was expected");
+    Matcher matcher = LITERAL.matcher(text).region(offset, text.length());
+    if (!matcher.lookingAt()) {
+      throw syntaxError("a value was expected");
     }
-    at = found.end();
-    String word = found.group();
+    offset = matcher.end();
+    String word = matcher.group();
     return switch (word) {
       case "true", "false" -> Boolean.valueOf(word);
       case "null" -> null;
@@ -178,34 +178,34 @@ public final class Json {
     };
   }
 
-  private void skipBlanks() {
-    while (at < text.length() && " \t\r\n".indexOf(text.charAt(at)) >= 0) {
-      at++;
+  private void skipWhitespace() {
+    while (offset < text.length() && " \t\r\n".indexOf(text.charAt(offset)) >= 0) {
+      offset++;
     }
   }
 
   private char next() {
-    if (at >= text.length()) {
-      throw wrong("it ends too early");
+    if (offset >= text.length()) {
+      throw syntaxError("it ends too early");
     }
-    return text.charAt(at++);
+    return text.charAt(offset++);
   }
 
-  /** Skips blanks, and the character if it is the next one. */
+  /** Skips whitespace. If the given character follows, consumes it and returns true. */
   private boolean accept(char character) {
-    skipBlanks();
+    skipWhitespace();
     boolean accepted = next() == character;
-    at -= accepted ? 0 : 1;
+    offset -= accepted ? 0 : 1;
     return accepted;
   }
 
   private void expect(char character) {
     if (!accept(character)) {
-      throw wrong("'" + character + "' was expected");
+      throw syntaxError("'" + character + "' was expected");
     }
   }
 
-  private IllegalArgumentException wrong(String what) {
-    return new IllegalArgumentException("no JSON: " + what + " (character " + at + ")");
+  private IllegalArgumentException syntaxError(String detail) {
+    return new IllegalArgumentException("invalid JSON: " + detail + " (character " + offset + ")");
   }
 }

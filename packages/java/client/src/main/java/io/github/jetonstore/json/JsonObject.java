@@ -11,19 +11,19 @@ import java.util.Optional;
 import java.util.OptionalLong;
 
 /**
- * A message of the API as an object of JSON: numbers of 64 bits are texts, bytes base64, durations
- * and instants milliseconds. What is missing reads as protobuf's default.
+ * An API message in JSON. It encodes 64-bit numbers as strings, bytes as base64, and durations and
+ * instants as milliseconds. A missing field reads as its protobuf default.
  */
 public final class JsonObject {
   private final Map<String, Object> members = new LinkedHashMap<>();
 
   /**
-   * Reads an object.
+   * Parses a JSON object.
    *
-   * @throws IllegalArgumentException if it is none
+   * @throws IllegalArgumentException if the input is not a JSON object
    */
   public static JsonObject read(byte[] bytes) {
-    return of(Json.read(bytes)).orElseThrow(() -> new IllegalArgumentException("no JSON object"));
+    return of(Json.read(bytes)).orElseThrow(() -> new IllegalArgumentException("not an object"));
   }
 
   private static Optional<JsonObject> of(Object value) {
@@ -35,22 +35,25 @@ public final class JsonObject {
     return Optional.of(object);
   }
 
-  /** Its members, as {@link Json} has them. */
+  /** Returns the fields, in the representation of {@link Json}. */
   public Map<String, Object> members() {
     return members;
   }
 
-  /** It in UTF-8. */
+  /** Serializes the object as UTF-8. */
   public byte[] write() {
     return Json.write(members);
   }
 
-  /** Another one with the same members. */
+  /** Returns a shallow copy. */
   public JsonObject copy() {
     return new JsonObject().putAll(this);
   }
 
-  /** Sets a member. Null is rejected, also in a list or map: a criterion would match more. */
+  /**
+   * Sets a field. Rejects null, even inside a list or map, since a dropped criterion widens a
+   * match.
+   */
   public JsonObject put(String name, Object value) {
     members.put(name, encode(name, value));
     return this;
@@ -62,7 +65,7 @@ public final class JsonObject {
   }
 
   private static Object encode(String name, Object value) {
-    if (given(name, value) instanceof Number number) {
+    if (requireNonNull(name, value) instanceof Number number) {
       return Long.toUnsignedString(number.longValue());
     } else if (value instanceof byte[] bytes) {
       return Base64.getEncoder().encodeToString(bytes);
@@ -70,20 +73,20 @@ public final class JsonObject {
       if (duration.isNegative()) {
         throw new IllegalArgumentException(name + " is negative: " + value);
       }
-      // Rounded up: a short duration never becomes none.
+      // Round up, so that a short duration never becomes zero.
       return encode(name, duration.plusNanos(999_999).toMillis());
     } else if (value instanceof Instant instant) {
       return encode(name, Duration.ofMillis(instant.toEpochMilli()));
     } else if (value instanceof List<?> items) {
       return items.stream().map(item -> encode(name, item)).toList();
     } else if (value instanceof Map<?, ?> texts) {
-      texts.forEach((key, text) -> given(name + "." + key, text));
+      texts.forEach((key, text) -> requireNonNull(name + "." + key, text));
       return new LinkedHashMap<>(texts);
     }
     return value instanceof JsonObject object ? object.members : value;
   }
 
-  /** Returns a text that selects something, unless it is empty: nodes read that as "any". */
+  /** Returns a criterion, or throws if it is empty, which nodes would treat as a wildcard. */
   public static String criterion(String name, String value) {
     if (value == null || value.isEmpty()) {
       throw new IllegalArgumentException(
@@ -96,23 +99,23 @@ public final class JsonObject {
     return put(name, bytesOfHex(name, digits));
   }
 
-  /** The bytes of hexadecimal digits, such as a family's id. */
+  /** Decodes a hexadecimal string, such as a family id. */
   public static byte[] bytesOfHex(String name, String digits) {
-    if (!given(name, digits).matches("(\\p{XDigit}{2})*+")) {
-      throw new IllegalArgumentException(name + " is no hexadecimal number");
+    if (!requireNonNull(name, digits).matches("(\\p{XDigit}{2})*+")) {
+      throw new IllegalArgumentException(name + " is not valid hexadecimal");
     }
     return HexFormat.of().parseHex(digits);
   }
 
-  /** Returns an argument, unless it is null. */
-  public static <T> T given(String name, T value) {
+  /** Returns the argument, or throws if it is null. */
+  public static <T> T requireNonNull(String name, T value) {
     if (value == null) {
       throw new IllegalArgumentException(name + " is null: give a value, or leave it out");
     }
     return value;
   }
 
-  /** Whether the member is there and not null. */
+  /** Returns whether the member is there and not null. */
   public boolean has(String name) {
     return members.get(name) != null;
   }
@@ -138,7 +141,9 @@ public final class JsonObject {
     if (value instanceof String text) {
       return OptionalLong.of(Long.parseUnsignedLong(text));
     }
-    return value instanceof Number it ? OptionalLong.of(it.longValue()) : OptionalLong.empty();
+    return value instanceof Number number
+        ? OptionalLong.of(number.longValue())
+        : OptionalLong.empty();
   }
 
   public byte[] bytes(String name) {
@@ -149,7 +154,7 @@ public final class JsonObject {
     return texts(name).stream().map(Base64.getDecoder()::decode).toList();
   }
 
-  /** Bytes in hexadecimal digits. Empty: none. */
+  /** Returns a bytes field in hexadecimal, or an empty string if it is missing. */
   public String hex(String name) {
     return HexFormat.of().formatHex(bytes(name));
   }
@@ -166,12 +171,12 @@ public final class JsonObject {
     return Instant.ofEpochMilli(number(name));
   }
 
-  /** Empty also for the default, 0. */
+  /** Returns a timestamp field, or empty if it is missing or 0. */
   public Optional<Instant> optionalInstant(String name) {
     return number(name) == 0 ? Optional.empty() : Optional.of(instant(name));
   }
 
-  /** A copy of a nested object. It has no members if there is none. */
+  /** Returns a copy of a nested object, or an empty object if it is missing. */
   public JsonObject object(String name) {
     return optionalObject(name).orElseGet(JsonObject::new);
   }
@@ -188,14 +193,16 @@ public final class JsonObject {
     return list(name).stream().map(String::valueOf).toList();
   }
 
-  /** Names and their texts. */
+  /** Returns a nested object as a map of strings. */
   public Map<String, String> map(String name) {
     Map<String, String> texts = new LinkedHashMap<>();
     object(name).members.forEach((key, value) -> texts.put(key, String.valueOf(value)));
     return texts;
   }
 
-  /** A constant by its name behind {@code prefix}; of a later release: {@code UNRECOGNIZED}. */
+  /**
+   * Decodes an enum field without its {@code prefix}. Unknown values become {@code UNRECOGNIZED}.
+   */
   public <E extends Enum<E>> E constant(String name, Class<E> type, String prefix) {
     String text = text(name);
     try {

@@ -13,7 +13,7 @@ import java.util.Optional;
 import java.util.function.IntFunction;
 
 /**
- * A record's value that the store can't read.
+ * Envelope encryption of a record's value.
  *
  * <pre>
  * wrap  = nonce (24) │ XChaCha20-Poly1305(HKDF(opener, context), context, data key)     72 bytes
@@ -28,17 +28,17 @@ public final class Envelope {
   private static final int KEY_BYTES = 32;
   private static final int WRAP_BYTES = NONCE_BYTES + KEY_BYTES + TAG_BYTES;
 
-  /** A record's own key and its index keys. */
+  /** One opener for the primary key, and one for each index key. */
   private static final int OPENERS_MAX = 9;
 
   private final byte[] context;
 
-  /** The envelope of the record with this kind and key's digest: it opens in no other place. */
+  /** Creates an envelope that is bound to one tenant, kind and key digest. */
   public Envelope(String tenant, String kind, byte[] key) {
     this.context = join(withLength(tenant), withLength(kind), key);
   }
 
-  /** Seals a value for each of the openers. {@code random} draws so many bytes. */
+  /** Encrypts a value for each opener. {@code random} returns the requested number of bytes. */
   public byte[] seal(byte[] value, List<byte[]> openers, IntFunction<byte[]> random) {
     if (openers.isEmpty() || openers.size() > OPENERS_MAX) {
       throw new IllegalArgumentException(openers.size() + " openers: give 1 to " + OPENERS_MAX);
@@ -52,7 +52,9 @@ public final class Envelope {
     return join(sealed, encrypt(dataKey, context, value, random));
   }
 
-  /** The value; empty if this opener doesn't open it, or not in this place. */
+  /**
+   * Decrypts a value. Returns empty if the opener is wrong or the value belongs to another record.
+   */
   public Optional<byte[]> open(byte[] sealed, byte[] opener) {
     if (sealed.length < 2 || sealed[0] != VERSION) {
       return Optional.empty();

@@ -9,65 +9,69 @@ import java.util.Arrays;
 import javax.crypto.Mac;
 import javax.crypto.spec.SecretKeySpec;
 
-/** SHA-256, HMAC and HKDF with it, and the bytes that they are made of. */
+/** SHA-256, HMAC and HKDF, and the encoding of their inputs. */
 public final class Hashes {
   private Hashes() {}
 
-  /** The first 16 bytes of a SHA-256: what the cluster knows secrets and keys by. */
-  public static byte[] firstHalf(byte[] content) {
+  /**
+   * Returns the first 16 bytes of the SHA-256 hash, which is the digest that the cluster stores.
+   */
+  public static byte[] truncatedSha256(byte[] content) {
     return Arrays.copyOf(sha256(content), 16);
   }
 
-  /** SHA-256 of all parts. */
+  /** Returns the SHA-256 of all parts. */
   public static byte[] sha256(byte[]... parts) {
     try {
       return MessageDigest.getInstance("SHA-256").digest(join(parts));
     } catch (GeneralSecurityException e) {
-      throw new IllegalStateException("every JDK has SHA-256", e);
+      throw new IllegalStateException("the JDK lacks SHA-256", e);
     }
   }
 
-  /** HMAC-SHA-256 of all parts. */
+  /** Returns the HMAC-SHA-256 of all parts. */
   public static byte[] hmac(byte[] key, byte[]... parts) {
     try {
       Mac mac = Mac.getInstance("HmacSHA256");
       mac.init(new SecretKeySpec(key, "HmacSHA256"));
       return mac.doFinal(join(parts));
     } catch (GeneralSecurityException e) {
-      throw new IllegalStateException("every JDK has HmacSHA256", e);
+      throw new IllegalStateException("the JDK lacks HmacSHA256", e);
     }
   }
 
-  /** A key of 32 bytes: HKDF (RFC 5869), of which one block is enough. */
+  /** Derives a 32-byte key with one block of HKDF (RFC 5869). */
   static byte[] derive(byte[] secret, byte[] context, String purpose) {
     return hmac(hmac(context, secret), utf8(purpose), new byte[] {1});
   }
 
-  /** A text behind its length in two bytes, so that no two places have the same bytes. */
+  /** Encodes a string with a two-byte length prefix, which makes concatenations unambiguous. */
   static byte[] withLength(String text) {
     byte[] bytes = utf8(text);
     return join(ByteBuffer.allocate(2).putShort((short) bytes.length).array(), bytes);
   }
 
-  /** A number in eight bytes, the highest first. */
+  /** Encodes a number as eight big-endian bytes. */
   static byte[] u64(long number) {
     return ByteBuffer.allocate(8).putLong(number).array();
   }
 
-  /** A text as bytes. */
+  /** Encodes a string as UTF-8. */
   public static byte[] utf8(String text) {
     return text.getBytes(StandardCharsets.UTF_8);
   }
 
-  /** Rejects half a surrogate pair, which would give two texts the same bytes. */
+  /**
+   * Encodes a string as UTF-8. Rejects unpaired surrogates, which would make two strings collide.
+   */
   public static byte[] strictUtf8(String text) {
     if (!StandardCharsets.UTF_8.newEncoder().canEncode(text)) {
-      throw new IllegalArgumentException("a text has half of a surrogate pair: it is no Unicode");
+      throw new IllegalArgumentException("a string has an unpaired surrogate");
     }
     return utf8(text);
   }
 
-  /** All parts behind each other. */
+  /** Concatenates the parts. */
   public static byte[] join(byte[]... parts) {
     ByteArrayOutputStream joined = new ByteArrayOutputStream();
     for (byte[] part : parts) {

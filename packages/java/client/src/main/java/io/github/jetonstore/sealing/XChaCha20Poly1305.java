@@ -16,10 +16,10 @@ import javax.crypto.spec.SecretKeySpec;
  * bytes; HChaCha20 makes a key and a nonce for it from a nonce of 24 bytes.
  */
 public final class XChaCha20Poly1305 {
-  /** Bytes of a nonce. */
+  /** The length of a nonce. */
   public static final int NONCE_BYTES = 24;
 
-  /** Bytes of the tag behind the sealed content. */
+  /** The length of the authentication tag that follows the ciphertext. */
   public static final int TAG_BYTES = 16;
 
   /** "expand 32-byte k" in four words. */
@@ -27,13 +27,13 @@ public final class XChaCha20Poly1305 {
 
   private XChaCha20Poly1305() {}
 
-  /** A nonce that {@code random} draws, the sealed content, and the tag. */
+  /** Returns a random nonce, followed by the ciphertext and the tag. */
   static byte[] encrypt(byte[] key, byte[] aad, byte[] plain, IntFunction<byte[]> random) {
     byte[] nonce = random.apply(NONCE_BYTES);
     return Hashes.join(nonce, run(Cipher.ENCRYPT_MODE, key, nonce, aad, plain).orElseThrow());
   }
 
-  /** The content; empty if any bit of {@code sealed} or of {@code aad} was changed. */
+  /** Returns the plaintext, or empty if authentication fails. */
   static Optional<byte[]> decrypt(byte[] key, byte[] aad, byte[] sealed) {
     if (sealed.length < NONCE_BYTES + TAG_BYTES) {
       return Optional.empty();
@@ -58,19 +58,19 @@ public final class XChaCha20Poly1305 {
     }
   }
 
-  /** A key of 32 bytes, made of a key and the first 16 bytes of a nonce. */
+  /** Derives a 32-byte subkey from a key and the first 16 bytes of a nonce. */
   static byte[] hchacha20(byte[] key, byte[] nonce) {
     int[] state = Arrays.copyOf(CONSTANTS, 16);
     words(key).get(state, 4, 8);
     words(nonce).get(state, 12, 4);
     for (int round = 0; round < 10; round++) {
       for (int column = 0; column < 4; column++) {
-        mix(state, column, 4 + column, 8 + column, 12 + column);
+        quarterRound(state, column, 4 + column, 8 + column, 12 + column);
       }
-      mix(state, 0, 5, 10, 15);
-      mix(state, 1, 6, 11, 12);
-      mix(state, 2, 7, 8, 13);
-      mix(state, 3, 4, 9, 14);
+      quarterRound(state, 0, 5, 10, 15);
+      quarterRound(state, 1, 6, 11, 12);
+      quarterRound(state, 2, 7, 8, 13);
+      quarterRound(state, 3, 4, 9, 14);
     }
     byte[] subkey = new byte[32];
     words(subkey).put(state, 0, 4).put(state, 12, 4);
@@ -81,8 +81,8 @@ public final class XChaCha20Poly1305 {
     return ByteBuffer.wrap(bytes).order(ByteOrder.LITTLE_ENDIAN).asIntBuffer();
   }
 
-  /** A quarter of a round, on four words. */
-  private static void mix(int[] state, int a, int b, int c, int d) {
+  /** Applies the ChaCha quarter round to four words. */
+  private static void quarterRound(int[] state, int a, int b, int c, int d) {
     state[a] += state[b];
     state[d] = Integer.rotateLeft(state[d] ^ state[a], 16);
     state[c] += state[d];

@@ -11,12 +11,12 @@ import java.util.List;
 import java.util.function.Function;
 import org.junit.jupiter.api.Test;
 
-/** Seals have the same bytes as those of all other clients. */
+/** Tests that seals match those of the other client libraries byte for byte. */
 class SealTest {
   private final JsonObject vectors = Vectors.read("seals.json");
 
   @Test
-  void theCipherIsTheStandards() {
+  void cipherMatchesStandardTestVectors() {
     for (JsonObject vector : vectors.objects("hchacha20")) {
       assertArrayEquals(
           hex(vector, "subkey"),
@@ -34,7 +34,7 @@ class SealTest {
   }
 
   @Test
-  void successorsOfNativeTokens() {
+  void nativeTokenSealsMatchTestVectors() {
     check(
         vectors.object("native"),
         vector ->
@@ -48,7 +48,7 @@ class SealTest {
   }
 
   @Test
-  void successorsOfOpaqueTokens() {
+  void opaqueTokenSealsMatchTestVectors() {
     check(
         vectors.object("opaque"),
         vector ->
@@ -57,7 +57,7 @@ class SealTest {
   }
 
   @Test
-  void resultsOfSingleFlights() {
+  void singleFlightSealsMatchTestVectors() {
     check(
         vectors.object("flight"),
         vector ->
@@ -70,23 +70,25 @@ class SealTest {
   }
 
   private static void check(
-      JsonObject kind, Function<JsonObject, Seal> place, Function<JsonObject, byte[]> content) {
+      JsonObject kind,
+      Function<JsonObject, Seal> sealFactory,
+      Function<JsonObject, byte[]> content) {
     List<JsonObject> vectors = kind.objects("vectors");
     for (JsonObject vector : vectors) {
-      Seal seal = place.apply(vector);
+      Seal seal = sealFactory.apply(vector);
       byte[] sealed = seal.seal(content.apply(vector), count -> hex(vector, "nonce"));
       assertArrayEquals(hex(vector, "seal"), sealed, vector.text("name"));
       assertArrayEquals(content.apply(vector), seal.open(sealed).orElseThrow());
     }
     assertTrue(vectors.size() > 1);
     for (JsonObject vector : kind.objects("must_not_open")) {
-      Seal first = place.apply(vectors.get(0));
+      Seal first = sealFactory.apply(vectors.get(0));
       assertTrue(first.open(hex(vector, "seal")).isEmpty(), vector.text("why"));
     }
   }
 
   @Test
-  void valuesOfRecords() {
+  void recordEnvelopesMatchTestVectors() {
     List<JsonObject> records = vectors.object("record").objects("vectors");
     for (JsonObject vector : records) {
       List<byte[]> openers = new ArrayList<>();

@@ -29,9 +29,11 @@ import tools.jackson.core.JacksonException;
 import tools.jackson.core.type.TypeReference;
 import tools.jackson.databind.json.JsonMapper;
 
-/** An authorization as JSON. It never writes what it can't read back. */
+/**
+ * Converts an authorization to and from JSON. Each write verifies that the JSON can be read back.
+ */
 final class AuthorizationFormat {
-  private static final TypeReference<Map<String, Object>> MAP = new TypeReference<>() {};
+  private static final TypeReference<Map<String, Object>> MAP_TYPE = new TypeReference<>() {};
 
   /** The classes of an authorization's tokens, by the names of their types. */
   static final Map<String, Class<? extends OAuth2Token>> TOKENS =
@@ -55,7 +57,7 @@ final class AuthorizationFormat {
 
   byte[] write(OAuth2Authorization authorization, RegisteredClient client) {
     try {
-      byte[] text = mapper.writeValueAsBytes(written(authorization));
+      byte[] text = mapper.writeValueAsBytes(toMap(authorization));
       OAuth2Authorization copy = parse(text, id -> client);
       // Jackson silently skips a property that it can't set.
       Assert.state(
@@ -75,11 +77,11 @@ final class AuthorizationFormat {
     return user instanceof Principal principal ? principal.getName() : null;
   }
 
-  private static Map<String, Object> written(OAuth2Authorization authorization) {
+  private static Map<String, Object> toMap(OAuth2Authorization authorization) {
     Map<String, Object> tokens = new LinkedHashMap<>();
     for (Class<? extends OAuth2Token> type : TOKENS.values()) {
       if (authorization.getToken(type) != null) {
-        tokens.put(type.getSimpleName(), written(authorization.getToken(type)));
+        tokens.put(type.getSimpleName(), toMap(authorization.getToken(type)));
       }
     }
     Map<String, Object> json = new LinkedHashMap<>();
@@ -93,13 +95,12 @@ final class AuthorizationFormat {
     return json;
   }
 
-  private static Map<String, Object> written(
-      OAuth2Authorization.Token<? extends OAuth2Token> token) {
+  private static Map<String, Object> toMap(OAuth2Authorization.Token<? extends OAuth2Token> token) {
     Map<String, Object> json = new LinkedHashMap<>();
     json.put("value", token.getToken().getTokenValue());
     json.put("issuedAt", token.getToken().getIssuedAt());
     json.put("expiresAt", token.getToken().getExpiresAt());
-    json.put("metadata", plain(token.getMetadata()));
+    json.put("metadata", copyCollections(token.getMetadata()));
     if (token.getToken() instanceof OAuth2AccessToken access) {
       json.put("type", access.getTokenType().getValue());
       json.put("scopes", new ArrayList<>(access.getScopes()));
@@ -108,21 +109,21 @@ final class AuthorizationFormat {
   }
 
   /** Copies the collections in claims: Jackson can't create a view, such as a map's key set. */
-  private static Object plain(Object value) {
+  private static Object copyCollections(Object value) {
     if (value instanceof Map<?, ?> map) {
       Map<Object, Object> copy = new LinkedHashMap<>();
-      map.forEach((key, item) -> copy.put(key, plain(item)));
+      map.forEach((key, item) -> copy.put(key, copyCollections(item)));
       return copy;
     }
     if (value instanceof Collection<?> items) {
       Collection<Object> copy = value instanceof Set ? new LinkedHashSet<>() : new ArrayList<>();
-      items.forEach(item -> copy.add(plain(item)));
+      items.forEach(item -> copy.add(copyCollections(item)));
       return copy;
     }
     return value;
   }
 
-  /** {@code clients} finds a registered client by its id. */
+  /** Deserializes an authorization. {@code clients} finds a registered client by its id. */
   OAuth2Authorization read(byte[] text, Function<String, RegisteredClient> clients) {
     try {
       return parse(text, clients);
@@ -133,13 +134,13 @@ final class AuthorizationFormat {
   }
 
   private OAuth2Authorization parse(byte[] text, Function<String, RegisteredClient> clients) {
-    Map<String, Object> json = mapper.readValue(text, MAP);
+    Map<String, Object> json = mapper.readValue(text, MAP_TYPE);
     OAuth2Authorization.Builder authorization =
         OAuth2Authorization.withRegisteredClient(clients.apply((String) json.get("client")))
             .id((String) json.get("id"))
             .principalName((String) json.get("principal"))
             .authorizationGrantType(new AuthorizationGrantType((String) json.get("grant")))
-            .authorizedScopes(texts(json.get("scopes")))
+            .authorizedScopes(stringSet(json.get("scopes")))
             .attributes(attributes -> attributes.putAll(map(json.get("attributes"))));
     for (Class<? extends OAuth2Token> type : TOKENS.values()) {
       Map<String, Object> token = map(map(json.get("tokens")).get(type.getSimpleName()));
@@ -164,18 +165,18 @@ final class AuthorizationFormat {
       default -> {
         var tokenType = new OAuth2AccessToken.TokenType((String) json.get("type"));
         yield new OAuth2AccessToken(
-            tokenType, value, issuedAt, expiresAt, texts(json.get("scopes")));
+            tokenType, value, issuedAt, expiresAt, stringSet(json.get("scopes")));
       }
     };
   }
 
-  @SuppressWarnings("unchecked") // written above
+  @SuppressWarnings("unchecked") // toMap wrote this type
   private static Map<String, Object> map(Object value) {
     return value == null ? Map.of() : (Map<String, Object>) value;
   }
 
-  @SuppressWarnings("unchecked") // written above
-  private static Set<String> texts(Object value) {
+  @SuppressWarnings("unchecked") // toMap wrote this type
+  private static Set<String> stringSet(Object value) {
     return new HashSet<>((List<String>) value);
   }
 }

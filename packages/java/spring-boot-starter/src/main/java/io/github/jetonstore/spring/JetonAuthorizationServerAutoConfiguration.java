@@ -16,7 +16,7 @@ import org.springframework.security.oauth2.server.authorization.client.Registere
 import org.springframework.security.oauth2.server.authorization.token.OAuth2TokenCustomizer;
 import org.springframework.util.StringUtils;
 
-/** What an authorization server stores. */
+/** Configures an authorization server to store its authorizations and consents in Jeton. */
 @AutoConfiguration(
     after = JetonAutoConfiguration.class,
     afterName =

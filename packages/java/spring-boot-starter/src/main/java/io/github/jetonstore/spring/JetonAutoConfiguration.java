@@ -20,7 +20,7 @@ import org.springframework.security.oauth2.jwt.DPoPProofReplayValidator;
 import org.springframework.security.oauth2.jwt.Jwt;
 import org.springframework.security.oauth2.server.resource.authentication.JwtAuthenticationProvider;
 
-/** The connection, and what resource servers need. */
+/** Configures the Jeton client, and the token checks of resource servers. */
 @AutoConfiguration(
     beforeName =
         "org.springframework.boot.security.oauth2.server.resource.autoconfigure.OAuth2ResourceServerAutoConfiguration")
@@ -49,7 +49,7 @@ public final class JetonAutoConfiguration {
     return client.tenant(properties.tenant());
   }
 
-  /** For servers that check access tokens. */
+  /** The beans for servers that check access tokens. */
   @Configuration(proxyBeanMethods = false)
   @ConditionalOnClass({Jwt.class, DPoPProofReplayValidator.class})
   static class ResourceServer {
@@ -60,7 +60,7 @@ public final class JetonAutoConfiguration {
       return tenant.view();
     }
 
-    /** Boot adds it to its decoder of access tokens. */
+    /** Creates the validator that Spring Boot adds to its access token decoder. */
     @Bean
     @ConditionalOnMissingBean
     @ConditionalOnProperty("jeton.check-access-tokens")
@@ -76,7 +76,7 @@ public final class JetonAutoConfiguration {
       return new RevocationCheckInstaller(validator);
     }
 
-    /** Accepts each DPoP proof once, at all instances together. */
+    /** Accepts each DPoP proof only once across all instances. */
     @Bean
     @ConditionalOnMissingBean
     DPoPProofJwtDecoderFactory jetonDPoPProofs(Tenant tenant) {
@@ -88,7 +88,7 @@ public final class JetonAutoConfiguration {
     }
   }
 
-  /** For those of them that have servlets. */
+  /** The beans for servlet-based resource servers. */
   @Configuration(proxyBeanMethods = false)
   @ConditionalOnClass(Jwt.class)
   @ConditionalOnWebApplication(type = ConditionalOnWebApplication.Type.SERVLET)

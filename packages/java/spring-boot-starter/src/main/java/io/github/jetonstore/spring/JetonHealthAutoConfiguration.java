@@ -9,7 +9,7 @@ import org.springframework.boot.health.autoconfigure.contributor.ConditionalOnEn
 import org.springframework.boot.health.contributor.Health;
 import org.springframework.context.annotation.Bean;
 
-/** The health indicator of applications with Actuator. */
+/** Registers a health indicator in applications that use Actuator. */
 @AutoConfiguration(after = JetonAutoConfiguration.class)
 @ConditionalOnClass({Health.class, ConditionalOnEnabledHealthIndicator.class})
 @ConditionalOnBean(Tenant.class)

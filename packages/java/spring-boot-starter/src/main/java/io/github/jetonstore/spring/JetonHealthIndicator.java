@@ -5,13 +5,17 @@ import java.time.Duration;
 import org.springframework.boot.health.contributor.AbstractHealthIndicator;
 import org.springframework.boot.health.contributor.Health;
 
-/** Up if a majority of the cluster answers. */
+/** Reports {@code UP} if a majority of the cluster responds. */
 public final class JetonHealthIndicator extends AbstractHealthIndicator {
   private static final Duration TIMEOUT = Duration.ofSeconds(3);
 
   private final Tenant tenant;
 
-  /** The health of the cluster, as this tenant's calls find it. */
+  /**
+   * Creates an indicator that probes the cluster with a read.
+   *
+   * @param tenant the tenant to use
+   */
   public JetonHealthIndicator(Tenant tenant) {
     super("Jeton can't be reached");
     this.tenant = tenant.strict();
@@ -19,7 +23,7 @@ public final class JetonHealthIndicator extends AbstractHealthIndicator {
 
   @Override
   protected void doHealthCheck(Health.Builder builder) {
-    // A read that a majority confirms.
+    // This read is linearizable, so it needs a majority.
     long position = tenant.withTimeout(TIMEOUT).position();
     builder.up().withDetail("tenant", tenant.name()).withDetail("position", position);
   }

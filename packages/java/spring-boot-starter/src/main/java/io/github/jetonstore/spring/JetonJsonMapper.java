@@ -19,7 +19,7 @@ import tools.jackson.databind.jsontype.BasicPolymorphicTypeValidator;
  * <p>A plain {@code JsonMapper} bean would also replace the mapper of your controllers, which must
  * never take class names from a request.
  *
- * @param mapper one from {@link #builder}, or any other with Spring Security's modules
+ * @param mapper a mapper from {@link #builder}, or any other with Spring Security's modules
  */
 public record JetonJsonMapper(JsonMapper mapper) {
   private static final Pattern JDK_VALUES =
@@ -28,14 +28,19 @@ public record JetonJsonMapper(JsonMapper mapper) {
               + "|math\\.Big(Decimal|Integer)|net\\.URI|sql\\.(Date|Timestamp)|time\\.\\w+"
               + "|util\\.(Currency|Locale|UUID))");
 
-  /** Wraps your mapper. */
+  /**
+   * Wraps your mapper.
+   *
+   * @param mapper a mapper from {@link #builder}, or any other with Spring Security's modules
+   */
   public JetonJsonMapper {
     Objects.requireNonNull(mapper, "mapper");
   }
 
   /**
-   * Begins the starter's default mapper. It reads Spring Security's classes, the JDK's values and
-   * collections, enums, users, authorities, and classes with {@code @JsonTypeInfo}.
+   * {@return a builder for the starter's default mapper} The mapper reads Spring Security's
+   * classes, the JDK's values and collections, enums, users, authorities, and classes with
+   * {@code @JsonTypeInfo}.
    *
    * @param allowed further classes that it may read, with their subclasses
    */

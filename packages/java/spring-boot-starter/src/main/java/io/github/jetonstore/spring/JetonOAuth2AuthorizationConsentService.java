@@ -20,8 +20,8 @@ import org.springframework.security.oauth2.server.authorization.OAuth2Authorizat
 import org.springframework.util.Assert;
 
 /**
- * Stores what users have consented to, in a record for each user and client. It names neither, and
- * stays when a user logs out everywhere.
+ * Stores consents, in one record per user and client. The record reveals neither name, and survives
+ * a logout everywhere.
  */
 public final class JetonOAuth2AuthorizationConsentService
     implements OAuth2AuthorizationConsentService {
@@ -30,12 +30,23 @@ public final class JetonOAuth2AuthorizationConsentService
   private final Tenant tenant;
   private final List<Pepper> secrets;
 
-  /** The service. All instances of the server need the same secret. */
+  /**
+   * Creates the service with one secret.
+   *
+   * @param tenant the tenant to use
+   * @param secret the secret that hashes the records' keys, the same in all instances
+   */
   public JetonOAuth2AuthorizationConsentService(Tenant tenant, Pepper secret) {
     this(tenant, List.of(secret));
   }
 
-  /** The same with the new secret and those that it replaces: the first one stores, all read. */
+  /**
+   * Creates the service with several secrets, for secret rotation.
+   *
+   * @param tenant the tenant to use
+   * @param secrets the secrets for reading. The first one is also used for writing
+   * @throws IllegalArgumentException if there is no secret
+   */
   public JetonOAuth2AuthorizationConsentService(Tenant tenant, List<Pepper> secrets) {
     Assert.notEmpty(secrets, "secrets cannot be empty");
     this.tenant = Objects.requireNonNull(tenant, "tenant").strict();
@@ -76,7 +87,7 @@ public final class JetonOAuth2AuthorizationConsentService
       return null;
     }
     if (!found.key().equals(keys.get(0))) {
-      // It outlasts the old secret. If it has changed meanwhile, it is moved next time.
+      // Migrate the consent to the primary secret. After a conflict, the next read tries again.
       NewRecord moved = new NewRecord(keys.get(0)).value(found.value());
       tenant.transact(new Transaction().then(Step.deleteRecord(found), Step.putRecord(moved)));
     }
@@ -94,9 +105,9 @@ public final class JetonOAuth2AuthorizationConsentService
     return keys(consent.getRegisteredClientId(), consent.getPrincipalName());
   }
 
-  /** Where a consent may be: the first one stores. */
+  /** Returns the consent's key under each secret. Writes use the first key. */
   private List<RecordKey> keys(String client, String principal) {
-    // The length keeps other pairs from having the same text.
+    // The length prefix makes the concatenation unambiguous.
     String text = client.length() + ":" + client + principal;
     return secrets.stream().map(secret -> new RecordKey(KIND, secret.digest(text))).toList();
   }

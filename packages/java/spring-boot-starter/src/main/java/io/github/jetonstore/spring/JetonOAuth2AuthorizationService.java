@@ -76,17 +76,17 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   private static final String KIND = "spring:authorization";
   private static final String ACCESS_KIND = "spring:access-token";
 
-  /** Records with roots end within 400 days. */
+  /** Just below the limit of 400 days for records with roots. */
   private static final Duration LIFETIME_MAX = Duration.ofDays(399);
 
-  /** An authorization without tokens: the user is reading the consent page. */
-  private static final Duration WITHOUT_TOKENS = Duration.ofHours(1);
+  /** The lifetime of an authorization without tokens, whose user is still on the consent page. */
+  private static final Duration PENDING_CONSENT_LIFETIME = Duration.ofHours(1);
 
-  /** What has just expired can still be read, so that the client gets the right error. */
-  private static final Duration AFTER_EXPIRY = Duration.ofMinutes(1);
+  /** How long an expired token stays readable, so that the client gets the right error. */
+  private static final Duration EXPIRED_RETENTION = Duration.ofMinutes(1);
 
   /** How long a request waits for the outcome of a write that the cluster may have stored. */
-  private static final Duration REPEAT_FOR = Duration.ofSeconds(60);
+  private static final Duration WRITE_RETRY_TIMEOUT = Duration.ofSeconds(60);
 
   private static final String WRONG_SECRET =
       "the authorizations were stored with another secret: give all instances the same one. "
@@ -99,31 +99,55 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   private final AuthorizationFormat format;
 
   /**
-   * The service.
+   * Creates the service with the tenant's default grace period.
    *
-   * @param secret seals what is stored: the same for all instances of the server. Without it,
-   *     stored authorizations are lost
+   * @param tenant the tenant to use
+   * @param clients the registered OAuth clients
+   * @param secret the secret that encrypts authorizations, the same in all instances. Losing it
+   *     loses all stored authorizations
    */
   public JetonOAuth2AuthorizationService(
       Tenant tenant, RegisteredClientRepository clients, Pepper secret) {
     this(tenant, clients, secret, null);
   }
 
-  /** The same with another grace than the tenant's: how long a spent refresh token is accepted. */
+  /**
+   * Creates the service with a custom grace period.
+   *
+   * @param tenant the tenant to use
+   * @param clients the registered OAuth clients
+   * @param secret the secret that encrypts authorizations, the same in all instances. Losing it
+   *     loses all stored authorizations
+   * @param grace how long a spent refresh token is accepted, or null for the tenant's default
+   */
   public JetonOAuth2AuthorizationService(
       Tenant tenant, RegisteredClientRepository clients, Pepper secret, Duration grace) {
     this(tenant, clients, List.of(secret), grace);
   }
 
-  /** The same with the new secret and those that it replaces: the first one stores, all read. */
+  /**
+   * Creates the service with several secrets, for secret rotation.
+   *
+   * @param tenant the tenant to use
+   * @param clients the registered OAuth clients
+   * @param secrets the secrets for reading. The first one is also used for writing
+   * @param grace how long a spent refresh token is accepted, or null for the tenant's default
+   * @throws IllegalArgumentException if there is no secret
+   */
   public JetonOAuth2AuthorizationService(
       Tenant tenant, RegisteredClientRepository clients, List<Pepper> secrets, Duration grace) {
     this(tenant, clients, secrets, grace, JetonJsonMapper.builder().build());
   }
 
   /**
-   * The same with your own mapper for principals, attributes and claims: see {@link
-   * JetonJsonMapper}.
+   * Creates the service with a custom mapper. See {@link JetonJsonMapper}.
+   *
+   * @param tenant the tenant to use
+   * @param clients the registered OAuth clients
+   * @param secrets the secrets for reading. The first one is also used for writing
+   * @param grace how long a spent refresh token is accepted, or null for the tenant's default
+   * @param mapper the mapper for principals, attributes and claims
+   * @throws IllegalArgumentException if there is no secret
    */
   public JetonOAuth2AuthorizationService(
       Tenant tenant,
@@ -142,28 +166,30 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   /**
    * Saves an authorization with its new tokens.
    *
+   * @param authorization the authorization to save
    * @throws OAuth2AuthenticationException {@code invalid_grant} if it was revoked, its code was
    *     exchanged by another request, or its refresh token was stolen
    * @throws IllegalStateException if the mapper can't read it back. Nothing is saved then
+   * @throws JetonException if the request fails or times out
    */
   @Override
   public void save(OAuth2Authorization authorization) {
     Assert.notNull(authorization, "authorization cannot be null");
-    ReadMark read = ReadMark.of(authorization);
-    if (read != null && read.by == By.LOGOUT_HINT) {
+    ReadMark readMark = ReadMark.of(authorization);
+    if (readMark != null && readMark.by == By.LOGOUT_HINT) {
       if (!authorization.getToken(OidcIdToken.class).isInvalidated()) {
         throw new OAuth2AuthenticationException(OAuth2ErrorCodes.INVALID_GRANT);
       }
       tenant
-          .transact(new Transaction().then(hintSteps(authorization, key(read.family))))
+          .transact(new Transaction().then(hintSteps(authorization, key(readMark.family))))
           .orElseThrow();
       return;
     }
     ReadMark unread = new ReadMark(By.ID, 0, 0, null, familyId(authorization));
-    Optional<Refusal> refusal = save(authorization, read == null ? unread : read);
+    Optional<Refusal> refusal = save(authorization, readMark == null ? unread : readMark);
     Code code = refusal.map(Refusal::code).orElse(null);
-    // It may be an update by a caller who has not read it through this service.
-    boolean isUnread = read == null && code == Code.ALREADY_EXISTS;
+    // The caller may be updating an authorization that it didn't read through this service.
+    boolean isUnread = readMark == null && code == Code.ALREADY_EXISTS;
     if (isUnread || code == Code.VERSION_MISMATCH && hasOnlyCode(authorization)) {
       OAuth2Authorization known = findById(authorization.getId());
       // After a double click on the consent page, the browser follows the later response.
@@ -184,12 +210,12 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return code != null && code.isActive() && authorization.getAccessToken() == null;
   }
 
-  private Optional<Refusal> save(OAuth2Authorization authorization, ReadMark read) {
-    RecordKey key = key(read.family);
+  private Optional<Refusal> save(OAuth2Authorization authorization, ReadMark readMark) {
+    RecordKey key = key(readMark.family);
     OAuth2Authorization.Token<OAuth2RefreshToken> refresh = authorization.getRefreshToken();
-    if (refresh != null && refresh.isInvalidated() && read.refreshToken != null) {
-      // Its records belong to the family, and end with it.
-      tenant.families().revoke(read.family, "revoked by its client").orElseThrow();
+    if (refresh != null && refresh.isInvalidated() && readMark.refreshToken != null) {
+      // Revoking the family also ends the authorization's records.
+      tenant.families().revoke(readMark.family, "revoked by its client").orElseThrow();
       return Optional.empty();
     }
     RegisteredClient registered = client(authorization.getRegisteredClientId());
@@ -197,30 +223,31 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     String refreshToken = refresh == null ? null : refresh.getToken().getTokenValue();
     Transaction steps = new Transaction();
     Step<Rotation<OpaqueToken>> rotation = null;
-    if (refreshToken != null && read.refreshToken == null) {
-      NewFamily family = family(authorization, client).id(read.family);
+    if (refreshToken != null && readMark.refreshToken == null) {
+      NewFamily family = family(authorization, client).id(readMark.family);
       steps.then(Step.issue(family, OpaqueToken.of(refreshToken)));
-    } else if (refreshToken != null && !refreshToken.equals(read.refreshToken)) {
+    } else if (refreshToken != null && !refreshToken.equals(readMark.refreshToken)) {
       RefreshContext context = new RefreshContext(client).adopt();
       rotation =
-          Step.refresh(OpaqueToken.of(read.refreshToken), OpaqueToken.of(refreshToken), context);
+          Step.refresh(
+              OpaqueToken.of(readMark.refreshToken), OpaqueToken.of(refreshToken), context);
       steps.then(rotation);
     }
     Roots roots = Roots.NONE.withSubject(authorization.getPrincipalName()).withClient(client);
     if (refreshToken != null) {
-      roots = roots.withFamily(read.family);
+      roots = roots.withFamily(readMark.family);
     }
-    // An authorization of an older version keeps its family, and is stored as that version does.
-    boolean isOld = !read.family.equals(hex(Digest.of(authorization.getId())));
-    byte[] written = format.write(ReadMark.without(authorization), registered);
+    // An authorization from an older release keeps its family id and its peppered keys.
+    boolean isLegacy = !readMark.family.equals(hex(Digest.of(authorization.getId())));
+    byte[] serialized = format.write(ReadMark.without(authorization), registered);
     Step<Long> put = null;
-    if (read.by != By.ACCESS_TOKEN) {
-      NewRecord record = record(key, written, roots, expiresAt(authorization));
-      indexKeys(authorization, isOld).forEach(record::indexKey);
-      if (read.version > 0 && read.by == By.ID) {
-        // Of two requests with one code, one gets tokens.
-        record.ifVersion(read.version);
-      } else if (read.version == 0) {
+    if (readMark.by != By.ACCESS_TOKEN) {
+      NewRecord record = record(key, serialized, roots, expiresAt(authorization));
+      indexKeys(authorization, isLegacy).forEach(record::indexKey);
+      if (readMark.version > 0 && readMark.by == By.ID) {
+        // If two requests redeem the same code, only one gets tokens.
+        record.ifVersion(readMark.version);
+      } else if (readMark.version == 0) {
         record.ifAbsent();
       }
       put = Step.putRecord(record);
@@ -229,58 +256,64 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     OAuth2Authorization.Token<OAuth2AccessToken> access = authorization.getAccessToken();
     if (access != null) {
       String value = access.getToken().getTokenValue();
-      RecordKey accessKey = new RecordKey(ACCESS_KIND, digest(value, isOld));
+      RecordKey accessKey = new RecordKey(ACCESS_KIND, digest(value, isLegacy));
       OAuth2Authorization stored = null;
       if (access.isInvalidated()) {
-        deny(access, client);
-      } else if (rotation == null && read.hasAccessToken) {
-        // Only the token's own record says that it was revoked, and must go on saying so.
+        revokeAccessToken(access, client);
+      } else if (rotation == null && readMark.hasAccessToken) {
+        // Only the token's own record stores its revocation, so this save must preserve that.
         stored = find(ACCESS_KIND, value, By.ACCESS_TOKEN);
       }
       boolean wasRevoked = stored != null && stored.getAccessToken().isInvalidated();
-      byte[] text = wasRevoked ? format.write(ReadMark.without(stored), registered) : written;
+      byte[] text = wasRevoked ? format.write(ReadMark.without(stored), registered) : serialized;
       NewRecord record = record(accessKey, text, roots, end(access.getToken()));
-      // The record of an older version may move to the key of a new secret.
-      if (stored != null && !isOld) {
+      // Skip the version check for an older release's record, whose key may change with the secret.
+      if (stored != null && !isLegacy) {
         record.ifVersion(ReadMark.of(stored).version);
       }
       steps.then(Step.putRecord(record.indexKey(key.digest()).madeFrom(key)));
     }
-    TransactionResult done = read.version > 0 ? settle(steps) : tenant.transact(steps);
-    if (done instanceof TransactionResult.Stopped stopped) {
+    TransactionResult result =
+        readMark.version > 0 ? transactWithRetry(steps) : tenant.transact(steps);
+    if (result instanceof TransactionResult.Stopped stopped) {
       return Optional.of(stopped.refusal());
     }
-    TransactionResult.Performed performed = done.orElseThrow();
+    TransactionResult.Performed performed = result.orElseThrow();
     if (rotation != null
         && performed.answer(rotation) instanceof Rotation.Next<OpaqueToken> next
         && next.how() == Rotation.How.REPLAYED) {
       // More than a hundred callers had this token. The client can retry.
-      String why = "too many requests have used this refresh token at once";
+      String description = "too many requests have used this refresh token at once";
       throw new OAuth2AuthenticationException(
-          new OAuth2Error(OAuth2ErrorCodes.TEMPORARILY_UNAVAILABLE, why, null));
+          new OAuth2Error(OAuth2ErrorCodes.TEMPORARILY_UNAVAILABLE, description, null));
     }
     if (put != null) {
-      read.version = performed.answer(put);
+      readMark.version = performed.answer(put);
     }
-    read.refreshToken = refreshToken;
-    read.hasAccessToken = access != null;
+    readMark.refreshToken = refreshToken;
+    readMark.hasAccessToken = access != null;
     return Optional.empty();
   }
 
-  /** If a refresh or a code's exchange failed but was stored, its retry could count as theft. */
-  private TransactionResult settle(Transaction steps) {
-    Tenant named = tenant.withRequestId(Digest.of(OpaqueToken.random().expose()).expose());
+  /**
+   * Runs a transaction, and retries while its outcome is unknown. If a stored refresh or code
+   * exchange were reported as failed, the client's retry could count as theft.
+   */
+  private TransactionResult transactWithRetry(Transaction steps) {
+    Tenant idempotent = tenant.withRequestId(Digest.of(OpaqueToken.random().expose()).expose());
     try {
-      return named.transact(steps);
+      return idempotent.transact(steps);
     } catch (JetonException e) {
       if (e.outcomeKnown() || !e.retriable()) {
         throw e;
       }
-      return named.withTimeout(REPEAT_FOR).transact(steps);
+      return idempotent.withTimeout(WRITE_RETRY_TIMEOUT).transact(steps);
     }
   }
 
-  /** Keeps the ID token for a logout, both by itself and as the newest one of its login. */
+  /**
+   * Returns the steps that store two logout hints: one for this ID token, and one for its login.
+   */
   private Step<?>[] hintSteps(OAuth2Authorization authorization, RecordKey key) {
     OAuth2Authorization.Token<OidcIdToken> id = authorization.getToken(OidcIdToken.class);
     if (id == null) {
@@ -290,8 +323,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     if (id.isInvalidated()) {
       return new Step<?>[] {Step.deleteRecords(new RecordKey(LogoutHint.KIND, token))};
     }
-    Instant afterToken = capped(end(id.getToken()).plus(LogoutHint.AFTER_TOKEN));
-    Instant afterLogin = capped(expiresAt(authorization).plus(LogoutHint.AFTER_LOGIN));
+    Instant afterToken = capped(end(id.getToken()).plus(LogoutHint.RETENTION_AFTER_TOKEN));
+    Instant afterLogin = capped(expiresAt(authorization).plus(LogoutHint.RETENTION_AFTER_LOGIN));
     return new Step<?>[] {
       LogoutHint.put(tenant.records(), authorization, key, token, afterToken),
       LogoutHint.put(tenant.records(), authorization, key, key.digest(), afterLogin)
@@ -299,7 +332,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   /** Revokes an access token also for resource servers, which know it only by its claims. */
-  private void deny(OAuth2Authorization.Token<OAuth2AccessToken> access, String client) {
+  private void revokeAccessToken(
+      OAuth2Authorization.Token<OAuth2AccessToken> access, String client) {
     Instant end = Objects.requireNonNullElse(access.getToken().getExpiresAt(), Instant.EPOCH);
     Object id = access.getClaims() == null ? null : access.getClaims().get("jti");
     if (id == null) {
@@ -311,20 +345,25 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       if (!e.reason().equals("INVALID_REQUEST")) {
         throw e;
       }
-      // It outlasts the tenant's access_ttl_max, so it is denied for that long.
+      // The token outlives the tenant's access_ttl_max, so revoke it for that maximum.
       tenant.access().revoke(id.toString(), client, Instant.EPOCH).orElseThrow();
     }
   }
 
-  /** Removes an authorization with all its tokens. */
+  /**
+   * Removes an authorization with all its tokens.
+   *
+   * @param authorization the authorization to remove
+   * @throws JetonException if the request fails or times out
+   */
   @Override
   public void remove(OAuth2Authorization authorization) {
     Assert.notNull(authorization, "authorization cannot be null");
     String family = familyId(authorization);
     RecordKey key = key(family);
-    ReadMark read = ReadMark.of(authorization);
-    if (read != null && read.by == By.LOGOUT_HINT) {
-      // Its login may still be active, with tokens that the hint doesn't have.
+    ReadMark readMark = ReadMark.of(authorization);
+    if (readMark != null && readMark.by == By.LOGOUT_HINT) {
+      // The hint's login may still be active, and its other tokens must be removed too.
       Answer<StoredRecord> login = tenant.records().includingSuspended().get(key);
       Optional.ofNullable(read(login, By.ID, null)).ifPresent(this::remove);
     }
@@ -337,9 +376,10 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     if (authorization.getRefreshToken() != null) {
       steps.then(Step.revokeFamily(family, "removed"));
     } else if (authorization.getAccessToken() != null) {
-      // Its OAuth client may have been deleted first.
+      // The OAuth client may already have been deleted.
       Optional.ofNullable(clients.findById(authorization.getRegisteredClientId()))
-          .ifPresent(client -> deny(authorization.getAccessToken(), client.getClientId()));
+          .ifPresent(
+              client -> revokeAccessToken(authorization.getAccessToken(), client.getClientId()));
     }
     tenant.transact(steps).orElseThrow();
   }
@@ -356,7 +396,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     if (tokenType == null) {
       return Optional.ofNullable(find(ACCESS_KIND, token, By.ACCESS_TOKEN))
           .or(() -> Optional.ofNullable(findByRefreshToken(token, false)))
-          .or(() -> Optional.ofNullable(findByOther(token, null)))
+          .or(() -> Optional.ofNullable(findByIndexKey(token, null)))
           .or(() -> isRevoking() ? findHint(token) : Optional.empty())
           .orElseGet(() -> endIfRevoking(token));
     }
@@ -364,23 +404,27 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       case OAuth2ParameterNames.ACCESS_TOKEN -> find(ACCESS_KIND, token, By.ACCESS_TOKEN);
       case OAuth2ParameterNames.REFRESH_TOKEN -> findByRefreshToken(token, true);
       case OidcParameterNames.ID_TOKEN ->
-          Optional.ofNullable(findByOther(token, tokenType.getValue()))
+          Optional.ofNullable(findByIndexKey(token, tokenType.getValue()))
               .or(() -> findHint(token))
               .orElse(null);
-      default -> findByOther(token, tokenType.getValue());
+      default -> findByIndexKey(token, tokenType.getValue());
     };
   }
 
-  /** By the key of a record. */
+  /** Finds an authorization by the primary key of a record, or returns null. */
   private OAuth2Authorization find(String kind, String key, By by) {
-    return first(keys(kind, key, null).map(it -> read(tenant.records().get(it), by, null)));
+    return first(
+        keys(kind, key, null).map(candidate -> read(tenant.records().get(candidate), by, null)));
   }
 
-  /** A spent token is found only to be revoked, or rotated, which shows whether it was stolen. */
+  /**
+   * Finds an authorization by a refresh token. A spent token is found only for a revocation, or for
+   * a rotation, which detects reuse.
+   */
   private OAuth2Authorization findByRefreshToken(String token, boolean isRefreshing) {
     Answer<Family> newest = tenant.tokens().validate(token);
     boolean isSpent = newest.isRefusedWith(Code.SPENT);
-    return found(isSpent ? tenant.families().get(Token.parse(token).orElseThrow()) : newest)
+    return valueIfActive(isSpent ? tenant.families().get(Token.parse(token).orElseThrow()) : newest)
         .filter(family -> family.ended().isEmpty())
         .map(family -> read(tenant.records().get(key(family.id())), By.REFRESH_TOKEN, token))
         .filter(found -> !isSpent || isRevoking() || (isRefreshing && rotates(found)))
@@ -394,14 +438,16 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   private Optional<OAuth2Authorization> findHint(String idToken) {
     // A hint grants nothing, and a suspended user must be able to log out.
     RecordKey key = RecordKey.of(LogoutHint.KIND, idToken);
-    return found(tenant.records().includingSuspended().newest(key))
+    return valueIfActive(tenant.records().includingSuspended().newest(key))
         .flatMap(record -> LogoutHint.open(tenant.records(), record, idToken))
         .map(hint -> hint.toAuthorization(client(hint.client()), idToken));
   }
 
-  private OAuth2Authorization findByOther(String value, String type) {
+  private OAuth2Authorization findByIndexKey(String value, String type) {
     OAuth2Authorization found =
-        first(keys(KIND, value, type).map(it -> read(tenant.records().newest(it), By.ID, null)));
+        first(
+            keys(KIND, value, type)
+                .map(candidate -> read(tenant.records().newest(candidate), By.ID, null)));
     return found != null && (type == null || value.equals(valueOf(found, type))) ? found : null;
   }
 
@@ -409,21 +455,22 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return found.filter(Objects::nonNull).findFirst().orElse(null);
   }
 
-  /** What a value may be found by: see {@link #digest}. */
+  /** Returns all keys under which a value may be stored. See {@link #digest}. */
   private Stream<RecordKey> keys(String kind, String value, String type) {
-    Stream<RecordKey> peppered = secrets.stream().map(it -> new RecordKey(kind, it.digest(value)));
+    Stream<RecordKey> peppered =
+        secrets.stream().map(secret -> new RecordKey(kind, secret.digest(value)));
     return USER_CODE.equals(type)
         ? peppered
         : Stream.concat(Stream.of(RecordKey.of(kind, value)), peppered);
   }
 
-  /** What a value is stored as. Only user codes can be guessed, but older versions pepper all. */
+  /** Hashes a value. Only user codes are guessable, but older releases peppered all values. */
   private Digest digest(String value, boolean isPeppered) {
     return isPeppered ? secrets.get(0).digest(value) : Digest.of(value);
   }
 
   private OAuth2Authorization read(Answer<StoredRecord> answer, By by, String refreshToken) {
-    StoredRecord record = found(answer).orElse(null);
+    StoredRecord record = valueIfActive(answer).orElse(null);
     if (record == null) {
       return null;
     }
@@ -437,7 +484,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     OAuth2Authorization.Builder result = OAuth2Authorization.from(authorization);
     OAuth2Authorization.Token<OAuth2RefreshToken> newest = authorization.getRefreshToken();
     if (refreshToken != null && newest != null) {
-      // To Spring, the presented token is the authorization's.
+      // Spring expects the authorization to contain the presented token.
       OAuth2RefreshToken stored = newest.getToken();
       result.refreshToken(
           new OAuth2RefreshToken(refreshToken, stored.getIssuedAt(), stored.getExpiresAt()));
@@ -450,16 +497,14 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return mark.addTo(result).build();
   }
 
-  /** What was found; empty if there is nothing, or it was revoked. */
-  private static <T> Optional<T> found(Answer<T> answer) {
+  /** Returns the value, or empty if it is missing, revoked, expired or suspended. */
+  private static <T> Optional<T> valueIfActive(Answer<T> answer) {
     return answer.isRefusedWith(Code.NOT_FOUND, Code.REVOKED, Code.EXPIRED, Code.SUSPENDED)
         ? Optional.empty()
         : Optional.of(answer.orElseThrow());
   }
 
-  /**
-   * Ends a token that the revocation endpoint didn't find: a suspension hides it only for a while.
-   */
+  /** Revokes a token that the revocation endpoint didn't find, since it may only be suspended. */
   private OAuth2Authorization endIfRevoking(String token) {
     if (!isRevoking()) {
       return null;
@@ -472,7 +517,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
                 .map(key -> read(records.get(key), By.ACCESS_TOKEN, null)));
     if (byAccessToken != null) {
       requireOwner(byAccessToken, caller);
-      deny(byAccessToken.getAccessToken(), caller);
+      revokeAccessToken(byAccessToken.getAccessToken(), caller);
     }
     OAuth2Authorization byCode =
         first(keys(KIND, token, null).map(key -> read(records.newest(key), By.ID, null)));
@@ -482,7 +527,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     }
     // Nodes before release 0.4.0 don't return a suspended record, but they delete it.
     keys(ACCESS_KIND, token, null).forEach(key -> records.delete(key).orElseThrow());
-    // The cluster refuses that for the token of another OAuth client.
+    // The cluster refuses to revoke another OAuth client's token.
     tenant.tokens().revoke(token, caller);
     return null;
   }
@@ -493,7 +538,10 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     }
   }
 
-  /** Spring looks a token up in the same way for an introspection and for a revocation. */
+  /**
+   * Returns whether the request is for the revocation endpoint. Spring's token lookup is the same
+   * as for introspection, so only the path shows the difference.
+   */
   private static boolean isRevoking() {
     var server = AuthorizationServerContextHolder.getContext();
     return server != null
@@ -516,7 +564,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return grace == null ? family : family.grace(grace);
   }
 
-  /** Spring restarts a refresh token's lifetime with each rotation, as an idle lifetime does. */
+  /**
+   * Returns a token's lifetime. Spring resets it at each rotation, so it maps to an idle timeout.
+   */
   private static Duration lifetime(OAuth2Token token) {
     if (token.getExpiresAt() == null || token.getIssuedAt() == null) {
       return LIFETIME_MAX;
@@ -542,20 +592,20 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
         .filter(Objects::nonNull)
         .map(token -> end(token.getToken()))
         .max(Instant::compareTo)
-        .orElseGet(() -> Instant.now().plus(WITHOUT_TOKENS));
+        .orElseGet(() -> Instant.now().plus(PENDING_CONSENT_LIFETIME));
   }
 
   private static Instant end(OAuth2Token token) {
     Instant now = Instant.now();
     Instant end = token.getExpiresAt() == null ? now.plus(LIFETIME_MAX) : token.getExpiresAt();
-    return (end.isAfter(now) ? end : now).plus(AFTER_EXPIRY);
+    return (end.isAfter(now) ? end : now).plus(EXPIRED_RETENTION);
   }
 
-  /** Everything that it is found by, besides access and refresh tokens. */
-  private List<Digest> indexKeys(OAuth2Authorization authorization, boolean isOld) {
+  /** Returns the index keys for the authorization's state, codes and ID token. */
+  private List<Digest> indexKeys(OAuth2Authorization authorization, boolean isLegacy) {
     return Stream.of(STATE, CODE, OidcParameterNames.ID_TOKEN, DEVICE_CODE, USER_CODE)
         .filter(type -> StringUtils.hasText(valueOf(authorization, type)))
-        .map(type -> digest(valueOf(authorization, type), isOld || type.equals(USER_CODE)))
+        .map(type -> digest(valueOf(authorization, type), isLegacy || type.equals(USER_CODE)))
         .distinct()
         .toList();
   }
@@ -570,10 +620,10 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
         .orElse(null);
   }
 
-  /** The family of an authorization's refresh tokens, as access tokens name it. */
+  /** Returns the authorization's family id, which access tokens carry as a claim. */
   String familyId(OAuth2Authorization authorization) {
-    ReadMark read = ReadMark.of(authorization);
-    return read == null ? hex(Digest.of(authorization.getId())) : read.family;
+    ReadMark readMark = ReadMark.of(authorization);
+    return readMark == null ? hex(Digest.of(authorization.getId())) : readMark.family;
   }
 
   private static String hex(Digest digest) {

@@ -11,16 +11,16 @@ import org.springframework.boot.context.properties.bind.DefaultValue;
  *
  * @param endpoints client addresses of the nodes, host:port
  * @param tenant the tenant
- * @param secret seals what the authorization server stores: the output of "openssl rand -base64
+ * @param secret the secret that encrypts stored authorizations: the output of "openssl rand -base64
  *     32", the same for all instances
- * @param otherSecrets are read, too, while a secret is being replaced: the new one first, then the
- *     old one
+ * @param otherSecrets secrets that are used only for reading. During a rotation, list the new
+ *     secret here before the switch, and the old secret after it
  * @param sslBundle the SSL bundle that encrypts connections
  * @param apiKey the client's API key
  * @param apiKeyFile the file with the API key
  * @param timeout how long a call may take, with all retries
- * @param grace how long a spent refresh token can still be exchanged. By default, as the tenant is
- *     set
+ * @param grace how long a spent refresh token can still be exchanged. The default is the tenant's
+ *     setting
  * @param checkAccessTokens whether this resource server rejects revoked access tokens
  */
 @ConfigurationProperties("jeton")
@@ -36,7 +36,7 @@ public record JetonProperties(
     Duration grace,
     @DefaultValue("false") boolean checkAccessTokens) {
 
-  /** It holds secrets. */
+  /** Returns a description that contains no secrets. */
   @Override
   public String toString() {
     return "JetonProperties(endpoints=" + endpoints + ", tenant=" + tenant + ", …)";

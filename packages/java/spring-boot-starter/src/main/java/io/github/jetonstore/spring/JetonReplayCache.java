@@ -20,22 +20,33 @@ import org.springframework.security.oauth2.jwt.DPoPProofReplayValidator.CacheVal
 public final class JetonReplayCache implements Cache {
   private static final String KIND = "spring:dpop-proof";
 
-  /** The clocks of this server and of the cluster may differ by so much. */
-  private static final Duration CLOCKS = Duration.ofMinutes(1);
+  /** The allowed clock skew between this server and the cluster. */
+  private static final Duration CLOCK_SKEW = Duration.ofMinutes(1);
 
   private final Tenant tenant;
 
-  /** The cache. */
+  /**
+   * Creates the cache.
+   *
+   * @param tenant the tenant to use
+   */
   public JetonReplayCache(Tenant tenant) {
     this.tenant = Objects.requireNonNull(tenant, "tenant").strict();
   }
 
-  /** Returns null if the proof is new, and its value if it was used before. */
+  /**
+   * Records the use of a proof.
+   *
+   * @param key the proof's id
+   * @param value the validator's description of the proof
+   * @return null if the proof is new, or its value if it was used before or has expired
+   * @throws io.github.jetonstore.JetonException if the request fails or times out
+   */
   @Override
   public ValueWrapper putIfAbsent(Object key, Object value) {
     CacheValue proof = (CacheValue) value;
     RecordKey id = RecordKey.of(KIND, (String) key);
-    Instant end = proof.getExpiresAt().plus(CLOCKS);
+    Instant end = proof.getExpiresAt().plus(CLOCK_SKEW);
     Answer<?> answer =
         tenant.records().seenOnce(id, proof.getJwkThumbprint(), end, issuedAt(proof));
     if (answer.isRefusedWith(Refusal.Code.REPLAY, Refusal.Code.EXPIRED)) {
@@ -46,11 +57,11 @@ public final class JetonReplayCache implements Cache {
   }
 
   /**
-   * The cluster expects that no proof is used more than a minute before its time of issue. If the
-   * validator tolerates more, the proof counts as that much older.
+   * Returns the time of issue to report. The cluster assumes that a proof is used at most a minute
+   * before that time, so any larger tolerance of the validator is subtracted.
    */
   private static Instant issuedAt(CacheValue proof) {
-    Duration excess = Duration.between(proof.getIssuedAt(), proof.getExpiresAt()).minus(CLOCKS);
+    Duration excess = Duration.between(proof.getIssuedAt(), proof.getExpiresAt()).minus(CLOCK_SKEW);
     return excess.isNegative() ? proof.getIssuedAt() : proof.getIssuedAt().minus(excess);
   }
 

@@ -7,14 +7,17 @@ import org.springframework.security.oauth2.server.authorization.token.JwtEncodin
 import org.springframework.security.oauth2.server.authorization.token.OAuth2TokenCustomizer;
 
 /**
- * Adds claims to access tokens by which resource servers find out at once whether they were
- * revoked: {@code client_id}, {@code jpos} and {@code jeton_family}. If you have a customizer of
- * your own, call this one from it.
+ * Adds the claims that resource servers need to detect revoked access tokens: {@code client_id},
+ * {@code jpos} and {@code jeton_family}. If you have your own customizer, call this one from it.
  */
 public final class JetonTokenCustomizer implements OAuth2TokenCustomizer<JwtEncodingContext> {
   private final JetonOAuth2AuthorizationService authorizations;
 
-  /** The customizer for tokens of this service's authorizations. */
+  /**
+   * Creates the customizer.
+   *
+   * @param authorizations the service that stores the tokens' authorizations
+   */
   public JetonTokenCustomizer(JetonOAuth2AuthorizationService authorizations) {
     this.authorizations = Objects.requireNonNull(authorizations, "authorizations");
   }
@@ -28,7 +31,7 @@ public final class JetonTokenCustomizer implements OAuth2TokenCustomizer<JwtEnco
     OAuth2Authorization authorization = context.getAuthorization();
     ReadMark read = authorization == null ? null : ReadMark.of(authorization);
     if (read != null) {
-      // Whatever is revoked from then on ends the token, too.
+      // Revocations after this position apply to the token.
       context.getClaims().claim("jpos", Long.toUnsignedString(read.position));
       context.getClaims().claim("jeton_family", authorizations.familyId(authorization));
     }

@@ -24,8 +24,8 @@ import org.springframework.security.oauth2.server.authorization.client.Registere
 import tools.jackson.databind.json.JsonMapper;
 
 /**
- * What Spring's logout needs to know of an ID token that was replaced, or whose login has ended. It
- * must never grant anything.
+ * The data with which Spring's logout accepts an ID token that was replaced, or whose login has
+ * ended. A hint must never grant access.
  *
  * <p>Its record belongs only to the user, so it outlives the family, but not an erasure. Only the
  * ID token opens it. The names of the components are stored, so they must not change.
@@ -40,10 +40,10 @@ record LogoutHint(
   static final String KIND = "spring:logout-hint";
 
   /** How long a login's newest ID token is kept after all its tokens have expired. */
-  static final Duration AFTER_LOGIN = Duration.ofDays(30);
+  static final Duration RETENTION_AFTER_LOGIN = Duration.ofDays(30);
 
   /** How long any ID token is kept after its expiry. It is short, as each refresh adds one. */
-  static final Duration AFTER_TOKEN = Duration.ofDays(1);
+  static final Duration RETENTION_AFTER_TOKEN = Duration.ofDays(1);
 
   /** Stores the hint for an authorization's ID token. {@code login} is the authorization's key. */
   static Step<Long> put(
@@ -74,7 +74,7 @@ record LogoutHint(
         .map(text -> JsonMapper.shared().readValue(text, LogoutHint.class));
   }
 
-  /** An authorization with only an expired ID token, which nothing but a logout accepts. */
+  /** Returns an authorization with only an expired ID token, which nothing but a logout accepts. */
   OAuth2Authorization toAuthorization(RegisteredClient registered, String idToken) {
     return new ReadMark(ReadMark.By.LOGOUT_HINT, 0, 0, null, family)
         .addTo(OAuth2Authorization.withRegisteredClient(registered))

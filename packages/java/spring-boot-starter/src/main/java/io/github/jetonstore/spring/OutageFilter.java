@@ -20,9 +20,9 @@ import org.springframework.security.oauth2.jwt.JwtDecoderInitializationException
 @Order(-101) // Just before Spring Security's filters.
 final class OutageFilter implements Filter {
   private static final System.Logger LOG = System.getLogger("jeton");
-  private static final long LOG_EVERY_NS = 10_000_000_000L;
+  private static final long LOG_INTERVAL_NS = 10_000_000_000L;
 
-  private volatile long loggedAt = System.nanoTime() - LOG_EVERY_NS;
+  private volatile long loggedAt = System.nanoTime() - LOG_INTERVAL_NS;
 
   @Override
   public void doFilter(ServletRequest request, ServletResponse response, FilterChain chain)
@@ -30,20 +30,20 @@ final class OutageFilter implements Filter {
     try {
       chain.doFilter(request, response);
     } catch (RuntimeException e) {
-      boolean isLasting = e instanceof UnreadableAuthorizationException;
-      if (!(isLasting || isOutage(e))
+      boolean isPermanent = e instanceof UnreadableAuthorizationException;
+      if (!(isPermanent || isOutage(e))
           || !(response instanceof HttpServletResponse http)
           || http.isCommitted()) {
         throw e;
       }
       http.setContentType("application/json");
-      if (isLasting) {
+      if (isPermanent) {
         LOG.log(System.Logger.Level.ERROR, "A request got the status 500", e);
         http.setStatus(HttpServletResponse.SC_INTERNAL_SERVER_ERROR);
         http.getWriter().write("{\"error\":\"server_error\"}");
         return;
       }
-      if (System.nanoTime() - loggedAt >= LOG_EVERY_NS) {
+      if (System.nanoTime() - loggedAt >= LOG_INTERVAL_NS) {
         loggedAt = System.nanoTime();
         LOG.log(System.Logger.Level.WARNING, "A request got the status 503", e);
       }
@@ -53,7 +53,7 @@ final class OutageFilter implements Filter {
     }
   }
 
-  /** Whether the cluster has failed, or the issuer's keys can't be fetched. */
+  /** Returns whether the cluster has failed, or the issuer's keys can't be fetched. */
   private static boolean isOutage(Throwable error) {
     return error instanceof JetonException
         || error instanceof KeySourceException

@@ -4,18 +4,21 @@ import java.io.Serializable;
 import org.springframework.security.oauth2.server.authorization.OAuth2Authorization;
 
 /**
- * How an authorization was read. Spring passes authorizations through builders that copy
- * attributes, so this travels as one of them until it is saved. It is never stored.
+ * Records how an authorization was read. It travels as an attribute, which Spring's builders copy,
+ * and is removed before the authorization is stored.
  *
- * <p>It is not part of what the authorization says: all marks are equal.
+ * <p>All instances are equal, so that they don't affect the equality of authorizations.
  */
 final class ReadMark implements Serializable {
   private static final long serialVersionUID = 1L;
   private static final String ATTRIBUTE = ReadMark.class.getName();
 
-  /** What it was found by: this decides what a save replaces. */
+  /**
+   * The key by which the authorization was found, which determines the records that a save
+   * replaces.
+   */
   enum By {
-    /** Its id, or something that is used once: a code, or a state. */
+    /** The authorization's id, or a single-use value such as a code or a state. */
     ID,
     /** An access token, which has a record of its own. */
     ACCESS_TOKEN,
@@ -27,19 +30,19 @@ final class ReadMark implements Serializable {
 
   final By by;
 
-  /** Everything up to this position was seen. */
+  /** The position of the read. */
   final long position;
 
-  /** The record's version. It follows saves, so that an authorization can be saved again. */
+  /** The record's version. Each save updates it, so that the authorization can be saved again. */
   long version;
 
-  /** The refresh token that was presented, or else the newest one. Null: there was none. */
+  /** The refresh token that was presented, or else the newest one, or null. */
   String refreshToken;
 
-  /** Whether it was stored with an access token. */
+  /** Whether the authorization was stored with an access token. */
   boolean hasAccessToken;
 
-  /** The id of its family, which is also the key of its record. */
+  /** The family id, which is also the key of the authorization's record. */
   final String family;
 
   ReadMark(By by, long position, long version, String refreshToken, String family) {
@@ -50,7 +53,7 @@ final class ReadMark implements Serializable {
     this.family = family;
   }
 
-  /** The mark of an authorization; null if it is new, or was made without this service. */
+  /** Returns an authorization's read state, or null if it was not read through this service. */
   static ReadMark of(OAuth2Authorization authorization) {
     return authorization.getAttribute(ATTRIBUTE);
   }
@@ -73,7 +76,7 @@ final class ReadMark implements Serializable {
     return 0;
   }
 
-  /** It may hold a token. */
+  /** Returns a description that contains no secrets. */
   @Override
   public String toString() {
     return "ReadMark(…)";

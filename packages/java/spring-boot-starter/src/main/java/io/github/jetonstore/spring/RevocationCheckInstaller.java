@@ -12,7 +12,7 @@ import org.springframework.security.oauth2.server.resource.authentication.JwtAut
  * for access tokens, so a decoder that also reads ID tokens treats those as before.
  */
 final class RevocationCheckInstaller implements BeanPostProcessor, SmartInitializingSingleton {
-  private static final String UNCHECKED =
+  private static final String UNCHECKED_DECODER_WARNING =
       "This server may accept revoked tokens: jeton.check-access-tokens can't reach all its"
           + " decoders. Add the bean RevocationValidator to each JWT decoder that you create";
 
@@ -34,7 +34,7 @@ final class RevocationCheckInstaller implements BeanPostProcessor, SmartInitiali
       fields.setPropertyValue("jwtDecoder", RevocationValidator.after(decoder, validator));
       providers++;
     } else if (bean.getClass().getSimpleName().equals("BearerTokenAuthenticationFilter")) {
-      // Applications without servlets can't load that class.
+      // Compare by name, because applications without servlets can't load the filter's class.
       filters++;
     }
     return bean;
@@ -43,7 +43,7 @@ final class RevocationCheckInstaller implements BeanPostProcessor, SmartInitiali
   @Override
   public void afterSingletonsInstantiated() {
     if (providers == 0 || providers < filters) {
-      System.getLogger("jeton").log(System.Logger.Level.WARNING, UNCHECKED);
+      System.getLogger("jeton").log(System.Logger.Level.WARNING, UNCHECKED_DECODER_WARNING);
     }
   }
 }

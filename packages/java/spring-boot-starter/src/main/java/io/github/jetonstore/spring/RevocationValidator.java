@@ -20,17 +20,19 @@ import org.springframework.security.oauth2.jwt.JwtDecoder;
 import org.springframework.security.oauth2.jwt.JwtValidationException;
 
 /**
- * Rejects revoked access tokens at a resource server, from memory. If the view can't decide, it
- * asks the cluster; if that fails, too, the request fails.
+ * Rejects revoked access tokens at a resource server, from memory. If the view can't decide, the
+ * validator calls the cluster. If that call fails, the request fails.
  */
 public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
-  /** A token that claims a later issue would escape all revocations until then. */
+  /**
+   * How far {@code iat} may be in the future. A later time would escape all revocations until then.
+   */
   private static final long ISSUED_AHEAD_S_MAX = 5;
 
-  /** The cluster forgets a revoked token so long after its expiry. Spring tolerates a minute. */
+  /** How long the cluster remembers a revoked token after its expiry. Spring tolerates a minute. */
   private static final long EXPIRED_S_MAX = 5;
 
-  private static final List<Class<?>> NO_NAMES =
+  private static final List<Class<?>> INVALID_CLAIM_TYPES =
       List.of(Collection.class, Map.class, Boolean.class, Double.class);
 
   private static final Pattern DOUBLE = Pattern.compile("-?\\d+\\.\\d+(E-?\\d+)?");
@@ -40,7 +42,11 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
 
   private final RevocationView view;
 
-  /** The validator. */
+  /**
+   * Creates the validator.
+   *
+   * @param view the view of the tenant's revocations
+   */
   public RevocationValidator(RevocationView view) {
     this.view = Objects.requireNonNull(view, "view");
   }
@@ -98,22 +104,25 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
     }
     if (issued.isBefore(Instant.EPOCH)
         || issued.isAfter(Instant.now().plusSeconds(ISSUED_AHEAD_S_MAX))) {
-      throw new IllegalArgumentException("The claim iat is no time in the past");
+      throw new IllegalArgumentException("The claim iat is not a time in the past");
     }
     return claims.withIssuedAt(issued);
   }
 
-  /** Some issuers write ids as numbers. A claim that is null or empty counts as absent. */
+  /** Returns a claim as a string, or an empty string if it is absent. Integer ids are accepted. */
   private static String text(Jwt token, String claim) {
     Object value = Objects.requireNonNullElse(token.getClaims().get(claim), "");
-    if (NO_NAMES.stream().anyMatch(kind -> kind.isInstance(value))
+    if (INVALID_CLAIM_TYPES.stream().anyMatch(kind -> kind.isInstance(value))
         || wasDouble(token, claim, value.toString())) {
       throw new IllegalArgumentException("The claim " + claim + " has the wrong form");
     }
     return value.toString();
   }
 
-  /** Decoders turn a numeric sub into a text, even a rounded one. Only the payload shows that. */
+  /**
+   * Returns whether the claim is a floating-point number in the raw payload. Decoders convert a
+   * numeric {@code sub} to a string even if it was rounded.
+   */
   private static boolean wasDouble(Jwt token, String claim, String value) {
     try {
       return DOUBLE.matcher(value).matches()
@@ -125,8 +134,8 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
     }
   }
 
-  private static OAuth2TokenValidatorResult invalid(String why) {
+  private static OAuth2TokenValidatorResult invalid(String description) {
     return OAuth2TokenValidatorResult.failure(
-        new OAuth2Error(OAuth2ErrorCodes.INVALID_TOKEN, why, null));
+        new OAuth2Error(OAuth2ErrorCodes.INVALID_TOKEN, description, null));
   }
 }

@@ -1,6 +1,6 @@
 package io.github.jetonstore.spring;
 
-/** The server's mapper or secret doesn't fit an authorization. That is never the caller's fault. */
+/** Thrown if the server's mapper or secret can't read an authorization. This is a server error. */
 final class UnreadableAuthorizationException extends IllegalStateException {
   private static final long serialVersionUID = 1L;
 

@@ -22,7 +22,7 @@ import org.junit.jupiter.api.Test;
 import org.springframework.security.oauth2.server.authorization.OAuth2Authorization;
 import tools.jackson.databind.json.JsonMapper;
 
-/** Which classes an authorization can hold. */
+/** Tests which classes an authorization can hold. */
 class AuthorizationFormatTest {
   private final AuthorizationFormat format =
       new AuthorizationFormat(JetonJsonMapper.builder().build());
@@ -51,7 +51,7 @@ class AuthorizationFormatTest {
   }
 
   @Test
-  void valuesComeBackWithTheirTypes() {
+  void roundTripPreservesValueTypes() {
     Object values =
         List.of(
             List.of(7L, 1.5f, BigInteger.TEN, UUID.randomUUID(), URI.create("urn:x"), Locale.UK),
@@ -62,7 +62,7 @@ class AuthorizationFormatTest {
   }
 
   @Test
-  void otherClassesAreNeitherWrittenNorRead() {
+  void disallowedClassesAreNeitherWrittenNorRead() {
     var plan = new StoryServer.Plan("gold");
     var allowing = new AuthorizationFormat(JetonJsonMapper.builder(plan.getClass()).build());
     for (Object value : List.of(plan, List.of(plan), new StoryServer.Plan[] {plan})) {

@@ -22,9 +22,7 @@ import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.security.oauth2.jwt.Jwt;
 import org.springframework.security.oauth2.jwt.JwtDecoder;
 
-/**
- * Clients of a real Spring authorization server, with the starter and with Spring's own storage.
- */
+/** Tests a real Spring authorization server, with the starter and with Spring's own storage. */
 @Timeout(300)
 @EnabledIfEnvironmentVariable(named = "JETON", matches = ".+")
 class AuthorizationServerTest {
@@ -49,7 +47,7 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void someStoriesDifferOnlyAsTheManualSays() throws Exception {
+  void quickScenariosDifferFromSpringOnlyAsDocumented() throws Exception {
     Transcript expected = new Stories(stock).slice();
     Map<String, String> listed = Transcript.differencesInTheManual();
     listed.keySet().retainAll(expected.situations());
@@ -59,7 +57,7 @@ class AuthorizationServerTest {
 
   @Test
   @Tag("slow")
-  void allStoriesDifferExactlyAsTheManualSays() throws Exception {
+  void allScenariosDifferFromSpringExactlyAsDocumented() throws Exception {
     FutureTask<Transcript> expected = new FutureTask<>(new Stories(stock)::all);
     new Thread(expected, "stories without the starter").start();
     Transcript actual = new Stories(server).all();
@@ -70,7 +68,7 @@ class AuthorizationServerTest {
   @Test
   void resourceServersSeeARevocationAtOnce() throws Exception {
     Login login = new Login(server, "alice", "web");
-    Login.Answer tokens = login.tokens();
+    Login.Response tokens = login.tokens();
     Jwt jwt = server.getBean(JwtDecoder.class).decode(tokens.text("access_token"));
     AccessClaims claims =
         AccessClaims.of("alice", "web").withId(jwt.getId()).withPosition(tenant.position());
@@ -80,12 +78,12 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void anOperatorEndsTheLoginsOfOneUserAndSeesWhy() throws Exception {
+  void operatorRevokesOneUserAndCanReadTheReason() throws Exception {
     Login carol = new Login(server, "carol", "reference");
     Login dave = new Login(server, "dave", "reference");
-    Login.Answer tokens = carol.tokens();
-    Login.Answer code = carol.authorize();
-    Login.Answer others = dave.tokens();
+    Login.Response tokens = carol.tokens();
+    Login.Response code = carol.authorize();
+    Login.Response others = dave.tokens();
     jeton("revoke", "--subject", "carol", "--reason", "lost laptop");
     assertEquals("invalid_grant", carol.refresh(tokens).text("error"));
     assertEquals("invalid_grant", carol.exchange(code).text("error"));
@@ -102,11 +100,11 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void whatEndsDuringASuspensionStaysEnded() throws Exception {
+  void revocationDuringSuspensionPersistsAfterResume() throws Exception {
     Login login = new Login(server, "heidi", "web");
-    Login.Answer revoked = login.tokens();
-    Login.Answer kept = login.tokens();
-    Login.Answer code = login.authorize();
+    Login.Response revoked = login.tokens();
+    Login.Response kept = login.tokens();
+    Login.Response code = login.authorize();
     Jwt jwt = server.getBean(JwtDecoder.class).decode(revoked.text("access_token"));
     jeton("suspend", "--subject", "heidi");
     assertEquals("false", login.introspect(kept, "access_token").text("active"));
@@ -132,7 +130,8 @@ class AuthorizationServerTest {
       "client_id", "asking", "scope", "notes", "state", login.authorize().text("state")
     };
     int logins = 0;
-    for (Login.Answer answer : Crowd.all(2, () -> login.submit("/oauth2/authorize", form))) {
+    for (Login.Response answer :
+        ConcurrentClients.all(2, () -> login.submit("/oauth2/authorize", form))) {
       assertThat(answer.status()).isIn(302, 400);
       logins += answer.status() == 302 && login.exchange(answer).status() == 200 ? 1 : 0;
     }
@@ -142,7 +141,7 @@ class AuthorizationServerTest {
   @Test
   void anErasureRemovesTheHintsOfEndedLogins() throws Exception {
     Login login = new Login(server, "erin", "web");
-    Login.Answer tokens = login.tokens();
+    Login.Response tokens = login.tokens();
     login.revoke(tokens, "refresh_token");
     assertThat(jeton("subject", "export", "erin")).contains(LogoutHint.KIND);
     jeton("subject", "erase", "erin");

@@ -58,7 +58,7 @@ import org.springframework.security.oauth2.server.authorization.client.InMemoryR
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
 import tools.jackson.databind.json.JsonMapper;
 
-/** What Spring expects of every authorization service and consent service. */
+/** Tests the contracts of Spring's authorization service and consent service. */
 @Timeout(120)
 @EnabledIfEnvironmentVariable(named = "JETON", matches = ".+")
 class AuthorizationServiceTest {
@@ -155,7 +155,7 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void anAuthorizationIsFoundByItsIdAndAllThatItHas() {
+  void authorizationIsFoundByIdStateAndEachToken() {
     String[] value = {random(), random(), random(), random(), random(), random(), random()};
     Map<String, Object> claims = new HashMap<>(Map.of("sub", "alice", "iat", now));
     OAuth2Authorization all =
@@ -208,14 +208,14 @@ class AuthorizationServiceTest {
     assertThrows(OAuth2AuthenticationException.class, () -> service.save(stale(read)));
   }
 
-  /** As another request has it that read the authorization at the same time. */
+  /** Returns the authorization as a concurrent request would have read it. */
   private static OAuth2Authorization stale(OAuth2Authorization read) {
     ReadMark mark = new ReadMark(ReadMark.By.ID, 0, 1, null, service.familyId(read));
     return mark.addTo(OAuth2Authorization.from(read)).build();
   }
 
   @Test
-  void aSlowRequestUndoesNoRevocation() {
+  void slowRequestDoesNotUndoRevocation() {
     for (RevokeWhere where :
         List.of(new RevokeWhere().subject("alice"), Revocations.wholeTenant())) {
       String access = random();
@@ -240,17 +240,17 @@ class AuthorizationServiceTest {
     }
   }
 
-  /** Saves it with a refresh token and an ID token whose values begin with {@code name}. */
+  /** Saves an authorization with a refresh token and an ID token that begin with {@code name}. */
   private void saveWithTokens(OAuth2Authorization.Builder login, String name) {
     Map<String, Object> claims = Map.of("sub", "alice");
     login.token(
         new OidcIdToken(name + "id", now, later, claims),
-        it -> it.put(OAuth2Authorization.Token.CLAIMS_METADATA_NAME, claims));
+        metadata -> metadata.put(OAuth2Authorization.Token.CLAIMS_METADATA_NAME, claims));
     service.save(login.token(new OAuth2RefreshToken(name, now, later)).build());
   }
 
   @Test
-  void replacedTokensGrantNothingButAHintCanEndItsLogin() {
+  void replacedIdTokenIsValidOnlyAsLogoutHint() {
     String first = random();
     String second = random();
     saveWithTokens(authorization(), first);
@@ -281,13 +281,14 @@ class AuthorizationServiceTest {
         .toList();
   }
 
-  /** An authorization with only an access token, whose value is also its id. */
+  /** Returns an authorization with only an access token, whose value is also its id. */
   private OAuth2Authorization withAccessToken(String value, Instant end) {
     OAuth2AccessToken token =
         new OAuth2AccessToken(OAuth2AccessToken.TokenType.BEARER, value, now, end);
     Map<String, Object> claims = new HashMap<>(Map.of("jti", value));
     return authorization()
-        .token(token, it -> it.put(OAuth2Authorization.Token.CLAIMS_METADATA_NAME, claims))
+        .token(
+            token, metadata -> metadata.put(OAuth2Authorization.Token.CLAIMS_METADATA_NAME, claims))
         .build();
   }
 
@@ -298,7 +299,7 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void noSaveBringsBackARevokedAccessToken() {
+  void saveDoesNotRestoreRevokedAccessToken() {
     String access = random();
     OAuth2Authorization login = withAccessToken(access, later);
     service.save(login);
@@ -312,7 +313,7 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void resourceServersDenyWhatWasRemovedOrLastsTooLong() {
+  void removedAndLongLivedRevokedTokensAreDenied() {
     String removed = random();
     service.save(withAccessToken(removed, later));
     service.remove(service.findByToken(removed, null));
@@ -328,7 +329,7 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void whatIsMissingOrUnknownIsNotFound() {
+  void unknownTokensReturnNullAndMissingArgumentsThrow() {
     assertNull(service.findById("unknown"));
     assertNull(service.findByToken("unknown", null));
     assertNull(service.findByToken(random(), OAuth2TokenType.REFRESH_TOKEN));
@@ -357,15 +358,15 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void whatIsUsedOutlastsTheSecretThatItWasStoredWith() {
+  void usedRecordsMigrateToTheNewSecret() {
     Pepper fresh = Pepper.of("the secret that replaces it");
     List<List<Pepper>> secrets = List.of(List.of(fresh), List.of(fresh, SECRET));
     List<JetonOAuth2AuthorizationService> services =
         secrets.stream()
             .map(
-                them ->
+                peppers ->
                     new JetonOAuth2AuthorizationService(
-                        tenant, new InMemoryRegisteredClientRepository(CLIENT), them, null))
+                        tenant, new InMemoryRegisteredClientRepository(CLIENT), peppers, null))
             .toList();
     String[] value = {random(), random()};
     OAuth2Authorization stored =
@@ -383,7 +384,7 @@ class AuthorizationServiceTest {
 
     List<JetonOAuth2AuthorizationConsentService> consents =
         secrets.stream()
-            .map(them -> new JetonOAuth2AuthorizationConsentService(tenant, them))
+            .map(peppers -> new JetonOAuth2AuthorizationConsentService(tenant, peppers))
             .toList();
     OAuth2AuthorizationConsent consent =
         OAuth2AuthorizationConsent.withId("registration", "carol").scope("notes").build();
@@ -397,7 +398,7 @@ class AuthorizationServiceTest {
 
   /** Before secrets could be replaced, all keys and the family's id were made with the secret. */
   @Test
-  void whatOlderVersionsHaveStoredStays() {
+  void authorizationsOfOlderReleasesStayUsable() {
     String[] value = {random(), random(), random(), random(), random()};
     OAuth2Authorization stored =
         authorization()
@@ -449,7 +450,7 @@ class AuthorizationServiceTest {
     service.save(refreshed);
     assertFound(withoutMark(refreshed), value[4], "refresh_token");
     assertFound(withoutMark(refreshed), value[1], "code");
-    // Processes of the older version still find it.
+    // Processes of the older release still find the authorization.
     assertEquals(family, service.familyId(service.findById(stored.getId())));
     assertEquals(2, tenant.records().get(key).orElseThrow().version());
     Pepper fresh = Pepper.of("the secret that replaces it");

@@ -9,11 +9,11 @@ import org.springframework.boot.SpringApplication;
 import org.springframework.boot.WebApplicationType;
 import org.springframework.context.ConfigurableApplicationContext;
 
-/** Settings as people write them. */
+/** Tests the binding of the starter's properties. */
 class AutoConfigurationTest {
-  /** As {@code ${JETON_API_KEY:}} is where the variable isn't set. */
+  /** A placeholder such as {@code ${JETON_API_KEY:}} is empty if its variable is not set. */
   @Test
-  void anEmptySettingIsNone() {
+  void emptyPropertyCountsAsUnset() {
     SpringApplication application = new SpringApplication(JetonAutoConfiguration.class);
     application.setWebApplicationType(WebApplicationType.NONE);
     application.setDefaultProperties(

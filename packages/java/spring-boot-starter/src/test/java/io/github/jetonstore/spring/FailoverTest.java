@@ -12,7 +12,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.springframework.context.ConfigurableApplicationContext;
 
-/** A Spring authorization server whose cluster loses its leader. */
+/** Tests a Spring authorization server while its cluster loses the leader. */
 @Tag("cluster")
 @Timeout(300)
 class FailoverTest {
@@ -21,7 +21,7 @@ class FailoverTest {
     try (Cluster cluster = new Cluster();
         ConfigurableApplicationContext server = TestServer.start(cluster.endpoints(), "acme")) {
       Login login = new Login(server, "alice", "web");
-      Login.Answer first = login.tokens();
+      Login.Response first = login.tokens();
       FutureTask<Void> kill =
           new FutureTask<>(
               () -> {
@@ -29,12 +29,12 @@ class FailoverTest {
                 return null;
               });
       new Thread(kill, "kills the leader").start();
-      List<Login.Answer> answers = Crowd.refresh(login, first);
+      List<Login.Response> responses = ConcurrentClients.refresh(login, first);
       kill.get();
       Tenant tenant = server.getBean(Tenant.class);
       OpaqueToken spent = OpaqueToken.of(first.text("refresh_token"));
       assertEquals(1, tenant.families().get(spent).orElseThrow().generation());
-      assertEquals(200, login.refresh(answers.get(0)).status());
+      assertEquals(200, login.refresh(responses.get(0)).status());
     }
   }
 }

@@ -21,14 +21,14 @@ import tools.jackson.databind.JsonNode;
 import tools.jackson.databind.json.JsonMapper;
 
 /**
- * A user with a browser, and the client that the user signs in to. Fields are names and values in
- * turns.
+ * Simulates a user's browser and an OAuth client. Form fields are passed as alternating names and
+ * values.
  */
 final class Login {
   static final String CALLBACK = "http://127.0.0.1:1/callback";
   static final String PASSWORD = "wonderland";
 
-  /** The example of RFC 7636. */
+  /** The PKCE example of RFC 7636. */
   private static final String VERIFIER = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk";
 
   private static final String CHALLENGE = "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM";
@@ -39,7 +39,7 @@ final class Login {
   private final HttpClient browser =
       HttpClient.newBuilder().cookieHandler(new CookieManager()).build();
 
-  /** Makes a DPoP proof for each request to the token endpoint. Null: none. */
+  /** Makes a DPoP proof for each request to the token endpoint, unless it is null. */
   Callable<String> proofs;
 
   /** Signs the user in at the server. */
@@ -50,13 +50,13 @@ final class Login {
     submit("/login", "username", user, "password", PASSWORD);
   }
 
-  /** What the server answered. */
-  record Answer(int status, String location, String body) {
+  /** An HTTP response from the server. */
+  record Response(int status, String location, String body) {
     JsonNode json() {
       return JsonMapper.shared().readTree(body.startsWith("{") ? body : "{}");
     }
 
-    /** A value that it must have: in its JSON, its redirect or its form. */
+    /** Returns a required value from the response's JSON, redirect or form. */
     String text(String name) {
       if (json().has(name)) {
         return json().get(name).asString();
@@ -85,63 +85,63 @@ final class Login {
     };
   }
 
-  Answer authorize() throws Exception {
+  Response authorize() throws Exception {
     return open("/oauth2/authorize", authorizationRequest());
   }
 
-  Answer tokens() throws Exception {
+  Response tokens() throws Exception {
     return exchange(authorize());
   }
 
-  Answer exchange(Answer redirect, String... more) throws Exception {
+  Response exchange(Response redirect, String... more) throws Exception {
     String code =
         form("code", redirect.text("code"), "redirect_uri", CALLBACK, "code_verifier", VERIFIER);
     return post("token", "grant_type=authorization_code&" + code + "&" + form(more));
   }
 
-  Answer refresh(Answer tokens, String... more) throws Exception {
+  Response refresh(Response tokens, String... more) throws Exception {
     String token = form("refresh_token", tokens.text("refresh_token"));
     return post("token", "grant_type=refresh_token&" + token + "&" + form(more));
   }
 
-  Answer introspect(Answer tokens, String name) throws Exception {
+  Response introspect(Response tokens, String name) throws Exception {
     return call("introspect", "token", tokens.text(name));
   }
 
-  Answer revoke(Answer tokens, String name) throws Exception {
+  Response revoke(Response tokens, String name) throws Exception {
     return call("revoke", "token", tokens.text(name));
   }
 
-  Answer userInfo(Answer tokens, String name) throws Exception {
+  Response userInfo(Response tokens, String name) throws Exception {
     return send(
         BACK_CHANNEL, to("/userinfo").header("Authorization", "Bearer " + tokens.text(name)));
   }
 
-  /** Sends the browser to the logout, and returns what became of its session. */
-  String logOut(Answer tokens) throws Exception {
+  /** Opens the logout endpoint, and returns the resulting state of the browser's session. */
+  String logOut(Response tokens) throws Exception {
     String hint = tokens.text("id_token");
-    Answer answer =
+    Response answer =
         open("/connect/logout", "id_token_hint", hint, "post_logout_redirect_uri", CALLBACK);
     return answer.status()
         + (authorize().location().contains("code=") ? ", still logged in" : ", logged out");
   }
 
-  /** The client calls an endpoint. */
-  Answer call(String endpoint, String... fields) throws Exception {
+  /** Calls an endpoint as the OAuth client. */
+  Response call(String endpoint, String... fields) throws Exception {
     return post(endpoint, form(fields));
   }
 
-  /** The browser opens a page. */
-  Answer open(String path, String... fields) throws Exception {
+  /** Opens a page in the browser. */
+  Response open(String path, String... fields) throws Exception {
     return send(browser, to(path + "?" + form(fields)).header("Accept", "text/html"));
   }
 
-  /** The browser submits a form. */
-  Answer submit(String path, String... fields) throws Exception {
+  /** Submits a form in the browser. */
+  Response submit(String path, String... fields) throws Exception {
     return send(browser, withForm(path, form(fields)));
   }
 
-  private Answer post(String endpoint, String form) throws Exception {
+  private Response post(String endpoint, String form) throws Exception {
     String basic = Base64.getEncoder().encodeToString((client + ":" + client).getBytes());
     HttpRequest.Builder request = withForm("/oauth2/" + endpoint, form);
     if (proofs != null && endpoint.equals("token")) {
@@ -160,10 +160,10 @@ final class Login {
         .POST(BodyPublishers.ofString(form));
   }
 
-  private static Answer send(HttpClient sender, HttpRequest.Builder request) throws Exception {
+  private static Response send(HttpClient sender, HttpRequest.Builder request) throws Exception {
     HttpResponse<String> response = sender.send(request.build(), BodyHandlers.ofString());
     String location = response.headers().firstValue("Location").orElse("");
-    return new Answer(response.statusCode(), location, response.body());
+    return new Response(response.statusCode(), location, response.body());
   }
 
   private static String form(String... fields) {

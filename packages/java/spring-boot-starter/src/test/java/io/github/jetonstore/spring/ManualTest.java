@@ -25,14 +25,14 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 import org.junit.jupiter.api.io.TempDir;
 
-/** The manual's examples work when pasted. */
+/** Tests that the manual's examples work as written. */
 class ManualTest {
   private static final Path DOCS = Path.of("../../../docs");
   private static final List<String> PAGES = List.of("clients/java.md", "frameworks/spring.md");
   private static final Pattern BLOCK = Pattern.compile("```java\n(.*?)```", Pattern.DOTALL);
 
-  /** What the manual says that its examples have. */
-  private static final String AROUND =
+  /** The declarations that the manual's examples assume. */
+  private static final String EXAMPLE_TEMPLATE =
       """
       import io.github.jetonstore.*;
       import io.github.jetonstore.spring.*;
@@ -66,7 +66,7 @@ class ManualTest {
 
   @Test
   @EnabledIfEnvironmentVariable(named = "JETON", matches = ".+")
-  void itsExamplesCompileAndTheFirstOneRuns(@TempDir Path classes) throws Exception {
+  void examplesCompileAndTheFirstOneRuns(@TempDir Path classes) throws Exception {
     try (DevNode node = new DevNode()) {
       List<Source> sources = new ArrayList<>();
       for (String page : PAGES) {
@@ -89,7 +89,7 @@ class ManualTest {
     }
     String body =
         text.startsWith("@") ? text : "void run(Tenant acme) throws Exception { " + text + " }";
-    return new Source(name, AROUND.formatted(name, body));
+    return new Source(name, EXAMPLE_TEMPLATE.formatted(name, body));
   }
 
   private static void compile(List<Source> sources, Path classes) {

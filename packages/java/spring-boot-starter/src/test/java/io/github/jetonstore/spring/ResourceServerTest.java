@@ -50,7 +50,7 @@ import org.springframework.web.servlet.function.RouterFunction;
 import org.springframework.web.servlet.function.RouterFunctions;
 import org.springframework.web.servlet.function.ServerResponse;
 
-/** The setting check-access-tokens, with each way to configure a decoder. */
+/** Tests the setting check-access-tokens with each way to configure a decoder. */
 @EnabledIfEnvironmentVariable(named = "JETON", matches = ".+")
 @ExtendWith(OutputCaptureExtension.class)
 class ResourceServerTest {
@@ -131,7 +131,7 @@ class ResourceServerTest {
   }
 
   @Test
-  void aChainWithoutTheCheckIsReported(CapturedOutput log) {
+  void filterChainWithoutRevocationCheckLogsWarning(CapturedOutput log) {
     start("resolver").close();
     assertTrue(log.getAll().contains(WARNING));
   }
@@ -148,8 +148,8 @@ class ResourceServerTest {
       assertEquals(401, status(api, token("\"iat\":" + (Instant.now().getEpochSecond() + 45))));
 
       // A second check would need the validator, which is null here.
-      JwtDecoder boots = RevocationValidator.after(api.getBean(JwtDecoder.class), null);
-      Jwt decoded = boots.decode(token("\"sub\":\"once\""));
+      JwtDecoder bootDecoder = RevocationValidator.after(api.getBean(JwtDecoder.class), null);
+      Jwt decoded = bootDecoder.decode(token("\"sub\":\"once\""));
       assertEquals("once", decoded.getSubject());
     }
   }

@@ -11,7 +11,7 @@ import com.nimbusds.jose.jwk.ECKey;
 import com.nimbusds.jose.jwk.gen.ECKeyGenerator;
 import com.nimbusds.jwt.JWTClaimsSet;
 import com.nimbusds.jwt.SignedJWT;
-import io.github.jetonstore.spring.Login.Answer;
+import io.github.jetonstore.spring.Login.Response;
 import java.util.Date;
 import java.util.List;
 import java.util.Set;
@@ -20,8 +20,8 @@ import java.util.UUID;
 import org.springframework.context.ApplicationContext;
 
 /**
- * What users and OAuth clients do at a server. The stories only note its answers: Spring's own
- * storage decides which are right. A situation that is a whole sentence has a row in the manual.
+ * Scenarios of users and OAuth clients. They only record responses, for comparison with Spring's
+ * own storage. A situation whose name is a full sentence has a row in the manual.
  */
 final class Stories {
   private static final String ACCESS = "access_token";
@@ -39,7 +39,7 @@ final class Stories {
     for (String user : List.of("member", "collections")) {
       wholeLogin("user " + user, new Login(server, user, "web"));
     }
-    log.note(
+    log.record(
         "A claim has a class that the mapper can't read.",
         new Login(server, "stranger", "web").tokens());
     spentTokens();
@@ -75,115 +75,118 @@ final class Stories {
   }
 
   private void wholeLogin(String name, Login login) throws Exception {
-    Answer tokens = log.note(name + ": code", login.tokens());
-    tokens = log.note(name + ": refresh", login.refresh(login.refresh(tokens)));
+    Response tokens = log.record(name + ": code", login.tokens());
+    tokens = log.record(name + ": refresh", login.refresh(login.refresh(tokens)));
     for (String token : List.of(ACCESS, REFRESH, ID)) {
-      log.note(name + ": " + token, login.introspect(tokens, token));
+      log.record(name + ": " + token, login.introspect(tokens, token));
     }
-    log.note(name + ": user info", login.userInfo(tokens, ACCESS));
-    log.note(name + ": revocation", login.revoke(tokens, ACCESS));
+    log.record(name + ": user info", login.userInfo(tokens, ACCESS));
+    log.record(name + ": revocation", login.revoke(tokens, ACCESS));
     String logout = login.logOut(tokens);
     assertEquals("302, logged out", logout, "two broken servers would agree, too");
   }
 
   private void spentTokens() throws Exception {
     Login login = login("web");
-    Answer first = login.tokens();
-    Answer second = login.refresh(first);
+    Response first = login.tokens();
+    Response second = login.refresh(first);
     Set<String> claims = new TreeSet<>(Transcript.STARTERS_CLAIMS);
     claims.add("client_id");
     claims.retainAll(SignedJWT.parse(first.text(ACCESS)).getJWTClaimsSet().getClaims().keySet());
-    log.note(
+    log.record(
         "A signed access token is searched for the starter's claims.",
         claims.isEmpty() ? "none" : String.join(", ", claims));
-    log.note("spent: within its grace", login.introspect(first, REFRESH));
-    log.note(
+    log.record("spent: within its grace", login.introspect(first, REFRESH));
+    log.record(
         "An access token from before a refresh is introspected.", login.introspect(first, ACCESS));
-    log.note("A spent refresh token is presented within its grace.", login.refresh(first));
-    log.note("spent: successor", login.introspect(second, REFRESH));
-    log.note(
+    log.record("A spent refresh token is presented within its grace.", login.refresh(first));
+    log.record("spent: successor", login.introspect(second, REFRESH));
+    log.record(
         "Another OAuth client revokes a spent refresh token.",
         login("keeping").revoke(first, REFRESH));
-    Answer third = log.note("spent: next refresh", login.refresh(second));
+    Response third = log.record("spent: next refresh", login.refresh(second));
     login.revoke(first, REFRESH);
-    log.note(
+    log.record(
         "A client revokes a spent refresh token, and presents the newest.", login.refresh(third));
-    log.note("A logout names an ID token from before a refresh.", login.logOut(second));
+    log.record("A logout names an ID token from before a refresh.", login.logOut(second));
   }
 
   private void logouts() throws Exception {
     Login login = login("web");
-    Answer tokens = login.tokens();
+    Response tokens = login.tokens();
     login.revoke(tokens, REFRESH);
-    log.note("The ID token of a revoked login is introspected.", login.introspect(tokens, ID));
-    log.note("hint: as an access token", login.userInfo(tokens, ID));
-    log.note("hint: of another user", new Login(server, "bob", "web").logOut(tokens));
-    log.note("hint: revoked by another client", login("keeping").revoke(tokens, ID));
+    log.record("The ID token of a revoked login is introspected.", login.introspect(tokens, ID));
+    log.record("hint: as an access token", login.userInfo(tokens, ID));
+    log.record("hint: of another user", new Login(server, "bob", "web").logOut(tokens));
+    log.record("hint: revoked by another client", login("keeping").revoke(tokens, ID));
     for (List<String> order : List.of(List.of(ID, REFRESH), List.of(REFRESH, ID))) {
-      Answer revoked = login.tokens();
+      Response revoked = login.tokens();
       login.revoke(revoked, order.get(0));
       login.revoke(revoked, order.get(1));
-      log.note("hint: after revoking " + order, login.logOut(revoked));
+      log.record("hint: after revoking " + order, login.logOut(revoked));
     }
     Login elsewhere = login("web");
     elsewhere.authorize();
-    log.note("hint: in another browser", elsewhere.logOut(tokens));
-    log.note("hint: of a revoked login", login.logOut(tokens));
-    log.note("hint: refresh afterwards", login.refresh(tokens));
+    log.record("hint: in another browser", elsewhere.logOut(tokens));
+    log.record("hint: of a revoked login", login.logOut(tokens));
+    log.record("hint: refresh afterwards", login.refresh(tokens));
   }
 
   private void revocations(String client) throws Exception {
     Login login = login(client);
-    Answer bystander = login.tokens();
-    Answer first = login.tokens();
-    Answer second = login.refresh(first);
+    Response bystander = login.tokens();
+    Response first = login.tokens();
+    Response second = login.refresh(first);
     login.revoke(second, ACCESS);
-    log.note(client + ": revoked access token", login.introspect(second, ACCESS));
-    Answer third = log.note(client + ": refresh after that", login.refresh(second));
-    log.note(client + ": revocation", login.revoke(third, REFRESH));
-    log.note(client + ": repeated revocation", login.revoke(third, REFRESH));
-    log.note(client + ": first access token", login.introspect(first, ACCESS));
-    log.note(client + ": last access token", login.introspect(third, ACCESS));
-    log.note(client + ": revoked refresh token", login.introspect(third, REFRESH));
-    log.note(client + ": revoked login", login.refresh(third));
-    log.note(client + ": other login", login.refresh(bystander));
+    log.record(client + ": revoked access token", login.introspect(second, ACCESS));
+    Response third = log.record(client + ": refresh after that", login.refresh(second));
+    log.record(client + ": revocation", login.revoke(third, REFRESH));
+    log.record(client + ": repeated revocation", login.revoke(third, REFRESH));
+    log.record(client + ": first access token", login.introspect(first, ACCESS));
+    log.record(client + ": last access token", login.introspect(third, ACCESS));
+    log.record(client + ": revoked refresh token", login.introspect(third, REFRESH));
+    log.record(client + ": revoked login", login.refresh(third));
+    log.record(client + ": other login", login.refresh(bystander));
   }
 
   private void replayedCode() throws Exception {
     Login login = login("web");
-    Answer code = login.authorize();
-    Answer tokens = login.exchange(code);
-    log.note("replay: code", login.exchange(code));
-    log.note("replay: refresh", login.refresh(tokens));
-    log.note("replay: access token", login.introspect(tokens, ACCESS));
-    log.note("replay: logout", login.logOut(tokens));
+    Response code = login.authorize();
+    Response tokens = login.exchange(code);
+    log.record("replay: code", login.exchange(code));
+    log.record("replay: refresh", login.refresh(tokens));
+    log.record("replay: access token", login.introspect(tokens, ACCESS));
+    log.record("replay: logout", login.logOut(tokens));
   }
 
   private void races() throws Exception {
     Login login = login("web");
-    Answer code = login.authorize();
-    List<Answer> answers = Crowd.all(StoryServer.RACERS, () -> login.exchange(code, "race", "1"));
-    long refused = answers.stream().filter(it -> it.body().contains("invalid_grant")).count();
-    log.note("One code is presented 20 times at once.", refused + " refused");
-    Answer tokens = login.tokens();
+    Response code = login.authorize();
+    List<Response> responses =
+        ConcurrentClients.all(StoryServer.RACERS, () -> login.exchange(code, "race", "1"));
+    long refused =
+        responses.stream().filter(response -> response.body().contains("invalid_grant")).count();
+    log.record("One code is presented 20 times at once.", refused + " refused");
+    Response tokens = login.tokens();
     int active = 0;
-    for (Answer next : Crowd.all(StoryServer.RACERS, () -> login.refresh(tokens, "race", "1"))) {
+    for (Response next :
+        ConcurrentClients.all(StoryServer.RACERS, () -> login.refresh(tokens, "race", "1"))) {
       if (login.introspect(next, ACCESS).text("active").equals("true")
           && login.introspect(next, REFRESH).text("active").equals("true")) {
         active++;
       }
     }
-    log.note("One refresh token is presented 20 times at once.", active + " with active tokens");
+    log.record("One refresh token is presented 20 times at once.", active + " with active tokens");
   }
 
   private void unknownTokens() throws Exception {
     Login login = login("web");
     for (String token : List.of("?", "ü".repeat(40), "z".repeat(6000))) {
       String name = token.length() + " characters: ";
-      log.note(name + "introspection", login.call("introspect", "token", token));
-      log.note(name + "revocation", login.call("revoke", "token", token));
-      log.note(name + "refresh", login.call("token", "grant_type", REFRESH, REFRESH, token));
-      log.note(name + "logout", login.open("/connect/logout", "id_token_hint", token));
+      log.record(name + "introspection", login.call("introspect", "token", token));
+      log.record(name + "revocation", login.call("revoke", "token", token));
+      log.record(name + "refresh", login.call("token", "grant_type", REFRESH, REFRESH, token));
+      log.record(name + "logout", login.open("/connect/logout", "id_token_hint", token));
     }
   }
 
@@ -192,36 +195,36 @@ final class Stories {
     String[] form = {
       "client_id", "asking", "scope", "notes", "state", login.authorize().text("state")
     };
-    log.note("consent: given", login.exchange(login.submit("/oauth2/authorize", form)));
-    log.note("consent: remembered", login.tokens());
+    log.record("consent: given", login.exchange(login.submit("/oauth2/authorize", form)));
+    log.record("consent: remembered", login.tokens());
   }
 
   private void device() throws Exception {
     Login login = new Login(server, "viewer", "asking");
-    Answer codes = login.call("device_authorization", "scope", "notes");
+    Response codes = login.call("device_authorization", "scope", "notes");
     String grant = "urn:ietf:params:oauth:grant-type:device_code";
     String[] poll = {"grant_type", grant, "device_code", codes.text("device_code")};
-    log.note("device: early", login.call("token", poll));
+    log.record("device: early", login.call("token", poll));
     String page = "/oauth2/device_verification";
     String code = codes.text("user_code");
     String state = login.open(page, "user_code", code).text("state");
     login.submit(page, "client_id", "asking", "scope", "notes", "state", state, "user_code", code);
-    log.note("device: refresh", login.refresh(login.call("token", poll)));
-    log.note("device: again", login.call("token", poll));
+    log.record("device: refresh", login.refresh(login.call("token", poll)));
+    log.record("device: again", login.call("token", poll));
   }
 
   private void pushedRequest() throws Exception {
     Login login = login("web");
     String uri = login.call("par", login.authorizationRequest()).text("request_uri");
     String[] query = {"client_id", "web", "request_uri", uri};
-    log.note("pushed: code", login.exchange(login.open("/oauth2/authorize", query)));
-    log.note("pushed: again", login.open("/oauth2/authorize", query));
+    log.record("pushed: code", login.exchange(login.open("/oauth2/authorize", query)));
+    log.record("pushed: again", login.open("/oauth2/authorize", query));
   }
 
   private void tokenExchange() throws Exception {
     Login service = login("keeping");
-    Answer own = service.call("token", "grant_type", "client_credentials", "scope", "notes");
-    log.note("client credentials", service.introspect(own, ACCESS));
+    Response own = service.call("token", "grant_type", "client_credentials", "scope", "notes");
+    log.record("client credentials", service.introspect(own, ACCESS));
     String type = "urn:ietf:params:oauth:token-type:access_token";
     String[] form = {
       "grant_type",
@@ -235,32 +238,32 @@ final class Stories {
       "actor_token_type",
       type
     };
-    log.note("exchanged token", service.introspect(service.call("token", form), ACCESS));
+    log.record("exchanged token", service.introspect(service.call("token", form), ACCESS));
   }
 
   private void afterTheTimeLimits() throws Exception {
     Login hasty = new Login(server, "sleeper", "hasty");
-    Answer expired = hasty.tokens();
+    Response expired = hasty.tokens();
     Login brief = login("brief");
-    Answer outlasting = brief.tokens();
+    Response outlasting = brief.tokens();
     Login login = login("web");
-    Answer spent = login.tokens();
-    Answer newest = login.refresh(login.refresh(spent));
-    // Beyond the grace, and beyond the minute for which expired records stay.
-    Thread.sleep(StoryServer.HASTY.plusSeconds(62).toMillis());
-    log.note("outlasting: access token", brief.introspect(outlasting, ACCESS));
-    log.note("outlasting: refresh token", brief.introspect(outlasting, REFRESH));
-    log.note("outlasting: refresh", brief.refresh(outlasting));
-    log.note("expired: refresh", hasty.refresh(expired));
-    log.note("expired: ID token", hasty.introspect(expired, ID));
-    log.note("expired: logout", hasty.logOut(expired));
-    log.note("late: spent token", login.introspect(spent, REFRESH));
-    log.note("late: newest token", login.introspect(newest, REFRESH));
-    log.note("late: refresh", login.refresh(spent));
-    log.note(
+    Response spent = login.tokens();
+    Response newest = login.refresh(login.refresh(spent));
+    // Wait past the grace period, and past the minute for which expired records are kept.
+    Thread.sleep(StoryServer.SHORT_LIFETIME.plusSeconds(62).toMillis());
+    log.record("outlasting: access token", brief.introspect(outlasting, ACCESS));
+    log.record("outlasting: refresh token", brief.introspect(outlasting, REFRESH));
+    log.record("outlasting: refresh", brief.refresh(outlasting));
+    log.record("expired: refresh", hasty.refresh(expired));
+    log.record("expired: ID token", hasty.introspect(expired, ID));
+    log.record("expired: logout", hasty.logOut(expired));
+    log.record("late: spent token", login.introspect(spent, REFRESH));
+    log.record("late: newest token", login.introspect(newest, REFRESH));
+    log.record("late: refresh", login.refresh(spent));
+    log.record(
         "A refresh token is reused after its grace, and the newest is introspected.",
         login.introspect(newest, REFRESH));
-    log.note("late: logout", login.logOut(newest));
+    log.record("late: logout", login.logOut(newest));
   }
 
   private static Login withProofs(Login login) throws Exception {

@@ -35,9 +35,9 @@ import org.springframework.security.web.SecurityFilterChain;
 /** The users, OAuth clients and claims that the {@link Stories} need in a {@link TestServer}. */
 class StoryServer {
   /** The lifetime of all tokens of the OAuth client "hasty". */
-  static final Duration HASTY = Duration.ofSeconds(10);
+  static final Duration SHORT_LIFETIME = Duration.ofSeconds(10);
 
-  /** So many requests with the parameter "race" all read before any of them saves. */
+  /** The number of requests with the parameter "race" that all read before any of them saves. */
   static final int RACERS = 20;
 
   record Member(String username, Long number, Set<String> teams) implements UserDetails {
@@ -57,10 +57,10 @@ class StoryServer {
     }
   }
 
-  /** The application's mapper allows it. */
+  /** A class that the application's mapper allows. */
   public record Plan(String name) {}
 
-  /** No mapper allows it. */
+  /** A class that no mapper allows. */
   public record Badge(String name) {}
 
   private static final Map<String, Object> CLAIMS_BY_USER =
@@ -97,13 +97,16 @@ class StoryServer {
       ObjectProvider<JetonOAuth2AuthorizationService> services) {
     Phaser racers = new Phaser(RACERS);
     return token -> {
-      services.stream().map(JetonTokenCustomizer::new).forEach(it -> it.customize(token));
-      Object other = token.getPrincipal().getPrincipal() instanceof Member it ? it.toString() : "";
+      services.stream()
+          .map(JetonTokenCustomizer::new)
+          .forEach(customizer -> customizer.customize(token));
+      Object other =
+          token.getPrincipal().getPrincipal() instanceof Member member ? member.toString() : "";
       token
           .getClaims()
           .claim("own", CLAIMS_BY_USER.getOrDefault(token.getPrincipal().getName(), other));
       if (token.getRegisteredClient().getClientId().equals("hasty")) {
-        token.getClaims().expiresAt(Instant.now().plus(HASTY));
+        token.getClaims().expiresAt(Instant.now().plus(SHORT_LIFETIME));
       }
       OAuth2AuthorizationGrantAuthenticationToken grant = token.getAuthorizationGrant();
       if (grant.getAdditionalParameters().containsKey("race")) {
@@ -126,7 +129,7 @@ class StoryServer {
     if (name.equals("reference")) {
       tokens.accessTokenFormat(OAuth2TokenFormat.REFERENCE);
     } else if (name.equals("hasty") || name.equals("brief")) {
-      tokens.authorizationCodeTimeToLive(HASTY).refreshTokenTimeToLive(HASTY);
+      tokens.authorizationCodeTimeToLive(SHORT_LIFETIME).refreshTokenTimeToLive(SHORT_LIFETIME);
     }
     return RegisteredClient.withId("registration of " + name)
         .clientId(name)

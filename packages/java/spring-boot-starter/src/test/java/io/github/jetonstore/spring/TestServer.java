@@ -7,10 +7,10 @@ import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.security.crypto.password.PasswordEncoder;
 
-/** An authorization server as users write it. */
+/** A typical authorization server application. */
 @EnableAutoConfiguration
 class TestServer {
-  /** Hashing passwords slowly, as it must be, would take most of the tests' time. */
+  /** Skips slow password hashing, which would take most of the tests' time. */
   @Bean
   PasswordEncoder plainPasswords() {
     return new PasswordEncoder() {
@@ -26,7 +26,7 @@ class TestServer {
     };
   }
 
-  /** Starts it on a free port, with its state in these nodes. */
+  /** Starts the server on a free port, with its state in the given nodes. */
   static ConfigurableApplicationContext start(List<String> endpoints, String tenant) {
     return startWith(
         "jeton.endpoints=" + String.join(",", endpoints),
@@ -34,7 +34,7 @@ class TestServer {
         "jeton.secret=a secret that all instances have");
   }
 
-  /** Starts it without the starter, so that Spring uses its own storage. */
+  /** Starts the server without the starter, so that Spring uses its own storage. */
   static ConfigurableApplicationContext startStock() {
     return startWith(
         "spring.autoconfigure.exclude[0]=" + JetonAutoConfiguration.class.getName(),

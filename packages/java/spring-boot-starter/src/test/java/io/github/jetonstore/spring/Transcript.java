@@ -11,35 +11,37 @@ import java.util.Set;
 import java.util.TreeMap;
 import tools.jackson.databind.JsonNode;
 
-/** What one server has answered in each situation of the {@link Stories}. */
+/** Records one server's response in each situation of the {@link Stories}. */
 final class Transcript {
   private static final Path MANUAL = Path.of("../../../docs/frameworks/spring.md");
   private static final String HEADER = "| situation | Spring's own storage | the starter | why |\n";
 
   /** Fields with random values, times or ports. Only their presence is compared. */
-  private static final String VARYING = ".*_token|expires_in|exp|iat|nbf|auth_time|iss|jti|sid|cnf";
+  private static final String VOLATILE_FIELDS =
+      ".*_token|expires_in|exp|iat|nbf|auth_time|iss|jti|sid|cnf";
 
   private static final String PORT = "(?<=127.0.0.1):\\d+";
 
-  /** One situation compares these claims, so that they don't show up in all others. */
+  /** Claims that only one situation compares, so that their differences are reported once. */
   static final Set<String> STARTERS_CLAIMS = Set.of("jeton_family", "jpos");
 
   private final Map<String, String> results = new TreeMap<>();
   private final Map<String, String> details = new TreeMap<>();
 
-  void note(String situation, String result) {
+  void record(String situation, String result) {
     assertNull(results.put(situation, result), "noted twice: " + situation);
   }
 
-  Login.Answer note(String situation, Login.Answer answer) {
+  Login.Response record(String situation, Login.Response answer) {
     JsonNode json = answer.json();
     String status = (answer.status() + " " + json.path("error").asString("")).strip();
     String activity = json.path("active").asBoolean(false) ? "active" : "not active";
-    note(situation, json.has("active") ? activity : status);
+    record(situation, json.has("active") ? activity : status);
     Map<String, Object> fields = new TreeMap<>();
     json.forEachEntry(
         (name, value) ->
-            fields.put(name, name.matches(VARYING) ? "…" : value.toString().replaceAll(PORT, "")));
+            fields.put(
+                name, name.matches(VOLATILE_FIELDS) ? "…" : value.toString().replaceAll(PORT, "")));
     fields.keySet().removeAll(STARTERS_CLAIMS);
     details.put(situation, answer.location().replaceAll(PORT + "|(?<=code=)[^&]+", "") + fields);
     return answer;
@@ -49,17 +51,22 @@ final class Transcript {
     return results.keySet();
   }
 
-  /** The situations in which the starter has answered otherwise, as the manual lists them. */
+  /** Returns the situations in which the starter's response differs, in the manual's format. */
   Map<String, String> differences(Transcript starter) {
     assertEquals(situations(), starter.situations());
     Map<String, String> found = new TreeMap<>();
-    for (String it : situations()) {
+    for (String situation : situations()) {
       System.out.println(
-          it + " " + starter.results.get(it) + " " + starter.details.getOrDefault(it, ""));
-      if (!results.get(it).equals(starter.results.get(it))) {
-        found.put(it, results.get(it) + " | " + starter.results.get(it));
-      } else if (details.containsKey(it) && !details.get(it).equals(starter.details.get(it))) {
-        found.put(it, details.get(it) + " | " + starter.details.get(it));
+          situation
+              + " "
+              + starter.results.get(situation)
+              + " "
+              + starter.details.getOrDefault(situation, ""));
+      if (!results.get(situation).equals(starter.results.get(situation))) {
+        found.put(situation, results.get(situation) + " | " + starter.results.get(situation));
+      } else if (details.containsKey(situation)
+          && !details.get(situation).equals(starter.details.get(situation))) {
+        found.put(situation, details.get(situation) + " | " + starter.details.get(situation));
       }
     }
     return found;

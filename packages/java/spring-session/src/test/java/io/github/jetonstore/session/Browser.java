@@ -14,16 +14,16 @@ import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import org.springframework.context.ApplicationContext;
 
-/** A user's browser. All instances of the application are one site to it, as behind a proxy. */
+/** A browser that treats all instances of the application as one site, as behind a proxy. */
 final class Browser {
   private static final Pattern CSRF = Pattern.compile("name=\"_csrf\"[^>]*value=\"([^\"]+)\"");
 
   private final CookieManager cookies = new CookieManager();
   private final HttpClient http = HttpClient.newBuilder().cookieHandler(cookies).build();
 
-  /** What a page shows, or where it redirects to. */
+  /** Returns a page's content, or its redirect target. */
   String open(ApplicationContext instance, String path) throws IOException, InterruptedException {
-    return shown(http.send(request(instance, path).build(), BodyHandlers.ofString()));
+    return describe(http.send(request(instance, path).build(), BodyHandlers.ofString()));
   }
 
   void signIn(ApplicationContext instance) throws IOException, InterruptedException {
@@ -34,7 +34,7 @@ final class Browser {
     submit(instance, "/logout", "");
   }
 
-  /** The session's name, which is in the cookie. */
+  /** Returns the session id from the cookie. */
   String session() {
     return cookies.getCookieStore().getCookies().toString();
   }
@@ -52,7 +52,7 @@ final class Browser {
             .header("Content-Type", "application/x-www-form-urlencoded")
             .POST(BodyPublishers.ofString(form))
             .build();
-    String next = shown(http.send(request, BodyHandlers.ofString()));
+    String next = describe(http.send(request, BodyHandlers.ofString()));
     if (!next.startsWith("to /") || next.contains("error")) {
       throw new IOException(path + " answered " + next);
     }
@@ -64,7 +64,7 @@ final class Browser {
         .header("Accept", "text/html");
   }
 
-  private static String shown(HttpResponse<String> response) {
+  private static String describe(HttpResponse<String> response) {
     return response
         .headers()
         .firstValue("Location")

@@ -17,7 +17,7 @@ import org.springframework.web.bind.annotation.RestController;
 import tools.jackson.databind.JacksonModule;
 import tools.jackson.databind.json.JsonMapper;
 
-/** A web application with a login page and a basket, as users write it. */
+/** A typical web application with a login page and a shopping basket. */
 @SpringBootApplication
 @RestController
 class Shop {
@@ -28,14 +28,14 @@ class Shop {
     return user.getName() + " has " + things;
   }
 
-  /** Sessions as JSON, which names their user. */
+  /** Serializes sessions as JSON, from which Jeton can read the user's name. */
   @Bean
   RedisSerializer<Object> springSessionDefaultRedisSerializer() {
     List<JacksonModule> modules = SecurityJacksonModules.getModules(getClass().getClassLoader());
     return new GenericJacksonJsonRedisSerializer(JsonMapper.builder().addModules(modules).build());
   }
 
-  /** Starts it on a free port. */
+  /** Starts the application on a free port. */
   static ConfigurableApplicationContext start(Map<String, Object> settings) {
     Map<String, Object> all = new HashMap<>(settings);
     all.put("server.address", "127.0.0.1");

@@ -27,14 +27,14 @@ class SpringSessionTest {
       Map.of("JETON_REDIS_SUBJECTS", "authentication.principal.username");
 
   @Test
-  void allInstancesShareSessionsAlsoWhenTheirNodeIsLost() throws Exception {
+  void instancesShareSessionsAcrossFailover() throws Exception {
     try (Cluster cluster = new Cluster(SUBJECTS)) {
       String leader = cluster.leader();
       List<String> nodes = new ArrayList<>(cluster.endpoints());
       nodes.remove(leader);
       Map<String, Object> oneNode =
           Map.of("spring.data.redis.url", "redis://acme:any@" + nodes.get(0));
-      // The first one that answers is used: the leader.
+      // The client uses the first node that responds, which is the leader.
       nodes.add(0, leader);
       Map<String, Object> allNodes =
           Map.of(
@@ -61,10 +61,10 @@ class SpringSessionTest {
         new Thread(kill, "kills the leader").start();
         int last = 2;
         do {
-          last = things(browser, other, last);
+          last = addItem(browser, other, last);
         } while (!kill.isDone());
         kill.get();
-        last = things(browser, other, last);
+        last = addItem(browser, other, last);
         assertEquals("alice has " + (last + 1), browser.open(one, "/"));
         browser.signOut(other);
         assertEquals("to /login", browser.open(one, "/"));
@@ -82,10 +82,10 @@ class SpringSessionTest {
   }
 
   /**
-   * How many things alice has after one more request. Requests may fail while nobody leads, but
-   * none finds her logged out, or forgets what an earlier one was answered.
+   * Adds an item to alice's basket, and returns the item count. Requests may fail during an
+   * election, but must not log her out or lose an acknowledged item.
    */
-  private static int things(Browser browser, ApplicationContext instance, int before)
+  private static int addItem(Browser browser, ApplicationContext instance, int before)
       throws IOException, InterruptedException {
     while (true) {
       String page = browser.open(instance, "/");

@@ -10,13 +10,13 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 
-/** Many clients that do the same at once. */
-final class Crowd {
+/** Runs one task in many concurrent clients. */
+final class ConcurrentClients {
   private static final int REFRESHES = 64;
 
-  private Crowd() {}
+  private ConcurrentClients() {}
 
-  /** Returns what all of them got. */
+  /** Runs the task concurrently, and returns all results. */
   static <T> List<T> all(int size, Callable<T> task) throws Exception {
     ExecutorService threads = Executors.newFixedThreadPool(size);
     try {
@@ -40,12 +40,12 @@ final class Crowd {
     }
   }
 
-  /** All of them refresh with one token, and succeed. Returns their new refresh tokens. */
-  static List<Login.Answer> refresh(Login login, Login.Answer first) throws Exception {
-    List<Login.Answer> answers = all(REFRESHES, () -> login.refresh(first));
-    answers.forEach(answer -> assertEquals(200, answer.status(), answer.json().toString()));
-    long tokens = answers.stream().map(answer -> answer.text("refresh_token")).distinct().count();
+  /** Refreshes one token concurrently, asserts success, and returns the new refresh tokens. */
+  static List<Login.Response> refresh(Login login, Login.Response first) throws Exception {
+    List<Login.Response> responses = all(REFRESHES, () -> login.refresh(first));
+    responses.forEach(answer -> assertEquals(200, answer.status(), answer.json().toString()));
+    long tokens = responses.stream().map(answer -> answer.text("refresh_token")).distinct().count();
     assertEquals(REFRESHES, tokens);
-    return answers;
+    return responses;
   }
 }
