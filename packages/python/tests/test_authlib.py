@@ -170,7 +170,9 @@ def test_grant_without_rotation_keeps_the_refresh_token(nodes: Cluster) -> None:
         store.revoke_token(kept)
         for make in (
             lambda: store.save_token({"access_token": secrets.token_urlsafe()}, request),
-            lambda: store._keep({"access_token": "t"}, "", "web", "frank", kept.family, None),
+            lambda: store._save_access_token(
+                {"access_token": "t"}, "", "web", "frank", kept.family, None
+            ),
         ):
             with pytest.raises(InvalidGrantError):
                 make()
