@@ -28,11 +28,11 @@ export interface Consumption {
 }
 
 /** Converts a consumption to its protobuf message. */
-export function encodeConsumption(input: Consumption): WireConsumption {
+export function consumption(input: Consumption): WireConsumption {
   return {
     kind: validated(input, "record").kind,
     key: digestOf(input.key),
-    preconditions: encodePreconditions(input.preconditions),
+    preconditions: preconditions(input.preconditions),
     guesser: input.guesser === undefined ? NO_BYTES : digestOf(input.guesser),
     revokeOnReplay: input.revokeOnReplay ?? false,
     keepValue: input.keepValue ?? false,
@@ -40,6 +40,6 @@ export function encodeConsumption(input: Consumption): WireConsumption {
 }
 
 /** Converts preconditions to protobuf messages. */
-export function encodePreconditions(input: Preconditions | undefined): Precondition[] {
+export function preconditions(input: Preconditions | undefined): Precondition[] {
   return entriesOf(input ?? {}).map(([name, value]) => ({ name, digest: digestOf(value) }));
 }

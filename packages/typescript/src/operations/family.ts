@@ -18,7 +18,7 @@ import {
   toUnsigned,
   type Attributes,
 } from "../values.js";
-import { encodeConsumption, type Consumption } from "./consumption.js";
+import { consumption, type Consumption } from "./consumption.js";
 
 /** The keys that a token is bound to, or that a client has proved possession of. */
 export interface Binding {
@@ -172,7 +172,7 @@ export function createFamilyRequest(
     },
     session: family.session ?? "",
     opaque,
-    code: family.code && encodeConsumption(family.code),
+    code: family.code && consumption(family.code),
     grant: family.grant ?? "",
     parentFamilyId:
       family.parentFamilyId === undefined

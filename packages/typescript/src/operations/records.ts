@@ -18,12 +18,7 @@ import {
   unixMs,
   toUnsigned,
 } from "../values.js";
-import {
-  encodeConsumption,
-  encodePreconditions,
-  type Consumption,
-  type Preconditions,
-} from "./consumption.js";
+import { consumption, preconditions, type Consumption, type Preconditions } from "./consumption.js";
 import { Operations } from "./operations.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import {
@@ -214,7 +209,7 @@ export function putRecord(put: NewRecord): Step<Put | Refused, "putRecord"> {
     indexKeys: (put.indexKeys ?? []).map(digestOf),
     roots: put.roots && encodeRoots(put.roots),
     familyId: put.familyId === undefined ? NO_BYTES : familyBytes(put.familyId),
-    preconditions: encodePreconditions(put.preconditions),
+    preconditions: preconditions(put.preconditions),
     authenticatedAtPosition: put.authenticatedAt,
     expiresAtUnixMs: unixMs(put.expiresAt, "expiresAt"),
     idleMs: toUnsigned(put.idleMs, "idleMs"),
@@ -278,7 +273,7 @@ export function consume(
   },
 ): Step<Consumed | Refused, "consume"> {
   const request = {
-    record: encodeConsumption(record),
+    record: consumption(record),
     familyId: record.familyId === undefined ? NO_BYTES : familyBytes(record.familyId),
   };
   return stepOf("consume", request, (first, position) => ({
