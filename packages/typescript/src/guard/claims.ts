@@ -2,7 +2,7 @@
 
 import { isName, isText } from "../arguments.js";
 import type { AccessClaims } from "../operations/access.js";
-import { SKEW_MS } from "../watching/revocation-index.js";
+import { SKEW_MS } from "../watching/marks.js";
 import type { GuardOptions } from "./guard.js";
 
 /** The claims of a token. */

@@ -20,7 +20,7 @@ import type { Tenant } from "../tenant.js";
 import { digest } from "../tokens/digest.js";
 import { now } from "../clock.js";
 import { hex } from "../values.js";
-import { SKEW_MS } from "../watching/revocation-index.js";
+import { SKEW_MS } from "../watching/marks.js";
 import type { RevocationView } from "../watching/view.js";
 import { accessOf, scopesOf, type Claims } from "./claims.js";
 import { cookieOf, setCookie, type CookieOptions } from "./cookies.js";
