@@ -3,7 +3,7 @@
 import asyncio
 import json
 import os
-from asyncio.subprocess import DEVNULL, PIPE
+from asyncio.subprocess import PIPE
 from typing import Self
 
 from lib.ports import free_ports
@@ -13,7 +13,7 @@ from .stories import Json
 
 
 class Node:
-    """It serves inside an `async with` block. It advertises the address of its proxy."""
+    """A node that runs inside an `async with` block, and advertises its proxy's address."""
 
     def __init__(self, *flags: str) -> None:
         self._flags = flags
@@ -25,17 +25,17 @@ class Node:
         flags = (
             f"--listen={self.address}",
             f"--set=client_advertise={self.proxy.address}",
+            "--log-filter=error",
+            "--output=json",
             *self._flags,
         )
         self._process = await asyncio.create_subprocess_exec(
-            os.environ["JETON"], "dev", *flags, "--log-filter=error", stdout=DEVNULL, stderr=PIPE
+            os.environ["JETON"], "dev", *flags, stdout=PIPE, stderr=PIPE
         )
-        assert self._process.stderr
-        said = b""
-        while b"One node serves" not in said:
-            if not (line := await self._process.stderr.readline()):
-                raise SystemExit(f"the node did not start\n{said.decode()}")
-            said += line
+        assert self._process.stdout
+        if not await self._process.stdout.readline():
+            _, errors = await self._process.communicate()
+            raise SystemExit(f"the node did not start\n{errors.decode()}")
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -55,7 +55,7 @@ class Node:
         return node
 
     async def command(self, words: str) -> Json:
-        """Runs `jeton WORDS`, past the proxy, and returns what it prints."""
+        """Runs `jeton WORDS`, bypassing the proxy, and returns its JSON output."""
         flags = f"--endpoint={self.address}", "--output=json"
         process = await asyncio.create_subprocess_exec(
             os.environ["JETON"], *words.split(), *flags, stdout=PIPE, stderr=PIPE

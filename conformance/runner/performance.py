@@ -11,7 +11,7 @@ from collections import Counter
 from contextlib import AsyncExitStack
 from tempfile import TemporaryDirectory
 
-from lib.cluster import Cluster
+from lib.dev import DevCluster
 
 from .driver import Driver, Drivers
 from .node import Node
@@ -32,7 +32,7 @@ class Failed(Exception):
 class Performance:
     """The state of a story while it runs."""
 
-    def __init__(self, story: Story, cluster: Cluster, drivers: Drivers) -> None:
+    def __init__(self, story: Story, cluster: DevCluster, drivers: Drivers) -> None:
         self._story, self._cluster, self._drivers = story, cluster, drivers
         self._tenant = f"story-{next(_tenants)}"
         self._proxies = [Proxy(node) for node in cluster.clients]

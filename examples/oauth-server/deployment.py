@@ -1,10 +1,9 @@
-"""The whole system on one machine, for as long as it is tried.
+"""Runs three Jeton nodes, three instances of the application and a load balancer on 127.0.0.1.
 
-These are three nodes of Jeton, three instances of the application, and a balancer before them, all
-on 127.0.0.1. Nothing outlives this process, however it ends: its children are killed with it, and a
-shell that waits for its end removes their data.
+No child outlives this process, even after SIGKILL. A shell then deletes the temporary data.
 """
 
+import json
 import os
 import random
 import secrets
@@ -17,56 +16,63 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 from urllib.request import urlopen
 
 HERE = Path(__file__).parent
 HOST = "127.0.0.1"
 JETON = os.environ["JETON"]
-TIMEOUT_S = 60
-"""For each part to be ready, on a busy machine."""
+READY_TIMEOUT_S = 60
+"""Timeout for each server to become ready on a busy machine."""
 
 
 @dataclass
 class Server:
-    """A process, and where it listens."""
+    """A server process and its address."""
 
     address: str
     process: subprocess.Popen[bytes]
     log: Path
 
     def wait(self, path: str) -> None:
-        """Waits until it answers with 200."""
-        deadline = time.monotonic() + TIMEOUT_S
+        """Waits until the server responds to `path` with status 200."""
+        deadline = time.monotonic() + READY_TIMEOUT_S
         while True:
             try:
                 with urlopen(f"http://{self.address}{path}", timeout=5):
                     return
             except OSError:
                 if self.process.poll() is not None or time.monotonic() > deadline:
-                    said = self.log.read_text()[-2000:]
-                    raise RuntimeError(f"{self.log.stem} does not start:\n{said}") from None
+                    log_tail = self.log.read_text()[-2000:]
+                    raise RuntimeError(f"{self.log.stem} does not start:\n{log_tail}") from None
                 time.sleep(0.05)
 
 
 class Deployment:
-    """What runs, and how it is started."""
+    """Starts and stops the processes of the example."""
 
     def __init__(self, folder: Path, port: int) -> None:
         self.folder = folder
-        """Has the data, and a log of each process."""
+        """Contains the data, and the log of each process."""
         self.port = port
         self.issuer = f"http://{HOST}:{port}"
-        self.nodes: list[Server] = []
+        self.nodes: list[str] = []
+        """The nodes' client addresses."""
         self.instances: list[Server] = []
-        self._all: list[Server] = []
+        self._servers: list[Server] = []
+        self._dev = subprocess.Popen(
+            [JETON, "dev", "--control", "--nodes=3", f"--listen={HOST}:0"],
+            env={**os.environ, "TMPDIR": str(folder)},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
 
     def start(self) -> None:
-        """Starts everything, and returns when it serves."""
-        self._start_nodes(3)
+        """Starts the instances and the balancer, and waits until all processes are ready."""
+        self.nodes = [node["address"] for node in self._read_response()["nodes"]]
         self._start_instances(3)
-        for node in self.nodes:
-            node.wait("/readyz")
-        # A spent refresh token that comes after its grace is taken for stolen. The default is 30 s.
+        # Reusing a refresh token after the grace period counts as theft. The default is 30 s.
         create = [JETON, "tenant", "create", "oauth", "--grace", "10s"]
         environment = {**os.environ, "JETON_ENDPOINTS": self._endpoints()}
         subprocess.run(create, env=environment, check=True, stdout=subprocess.DEVNULL)
@@ -75,25 +81,22 @@ class Deployment:
         self._start_balancer().wait("/health")
 
     def _endpoints(self) -> str:
-        return ",".join(node.address for node in self.nodes)
+        return ",".join(self.nodes)
 
-    def _start_nodes(self, count: int) -> None:
-        """Nodes that find each other, and form a cluster."""
-        peers = [f"{HOST}:{free_port()}" for _ in range(count)]
-        for number, peer in enumerate(peers, 1):
-            port, name = free_port(), f"node-{number}"
-            settings = {
-                "data-dir": str(self.folder / name),
-                "client-listen": f"{HOST}:{port}",
-                "peer-listen": peer,
-                "join": ",".join(peers),
-                "bootstrap-expect": str(count),
-            }
-            flags = [f"--{key}={value}" for key, value in settings.items()]
-            self.nodes.append(self._run(name, port, [JETON, "server", *flags]))
+    def kill_leader(self) -> None:
+        """Kills the leader of the nodes with SIGKILL."""
+        print("leader", file=self._dev.stdin, flush=True)
+        print("kill", self._read_response()["leader"], file=self._dev.stdin, flush=True)
+        self._read_response()
+
+    def _read_response(self) -> Any:
+        line = self._dev.stdout.readline() if self._dev.stdout else ""
+        if not line:
+            raise RuntimeError("jeton dev has exited: see its standard error")
+        return json.loads(line)
 
     def _start_instances(self, count: int) -> None:
-        """Instances of the application: with the same settings, but for their names."""
+        """Starts instances of the application that differ only in their names."""
         shared = {
             "ISSUER": self.issuer,
             "JETON_ENDPOINTS": self._endpoints(),
@@ -105,7 +108,7 @@ class Deployment:
             self.instances.append(self._run(name, port, command, INSTANCE=name, **shared))
 
     def _start_balancer(self) -> Server:
-        """HAProxy, whose configuration says where the addresses go."""
+        """Starts HAProxy, which reads the addresses from its environment."""
         addresses = {f"INSTANCE_{n}": it.address for n, it in enumerate(self.instances, 1)}
         command = ["haproxy", "-db", "-f", str(HERE / "haproxy.cfg")]
         return self._run("balancer", self.port, command, PORT=str(self.port), **addresses)
@@ -124,20 +127,21 @@ class Deployment:
                 start_new_session=True,  # Ctrl-C is for this process alone.
             )
         server = Server(f"{HOST}:{port}", process, log)
-        self._all.append(server)
+        self._servers.append(server)
         return server
 
     def stop(self) -> None:
-        """Ends everything at once: nobody needs the data any more."""
-        for server in self._all:
+        """Kills all processes. The data is temporary, so they need no clean shutdown."""
+        for server in self._servers:
             server.process.kill()
-        for server in self._all:
+        for server in self._servers:
             server.process.wait()
+        self._dev.communicate()
 
 
 @contextmanager
 def deployment(port: int) -> Iterator[Deployment]:
-    """The whole system. Its balancer listens at this port."""
+    """Runs the whole system, with the balancer at `port`."""
     with temporary_folder() as folder:
         system = Deployment(folder, port)
         try:
@@ -149,7 +153,7 @@ def deployment(port: int) -> Iterator[Deployment]:
 
 @contextmanager
 def temporary_folder() -> Iterator[Path]:
-    """A folder that a shell removes when its input ends: at the latest, when this process does."""
+    """Yields a folder that is deleted afterwards, even if this process is killed."""
     folder = tempfile.mkdtemp(prefix="oauth-server-")
     remove = ["sh", "-c", 'cat; until rm -rf "$0"; do :; done', folder]
     remover = subprocess.Popen(remove, stdin=subprocess.PIPE, start_new_session=True)
@@ -160,11 +164,11 @@ def temporary_folder() -> Iterator[Path]:
 
 
 _PORTS = iter(random.sample(range(15_000, 31_000), 1_000))
-"""Below those that the system gives to outgoing connections."""
+"""Below the ephemeral range, where no outgoing connection can take them."""
 
 
 def free_port() -> int:
-    """A loopback port where nobody listens."""
+    """Returns a free loopback port."""
     return next(filter(is_free, _PORTS))
 
 

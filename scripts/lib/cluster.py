@@ -1,4 +1,8 @@
-"""Starts three nodes on this machine, and stops them when the script is done."""
+"""Runs three `jeton server` processes, configured as an operator would configure them.
+
+Use this module for measurements, released binaries, and nodes with their own hosts or limits.
+Other tests use `lib.dev`.
+"""
 
 import json
 import os
@@ -11,7 +15,7 @@ from typing import Any, Self
 
 from .ports import free_ports
 
-PATIENCE_S = 60
+NODE_TIMEOUT_S = 60
 
 
 def server_commands(
@@ -37,7 +41,7 @@ def call(address: str, path: str, message: dict[str, Any] | None = None) -> Any:
     body = None if message is None else json.dumps(message).encode()
     headers = {"Content-Type": "application/json"}
     request = urllib.request.Request(f"http://{address}/{path}", body, headers)
-    with urllib.request.urlopen(request, timeout=PATIENCE_S) as response:
+    with urllib.request.urlopen(request, timeout=NODE_TIMEOUT_S) as response:
         content = response.read()
     return content if message is None else json.loads(content)
 
@@ -85,27 +89,16 @@ class Cluster:
         for node in self.nodes:
             node.terminate()
         for node in self.nodes:
-            node.wait(PATIENCE_S)
+            node.wait(NODE_TIMEOUT_S)
 
     def ended(self) -> list[int]:
         """Returns the numbers of the nodes whose process has ended, counted from 1."""
         return [number for number, node in enumerate(self.nodes, 1) if node.poll() is not None]
 
-    def restart_leader(self) -> None:
-        """Kills the leader with SIGKILL, starts it again, and waits until it serves."""
-        status = call(self.clients[0], "admin/v1/ClusterService/GetStatus", {})
-        leader = next(it for it in status["members"] if it.get("leader"))
-        at = self.clients.index(leader["clientAddress"])
-        self.nodes[at].kill()
-        self.nodes[at].wait()
-        with self._logs[at].open("ab") as file:
-            self.nodes[at] = subprocess.Popen(self._commands[at], stderr=file)
-        self.call_when_ready(self.clients[at], "readyz")
-
     def call_when_ready(
         self, address: str, path: str, message: dict[str, Any] | None = None
     ) -> None:
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + NODE_TIMEOUT_S
         while time.monotonic() < deadline and not self.ended():
             try:
                 call(address, path, message)

@@ -4,7 +4,6 @@ from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
-import requests
 from authlib.integrations.base_client import OAuthError
 from registered import Notes, Tv, Worker
 
@@ -65,7 +64,7 @@ def test_every_flow_goes_on_when_the_leader_and_an_instance_are_killed(
     older, other = log_in(alice), log_in(alice)
     worker.log_in()
 
-    kill_leader(system)
+    system.kill_leader()
     system.instances[0].process.kill()
 
     assert api.asks(worker.token["access_token"])["active"]
@@ -78,11 +77,3 @@ def test_every_flow_goes_on_when_the_leader_and_an_instance_are_killed(
     assert api.asks(tv.poll()["access_token"])["sub"] == "alice"
     other.revoke_token(endpoints.revocation, other.token["refresh_token"])
     assert not api.asks(other.token["access_token"])["active"]
-
-
-def kill_leader(system):
-    address = f"http://{system.nodes[0].address}/admin/v1/ClusterService/GetStatus"
-    members = requests.post(address, json={}).json()["members"]
-    (leader,) = (it["clientAddress"] for it in members if it["leader"])
-    (node,) = (it for it in system.nodes if leader.endswith(it.address))
-    node.process.kill()

@@ -1,4 +1,4 @@
-"""Three nodes and a receiver on one machine: each can be killed, and all are when the test ends."""
+"""Runs three nodes and a receiver on this machine, for tests that kill them."""
 
 import json
 import os
@@ -14,19 +14,19 @@ from urllib.request import Request, urlopen
 
 HOST = "127.0.0.1"
 JETON = os.environ["JETON"]
-TENANT = "acme"
-TIMEOUT_S = 30
-"""For anything that is waited for, on a busy machine."""
+TENANT = "default"
+WAIT_TIMEOUT_S = 30
+"""Timeout for any condition on a busy machine."""
 
 Found = TypeVar("Found")
 
 
-def until(look: Callable[[], Found]) -> Found:
-    """What it finds, as soon as that is something. Nobody may be there yet to be asked."""
-    deadline = time.monotonic() + TIMEOUT_S
+def until(poll: Callable[[], Found]) -> Found:
+    """Returns the first truthy result of `poll`. Retries after connection errors."""
+    deadline = time.monotonic() + WAIT_TIMEOUT_S
     while True:
         try:
-            found = look()
+            found = poll()
             if found:
                 return found
         except OSError as error:
@@ -36,79 +36,71 @@ def until(look: Callable[[], Found]) -> Found:
         time.sleep(0.02)
 
 
-def ask(url: str, body: object = None) -> Any:
-    """The answer of one server, as JSON."""
+def fetch_json(url: str, body: object = None) -> Any:
+    """Sends a request, and returns the decoded JSON response."""
     data = None if body is None else json.dumps(body).encode()
-    with urlopen(Request(url, data, {"Content-Type": "application/json"}), timeout=5) as answer:
-        return json.load(answer)
+    with urlopen(Request(url, data, {"Content-Type": "application/json"}), timeout=5) as response:
+        return json.load(response)
 
 
 class System:
-    """What runs, in a folder that has the data and a log of each process."""
+    """The processes of a test. Their data and logs are in `folder`."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.nodes: dict[str, subprocess.Popen[bytes]] = {}
-        """By the address that clients call."""
-        self._all: list[subprocess.Popen[bytes]] = []
-        peers = [f"{HOST}:{free_port()}" for _ in range(3)]
-        for number, peer in enumerate(peers, 1):
-            address = f"{HOST}:{free_port()}"
-            settings = {
-                "data-dir": folder / f"node-{number}",
-                "client-listen": address,
-                "peer-listen": peer,
-                "join": ",".join(peers),
-                "bootstrap-expect": len(peers),
-                "receiver-hosts": f"{HOST}:*",
-            }
-            flags = [f"--{name}={value}" for name, value in settings.items()]
-            self.nodes[address] = self.run(f"node-{number}", JETON, "server", *flags)
-        self.issuer = f"http://{next(iter(self.nodes))}"
-        for address in self.nodes:
-            until(lambda at=address: urlopen(f"http://{at}/readyz", timeout=5))  # type: ignore[misc]
-        self.jeton("tenant", "create", TENANT)
-        self.jeton("issuer", "set", "--tenant", TENANT, self.issuer)
+        self._processes: list[subprocess.Popen[bytes]] = []
+        self._dev = subprocess.Popen(
+            [JETON, "dev", "--control", "--nodes=3", f"--listen={HOST}:0"],
+            env={**os.environ, "TMPDIR": str(folder)},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+        self.nodes = [node["address"] for node in self._read_response()["nodes"]]
+        """The nodes' client addresses."""
+        self.issuer = f"http://{self.nodes[0]}"
 
     def run(self, name: str, *command: str) -> subprocess.Popen[bytes]:
         """Runs a process that is killed when this one ends."""
         with (self.folder / f"{name}.log").open("ab") as log:
             killed_with_this = ["setpriv", "--pdeathsig", "KILL", *command]
-            self._all.append(subprocess.Popen(killed_with_this, stdout=log, stderr=log))
-        return self._all[-1]
+            self._processes.append(subprocess.Popen(killed_with_this, stdout=log, stderr=log))
+        return self._processes[-1]
 
     def stop(self) -> None:
-        """Ends everything at once."""
-        for process in self._all:
+        """Kills all processes."""
+        for process in self._processes:
             process.kill()
             process.wait()
+        self._dev.communicate()
 
-    def jeton(self, *arguments: str) -> None:
-        """A command of an operator."""
-        environment = {**os.environ, "JETON_ENDPOINTS": ",".join(self.nodes)}
-        command = [JETON, *arguments]
-        subprocess.run(command, env=environment, check=True, stdout=subprocess.DEVNULL)
+    def call(self, operation: str, **parameters: object) -> Any:
+        """Calls the JSON API, trying each node until one succeeds."""
 
-    def call(self, operation: str, **asked: object) -> Any:
-        """An operation of the JSON API, at whichever node does it."""
+        if parameters:
+            parameters["tenant"] = TENANT
 
-        if asked:
-            asked["tenant"] = TENANT
-
-        def anywhere() -> Any:
+        def try_each_node() -> Any:
             for address in self.nodes:
                 try:
-                    return ask(f"http://{address}/{operation}", asked)
+                    return fetch_json(f"http://{address}/{operation}", parameters)
                 except OSError as error:
                     last = error
             raise last
 
-        return until(anywhere)
+        return until(try_each_node)
 
-    def leader(self) -> str:
-        """The address of the node that leads."""
-        status = self.call("admin/v1/ClusterService/GetStatus")
-        return str(next(it["clientAddress"] for it in status["members"] if it["leader"]))
+    def kill_leader(self) -> None:
+        """Kills the leader of the nodes with SIGKILL."""
+        print("leader", file=self._dev.stdin, flush=True)
+        print("kill", self._read_response()["leader"], file=self._dev.stdin, flush=True)
+        self._read_response()
+
+    def _read_response(self) -> Any:
+        line = self._dev.stdout.readline() if self._dev.stdout else ""
+        if not line:
+            raise RuntimeError("jeton dev has exited: see its standard error")
+        return json.loads(line)
 
 
 class Receiver:
@@ -126,32 +118,32 @@ class Receiver:
         self.start()
 
     def start(self) -> None:
-        """Starts it, and returns at once."""
-        self._before = self.log.stat().st_size if self.log.exists() else 0
+        """Starts the receiver without waiting for it."""
+        self._log_offset = self.log.stat().st_size if self.log.exists() else 0
         command = [sys.executable, "-m", "signals_receiver", *self._flags]
         self.process = self._system.run(self._name, *command)
 
     def kill(self) -> None:
-        """Ends it in the middle of whatever it does."""
+        """Kills the receiver with SIGKILL."""
         self.process.kill()
         self.process.wait()
 
     def has_received(self) -> bool:
         """Whether it has received any event since it started."""
-        return b" received " in self.log.read_bytes()[self._before :]
+        return b" received " in self.log.read_bytes()[self._log_offset :]
 
     def is_active(self, **claims: object) -> bool:
-        """What it says of a token with these claims."""
-        asked = "&".join(f"{name}={value}" for name, value in claims.items())
-        return bool(ask(f"http://{self.address}/active?{asked}")["active"])
+        """Whether the receiver accepts a token with these claims."""
+        parameters = "&".join(f"{name}={value}" for name, value in claims.items())
+        return bool(fetch_json(f"http://{self.address}/active?{parameters}")["active"])
 
 
 _PORTS = iter(random.sample(range(15_000, 31_000), 1_000))
-"""Below those that the system gives to outgoing connections."""
+"""Below the ephemeral range, where no outgoing connection can take them."""
 
 
 def free_port() -> int:
-    """A loopback port where nobody listens."""
+    """Returns a free loopback port."""
     return next(filter(is_free, _PORTS))
 
 

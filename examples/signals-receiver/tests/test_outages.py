@@ -75,7 +75,7 @@ def test_logouts_are_delivered_despite_crashes(system: System, pushed: bool) -> 
         for number in range(RECEIVER_DIES):
             until(receiver.has_received)
             if number == RECEIVER_DIES // 2:
-                system.nodes[system.leader()].kill()
+                system.kill_leader()
             receiver.kill()
             receiver.start()
         enough.set()

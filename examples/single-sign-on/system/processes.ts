@@ -1,8 +1,8 @@
 /**
- * Processes, and a folder for what they write.
+ * Child processes, and a temporary folder for their data and logs.
  *
- * Each ends when its standard input does, whose other end this process alone has: so they end with
- * it, even if it is killed. The first one removes the folder then.
+ * Each child exits when its standard input is closed, so no child outlives this process, even after
+ * SIGKILL. The first child is a shell that then deletes the folder.
  */
 
 import { spawn, type ChildProcess } from "node:child_process";
@@ -17,17 +17,23 @@ export class Processes implements AsyncDisposable {
   readonly #started = new Map<string, ChildProcess>();
 
   constructor() {
-    // Others may still write for a moment: then it tries again.
+    // The shell retries, because other children may still be writing.
     const script = 'cat; until rm -rf "$0" 2>/dev/null; do sleep 0.1; done';
     this.#started.set("", spawn("sh", ["-c", script, this.folder], { detached: true }));
   }
 
-  /** Starts a program that writes into a log of this name. */
-  start(name: string, program: string, args: readonly string[], env: object): ChildProcess {
+  /** Starts a program that writes to the log `name`. With `stdout`, only its errors go there. */
+  start(
+    name: string,
+    program: string,
+    args: readonly string[],
+    env: object,
+    stdout?: "pipe",
+  ): ChildProcess {
     const log = openSync(this.#log(name), "a");
     const started = spawn(program, args, {
       env: { PATH: process.env["PATH"], ...env },
-      stdio: ["pipe", log, log],
+      stdio: ["pipe", stdout ?? log, log],
       // Ctrl-C is for this process, which ends the others.
       detached: true,
     });

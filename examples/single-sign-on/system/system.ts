@@ -33,7 +33,7 @@ export class System implements AsyncDisposable {
 
   private constructor(jeton: string, ports: readonly number[]) {
     const urls = ports.map((port) => `http://127.0.0.1:${String(port)}`);
-    const [issuer = "", wiki = "", payroll = "", mailUrl = "", ...instances] = urls.slice(0, 6);
+    const [issuer = "", wiki = "", payroll = "", mailUrl = "", ...instances] = urls;
     this.issuer = issuer;
     this.wiki = wiki;
     this.payroll = payroll;
@@ -41,12 +41,12 @@ export class System implements AsyncDisposable {
     this.instances = instances;
     this.mailbox = new Mailbox(portOf(mailUrl));
     balance(portOf(issuer), instances);
-    this.cluster = new Cluster(this.#processes, jeton, ports.slice(6));
+    this.cluster = new Cluster(this.#processes, jeton);
   }
 
   /** Starts all of it with the binary that `JETON` names, and waits until it serves. */
   static async start(options: Options): Promise<System> {
-    const system = new System(process.env["JETON"] ?? "jeton", await freePorts(12));
+    const system = new System(process.env["JETON"] ?? "jeton", await freePorts(6));
     try {
       await Promise.all([
         system.cluster.ready().then(async () => {
@@ -76,9 +76,9 @@ export class System implements AsyncDisposable {
     await this.#processes.stop(name);
   }
 
-  /** What the nodes, the provider and the services have written, or one of them. */
+  /** Returns the log of the named process, or the logs of all processes. */
   logs(name?: string): string {
-    return this.#processes.logs(name);
+    return (name === undefined ? this.cluster.logs() : "") + this.#processes.logs(name);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -20,12 +20,12 @@ export class System implements AsyncDisposable {
     this.api = api ?? "";
     this.images = images ?? "";
     this.folder = this.#processes.folder;
-    this.cluster = new Cluster(this.#processes, jeton, ports.slice(3));
+    this.cluster = new Cluster(this.#processes, jeton);
   }
 
   /** Starts all of it with the binary that `JETON` names, and waits until it serves. */
   static async start(): Promise<System> {
-    const system = new System(process.env["JETON"] ?? "jeton", await freePorts(9));
+    const system = new System(process.env["JETON"] ?? "jeton", await freePorts(3));
     try {
       await system.cluster.ready();
       await Promise.all([
@@ -41,9 +41,9 @@ export class System implements AsyncDisposable {
     }
   }
 
-  /** What the nodes and the servers have written. */
+  /** Returns the logs of the nodes and the servers. */
   logs(): string {
-    return this.#processes.logs();
+    return this.cluster.logs() + this.#processes.logs();
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

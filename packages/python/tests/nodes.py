@@ -1,30 +1,28 @@
-"""Real nodes: processes of the binary that the environment variable JETON names."""
+"""Starts nodes for the tests, from the binary that the environment variable JETON names."""
 
 from __future__ import annotations
 
 import json
 import os
-import shutil
-import signal
+import random
 import socket
 import subprocess
-import tempfile
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
-_looked_at = os.getpid() * 331
-# Below the range of outgoing connections: a node that is down must find its port free again.
-_FIRST, _COUNT = 15_000, 16_000
+_READY_TIMEOUT_S = 60.0
+# Below the ephemeral range, so that no outgoing connection takes a port before its server does.
+_PORTS = iter(random.sample(range(15_000, 31_000), 16_000))
 
 
 def free_port() -> int:
-    """A loopback port that is free now, and not given again by this process."""
-    global _looked_at
-    for _ in range(_COUNT):
-        _looked_at += 1
-        port = _FIRST + _looked_at % _COUNT
+    """Returns a free loopback port that this process has not returned before."""
+    for port in _PORTS:
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))
@@ -42,65 +40,64 @@ def binary() -> str:
 
 
 def pki(folder: Path, *arguments: str) -> None:
-    """Makes certificates in a folder."""
+    """Runs `jeton pki` in a folder."""
     command = [binary(), "pki", *arguments]
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
+    result = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
 
 
+@dataclass
 class Node:
-    def __init__(self, folder: Path, config: Path | None = None) -> None:
-        self.folder = folder
-        self.config = config
-        self.endpoint = f"127.0.0.1:{free_port()}"
-        self.peer = f"127.0.0.1:{free_port()}"
-        self.process: subprocess.Popen[bytes] | None = None
-
-    def start(self, join: str, expect: int) -> None:
-        self.folder.mkdir(exist_ok=True)
-        arguments = {
-            "data-dir": str(self.folder / "data"),
-            "client-listen": self.endpoint,
-            "peer-listen": self.peer,
-            "bootstrap-expect": str(expect),
-            "join": join,
-        }
-        if self.config is not None:
-            arguments["config"] = str(self.config)
-        flags = [part for name, value in arguments.items() for part in (f"--{name}", value)]
-        with (self.folder / "log").open("ab") as log:
-            self.process = subprocess.Popen(
-                [binary(), "server", *flags], stdout=log, stderr=log, stdin=subprocess.DEVNULL
-            )
+    cluster: Cluster
+    endpoint: str
+    folder: Path
+    pid: int | None
+    """None after the node was killed."""
 
     def signal(self, number: int) -> None:
-        assert self.process is not None
-        self.process.send_signal(number)
+        assert self.pid is not None
+        os.kill(self.pid, number)
 
     def kill(self) -> None:
-        if self.process is not None:
-            self.process.kill()
-            self.process.wait()
-            self.process = None
+        self.cluster.control(f"kill {self.endpoint}")
 
 
 class Cluster:
-    """Nodes that form one cluster. Its tenant is called `acme`."""
+    """The nodes of one cluster, and their operator's command line."""
 
-    def __init__(self, folder: Path, size: int, config: Path | None = None) -> None:
-        self.nodes = [Node(folder / f"node-{number}", config) for number in range(1, size + 1)]
-        self.join = ",".join(node.peer for node in self.nodes)
+    def __init__(self, process: subprocess.Popen[str]) -> None:
+        self._process = process
+        self._lock = threading.Lock()
+        self.nodes: list[Node] = []
         self.environment = dict(os.environ)
-        """With which an operator calls."""
+        """The environment of the operator's commands."""
 
     @property
     def endpoints(self) -> list[str]:
         return [node.endpoint for node in self.nodes]
 
+    def control(self, command: str) -> Any:
+        """Sends a command to `jeton dev --control`, and returns the response."""
+        with self._lock:
+            print(command, file=self._process.stdin, flush=True)
+            response = _read_response(self._process)
+            for node, description in zip(self.nodes, response["nodes"], strict=True):
+                node.pid = description["pid"]
+        return response
+
     def start(self) -> None:
-        for node in self.nodes:
-            if node.process is None:
-                node.start(self.join, len(self.nodes))
+        """Restarts the killed nodes, and waits until all nodes are ready."""
+        self.control("restart")
+
+    def leader(self) -> Node:
+        """Waits until a majority agrees on a leader, and returns the leader."""
+        return self.nodes[self.endpoints.index(self.control("leader")["leader"])]
+
+    def replace_leader(self) -> None:
+        """Kills the leader, and restarts it after another node was elected."""
+        self.leader().kill()
+        self.leader()
+        self.start()
 
     def cli(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         environment = {**self.environment, "JETON_ENDPOINTS": ",".join(self.endpoints)}
@@ -108,116 +105,87 @@ class Cluster:
         return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
     def expect(self, *arguments: str) -> str:
-        """What a command prints that has to succeed."""
-        done = self.cli(*arguments)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        """Runs a command that must succeed, and returns its output."""
+        result = self.cli(*arguments)
+        assert result.returncode == 0, result.stderr
+        return result.stdout
 
-    def status(self, node: Node) -> dict[str, object]:
-        """What a node says of itself; empty if it doesn't."""
-        environment = {**self.environment, "JETON_ENDPOINTS": node.endpoint}
-        command = [binary(), "cluster", "status", "-o", "json"]
-        said = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-        return dict(json.loads(said.stdout)) if said.returncode == 0 else {}
-
-    def wait_ready(self, within: float = 60.0) -> None:
-        """Waits until every running node serves."""
-        deadline = time.monotonic() + within
-        for node in self.nodes:
-            while node.process is not None and not self.status(node).get("ready"):
-                if time.monotonic() > deadline or node.process.poll() is not None:
-                    log = (node.folder / "log").read_text()
-                    raise AssertionError(f"{node.endpoint} is not ready:\n{log[-2000:]}")
+    def wait_ready(self) -> None:
+        """Waits until every node is ready."""
+        deadline = time.monotonic() + _READY_TIMEOUT_S
+        for endpoint in self.endpoints:
+            while self.cli("health", "--endpoint", endpoint).returncode != 0:
+                assert self._process.poll() is None, "jeton has exited: see its standard error"
+                assert time.monotonic() < deadline, f"{endpoint} is not ready"
                 time.sleep(0.05)
 
-    def leader(self, within: float = 60.0) -> Node:
-        """The node that leads, as it says itself."""
-        deadline = time.monotonic() + within
-        while time.monotonic() < deadline:
-            for node in self.nodes:
-                if node.process is None:
-                    continue
-                status = self.status(node)
-                if status.get("ready") and status.get("leader_id") == status.get("node_id"):
-                    return node
-            time.sleep(0.05)
-        raise AssertionError("nobody leads")
 
-    def replace_leader(self) -> None:
-        """Kills the leader, and starts it again once another one leads."""
-        self.leader().kill()
-        self.leader()
-        self.start()
-        self.wait_ready()
+@contextmanager
+def _run_jeton(*arguments: str) -> Iterator[subprocess.Popen[str]]:
+    pipe = subprocess.PIPE
+    with subprocess.Popen([binary(), *arguments], stdin=pipe, stdout=pipe, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
 
-    def stop(self) -> None:
-        for node in self.nodes:
-            if node.process is not None:
-                # A process that was stopped handles no other signal.
-                node.signal(signal.SIGCONT)
-            node.kill()
+
+def _read_response(process: subprocess.Popen[str]) -> Any:
+    assert process.stdout is not None
+    line = process.stdout.readline()
+    assert line, "jeton dev has exited: see its standard error"
+    return json.loads(line)
 
 
 @contextmanager
 def cluster(size: int) -> Iterator[Cluster]:
-    """A cluster in a temporary folder, which goes with it."""
-    folder = Path(tempfile.mkdtemp(prefix="jeton-python-"))
-    nodes = Cluster(folder, size)
-    try:
-        nodes.start()
-        nodes.wait_ready()
+    """Runs a cluster with temporary data and the tenants `default` and `acme`."""
+    with _run_jeton("dev", "--control", "--listen=127.0.0.1:0", f"--nodes={size}") as process:
+        nodes = Cluster(process)
+        for node in _read_response(process)["nodes"]:
+            nodes.nodes.append(Node(nodes, node["address"], Path(node["log"]).parent, node["pid"]))
         nodes.expect("tenant", "create", "acme", "--rotations-per-s", "0")
         yield nodes
-    finally:
-        nodes.stop()
-        shutil.rmtree(folder, ignore_errors=True)
 
 
-_SECURED = """
+@contextmanager
+def dev_node() -> Iterator[str]:
+    """Runs one node with the tenant `default`, and yields its address."""
+    with _run_jeton("dev", "--control", "--listen=127.0.0.1:0") as process:
+        yield _read_response(process)["nodes"][0]["address"]
+
+
+_SECURED_CONFIG = """
+data_dir = "{folder}/data"
+client_listen = "{endpoint}"
+peer_listen = "127.0.0.1:{peer_port}"
 client_tls = "require"
-client_tls_certificate = "{0}/node/cert.pem"
-client_tls_key = "{0}/node/key.pem"
-client_tls_authorities = "{0}/node/ca.pem"
+client_tls_certificate = "{folder}/node/cert.pem"
+client_tls_key = "{folder}/node/key.pem"
+client_tls_authorities = "{folder}/node/ca.pem"
 access_control = true
 access_operators = ["admin.example.com"]
+log_filter = "warn"
 """
 
 
 @contextmanager
 def secured_node(folder: Path) -> Iterator[Cluster]:
-    """A node that speaks TLS only, and answers only those whom it knows.
+    """Runs `jeton server` with TLS and access control, as an operator sets it up.
 
-    What `jeton pki` has made is in `folder`.
+    The certificates are in `folder`. The node accepts no commands of `jeton dev --control`.
     """
-    nodes = Cluster(folder, 1, folder / "jeton.toml")
-    (folder / "jeton.toml").write_text(_SECURED.format(folder))
     pki(folder, "authority")
     pki(folder, "node", "node.example.com", "127.0.0.1", "--to", "node")
     pki(folder, "client", "admin.example.com", "--to", "admin")
-    for name, file in {"CA": "ca", "CERT": "cert", "KEY": "key"}.items():
-        nodes.environment[f"JETON_TLS_{name}"] = str(folder / f"admin/{file}.pem")
-    try:
-        nodes.start()
+    endpoint = f"127.0.0.1:{free_port()}"
+    config = _SECURED_CONFIG.format(folder=folder, endpoint=endpoint, peer_port=free_port())
+    (folder / "jeton.toml").write_text(config)
+    with _run_jeton("server", f"--config={folder}/jeton.toml") as process:
+        nodes = Cluster(process)
+        nodes.nodes.append(Node(nodes, endpoint, folder / "data", process.pid))
+        for name, file in {"CA": "ca", "CERT": "cert", "KEY": "key"}.items():
+            nodes.environment[f"JETON_TLS_{name}"] = str(folder / f"admin/{file}.pem")
         nodes.wait_ready()
         nodes.expect("tenant", "create", "acme")
         yield nodes
-    finally:
-        nodes.stop()
-
-
-@contextmanager
-def dev_node() -> Iterator[str]:
-    """The address of a node for development, whose tenant is called `default`."""
-    address = f"127.0.0.1:{free_port()}"
-    command = [binary(), "dev", "--listen", address]
-    node = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-    assert node.stdout is not None
-    try:
-        # Said when the tenant is there, too.
-        said = next((line for line in node.stdout if "serves at" in line), "")
-        assert address in said
-        yield address
-    finally:
-        node.terminate()
-        node.stdout.close()
-        node.wait()

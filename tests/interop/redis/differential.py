@@ -14,7 +14,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3] / "scripts"))
 
-from lib.cluster import Cluster
+from lib.dev import DevCluster
 from lib.ports import free_ports
 from lib.resp import Connection
 
@@ -174,7 +174,7 @@ def compare(redis, nodes, seed, rounds):
 
 
 def main(program, seed, rounds):
-    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), "default") as cluster:
+    with tempfile.TemporaryDirectory() as directory, DevCluster() as cluster:
         port = str(free_ports(1)[0])
         words = [program, "--bind", "127.0.0.1", "--port", port, "--save", ""]
         with subprocess.Popen(words, cwd=directory, stdout=subprocess.PIPE) as redis:

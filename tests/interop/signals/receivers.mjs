@@ -6,11 +6,12 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer } from "node:http";
 import { createServer as createSecureServer } from "node:https";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { createInterface } from "node:readline";
 import { setTimeout as pause } from "node:timers/promises";
 
 import { getListFromStatusListJWT, getStatusListFromJWT } from "@sd-jwt/jwt-status-list";
@@ -34,35 +35,22 @@ async function serve(app, secured) {
   return { port: server.address().port, server };
 }
 
-async function freePort() {
-  const { port, server } = await serve();
-  await new Promise((closed) => server.close(closed));
-  return port;
-}
-
-/** Runs a node until this process ends, and returns its address once it serves. */
+/** Starts a node that exits with this process, and returns its description when it is ready. */
 async function startNode() {
-  const [client, peer] = [`${HOST}:${await freePort()}`, `${HOST}:${await freePort()}`];
-  const flags = ["--data-dir", join(folder, "data"), "--client-listen", client, "--peer-listen", peer];
-  const command = ["server", ...flags, "--receiver-hosts", `${HOST}:*`, "--log-filter", "warn"];
-  // It believes the authorities of its system: here, the one that the relying party's certificate is of.
+  // The node trusts the system's CAs. Replace them with the CA of the relying party's certificate.
   const env = { ...process.env, SSL_CERT_FILE: join(authority, "ca.pem") };
-  const node = spawn(process.env.JETON, command, { env, stdio: ["ignore", "inherit", "inherit"] });
-  process.on("exit", () => {
-    node.kill("SIGKILL");
-    rmSync(folder, { recursive: true, force: true, maxRetries: 10 });
-  });
-  for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
-  const deadline = Date.now() + TIMEOUT_MS;
-  const ready = () => fetch(`http://${client}/readyz`).then((answer) => answer.ok, () => false);
-  while (!(await ready())) {
-    assert(node.exitCode === null && Date.now() < deadline, "the node does not serve");
-    await pause(50);
-  }
-  return client;
+  const args = ["dev", "--control", `--listen=${HOST}:0`];
+  const dev = spawn(process.env.JETON, args, { env, stdio: ["pipe", "pipe", "inherit"] });
+  for await (const line of createInterface(dev.stdout)) return JSON.parse(line).nodes[0];
+  throw new Error("jeton dev has exited: see its standard error");
 }
 
-const node = await startNode();
+const { address: node, log } = await startNode();
+process.on("exit", (code) => {
+  rmSync(folder, { recursive: true, force: true, maxRetries: 10 });
+  if (code !== 0 && existsSync(log)) console.error(readFileSync(log, "utf8"));
+});
+for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
 const base = `http://${node}`;
 
 function jeton(...command) {
@@ -96,6 +84,8 @@ provider.get("/.well-known/openid-configuration", (_, response) =>
     id_token_signing_alg_values_supported: ["RS256"],
   }),
 );
+// The discovery document at the node's root must belong to acme.
+jeton("issuer", "delete", "--tenant", "default");
 jeton("tenant", "create", "acme");
 jeton("issuer", "set", "--tenant", "acme", "--endpoints", base, issuer);
 

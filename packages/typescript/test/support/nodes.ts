@@ -1,23 +1,22 @@
 /**
- * Real nodes on loopback, with data in a temporary folder that goes with them.
+ * Starts nodes on loopback, with temporary data.
  *
- * A node ends when nobody holds the other end of its standard input: so none outlives the tests, however
- * they end.
+ * Every process exits when its standard input is closed, so no node outlives the tests.
  */
 
-import { spawn, type ChildProcess } from "node:child_process";
+import { spawn, type ChildProcessByStdio } from "node:child_process";
 import { once } from "node:events";
-import { openSync } from "node:fs";
-import { mkdtemp, readFile, rm } from "node:fs/promises";
+import { mkdtemp, rm } from "node:fs/promises";
 import * as net from "node:net";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
+import type { Readable, Writable } from "node:stream";
 
 import { connect, type Client, type ConnectOptions } from "../../src/index.js";
 import { until } from "./until.js";
 
-/** The binary to test against. */
+/** Returns the path of the binary under test. */
 export function binary(): string {
   const path = process.env["JETON"];
   if (path === undefined) {
@@ -29,212 +28,177 @@ export function binary(): string {
 /** Settings of a tenant, as the API names them. */
 export type TenantSettings = Readonly<Record<string, string | number | boolean>>;
 
-/** How to start a cluster. */
-export interface Start {
-  readonly waits?: boolean;
-  /** More flags, for all nodes. */
+/** Options for tests that need `jeton server`. Such nodes can't be killed or restarted. */
+export interface ServerOptions {
+  /** `Cluster.start` returns before the nodes are ready. */
+  readonly waits: false;
+  /** Additional flags for every node. */
   readonly args?: readonly string[];
 }
 
-interface Node {
-  readonly address: string;
-  readonly args: readonly string[];
-  readonly log: string;
-  process: ChildProcess | undefined;
+/** One line of the output of `jeton dev --control`. */
+interface ControlResponse {
+  readonly nodes: readonly { readonly address: string; readonly log: string }[];
+  readonly leader?: string;
 }
 
-/** A cluster of real processes. */
-export class Cluster implements AsyncDisposable {
-  /** Where the nodes keep their data and logs. */
+interface RunningNodes {
+  readonly endpoints: readonly string[];
   readonly dir: string;
-  readonly #nodes: readonly Node[];
+  readonly control: (command: string) => Promise<ControlResponse>;
+  readonly stop: () => Promise<void>;
+}
+
+/** A cluster of node processes. */
+export class Cluster implements AsyncDisposable {
+  /** The directory with the nodes' data and logs. */
+  readonly dir: string;
+  readonly #nodes: RunningNodes;
   readonly #clients: Client[] = [];
 
-  private constructor(dir: string, nodes: readonly Node[]) {
-    this.dir = dir;
+  private constructor(nodes: RunningNodes) {
+    this.dir = nodes.dir;
     this.#nodes = nodes;
   }
 
-  /** Starts so many nodes, and waits until all of them serve, unless `waits` is false. */
-  static async start(count = 3, { waits = true, args: more = [] }: Start = {}): Promise<Cluster> {
-    const dir = await mkdtemp(join(tmpdir(), "jeton-client-"));
-    const ports = await freePorts(count * 2);
-    const address = (place: number): string => `127.0.0.1:${String(ports[place])}`;
-    const peers = Array.from({ length: count }, (_, place) => address(count + place)).join(",");
-    const nodes = Array.from({ length: count }, (_, place): Node => {
-      const home = join(dir, `node-${String(place + 1)}`);
-      const args = ["server", "--data-dir", home, "--client-listen", address(place)];
-      args.push("--peer-listen", address(count + place));
-      args.push("--bootstrap-expect", String(count), "--join", peers, ...more);
-      return { address: address(place), args, log: `${home}.log`, process: undefined };
-    });
-    const cluster = new Cluster(dir, nodes);
-    try {
-      nodes.forEach(launch);
-      if (waits) {
-        await cluster.ready();
-      }
-    } catch (error) {
-      await cluster[Symbol.asyncDispose]();
-      throw error;
-    }
-    return cluster;
+  /** Starts `count` nodes. Without options, it waits until all nodes are ready. */
+  static async start(count = 3, options?: ServerOptions): Promise<Cluster> {
+    const nodes = options === undefined ? startDev(count) : startServers(count, options);
+    return new Cluster(await nodes);
   }
 
-  /** Client addresses of all nodes. */
+  /** The client addresses of all nodes. */
   get endpoints(): string[] {
-    return this.#nodes.map(({ address }) => address);
+    return [...this.#nodes.endpoints];
   }
 
-  /** A client of all nodes, that is closed with the cluster. */
+  /** Connects a client to all nodes. The client is closed with the cluster. */
   async client(options: Partial<ConnectOptions> = {}): Promise<Client> {
     const client = await connect({ endpoints: this.endpoints, timeoutMs: 20_000, ...options });
     this.#clients.push(client);
     return client;
   }
 
-  /** Makes a tenant whose families may rotate as fast as a test wants. */
+  /** Creates a tenant without a rate limit for rotations, and returns its name. */
   async tenant(name: string, settings: TenantSettings = {}): Promise<string> {
-    const requestId = Buffer.from(crypto.getRandomValues(new Uint8Array(16))).toString("base64");
-    await until(`tenant ${name} is made`, async () => {
-      const answer = await this.#ask("TenantService/CreateTenant", {
-        tenant: name,
-        requestId,
-        settings: { rotationBurst: 1_000_000, rotationsPerS: 0, ...settings },
-      });
-      return answer !== undefined;
+    const body = JSON.stringify({
+      tenant: name,
+      requestId: Buffer.from(crypto.getRandomValues(new Uint8Array(16))).toString("base64"),
+      settings: { rotationBurst: 1_000_000, rotationsPerS: 0, ...settings },
+    });
+    await until(`tenant ${name} is created`, async () => {
+      for (const address of this.endpoints) {
+        const response = await fetch(`http://${address}/admin/v1/TenantService/CreateTenant`, {
+          method: "POST",
+          headers: { "content-type": "application/json" },
+          body,
+          signal: AbortSignal.timeout(2_000),
+        }).catch(() => undefined);
+        if (response?.ok === true) {
+          return true;
+        }
+      }
+      return false;
     });
     return name;
   }
 
-  /** Waits until all nodes that run serve. */
-  async ready(): Promise<void> {
-    await until("all nodes serve", async () => {
-      const running = this.#nodes.filter((node) => node.process !== undefined);
-      const asked = running.map(async ({ address }) => {
-        const answer = await fetch(`http://${address}/readyz`, SOON()).catch(() => undefined);
-        return answer?.ok === true;
-      });
-      return (await Promise.all(asked)).every(Boolean);
-    }).catch(async (error: unknown) => {
-      const logs = await Promise.all(this.#nodes.map(({ log }) => readFile(log, "utf8")));
-      throw new Error(`${String(error)}\n${logs.map((log) => log.slice(-2_000)).join("\n--\n")}`);
-    });
-  }
-
-  /** The place of the node that leads, as a majority of the nodes says. */
+  /** Waits until a majority agrees on a leader, and returns its index in `endpoints`. */
   async leader(): Promise<number> {
-    let leader = -1;
-    await until("the cluster has a leader", async () => {
-      const named = new Map<number, number>();
-      for (const node of this.#nodes.filter(({ process }) => process !== undefined)) {
-        const status = await this.#ask("ClusterService/GetStatus", {}, node.address);
-        const { leaderId, members = [] } = (status ?? {}) as Status;
-        const member = members.find(({ nodeId }) => nodeId === leaderId);
-        const place = this.endpoints.indexOf(member?.clientAddress ?? "");
-        named.set(place, (named.get(place) ?? 0) + 1);
-      }
-      const [place = -1] = [...named.keys()].filter(
-        (place) => (named.get(place) ?? 0) > this.#nodes.length / 2,
-      );
-      leader = place;
-      return place >= 0 && this.#nodes[place]?.process !== undefined;
-    });
-    return leader;
+    const { leader = "" } = await this.#nodes.control("leader");
+    return this.endpoints.indexOf(leader);
   }
 
-  /** Kills a node with SIGKILL, and waits until it is gone. */
-  async kill(place: number): Promise<void> {
-    const node = this.#nodes[place];
-    if (node?.process !== undefined) {
-      const { process } = node;
-      node.process = undefined;
-      process.kill("SIGKILL");
-      await gone(process);
-    }
+  /** Kills a node with SIGKILL, and waits until it has exited. */
+  async kill(index: number): Promise<void> {
+    await this.#nodes.control(`kill ${this.endpoints[index] ?? ""}`);
   }
 
-  /** Starts those that were killed, and waits until they serve. */
+  /** Restarts the killed nodes, and waits until all nodes are ready. */
   async revive(): Promise<void> {
-    this.#nodes.filter(({ process }) => process === undefined).forEach(launch);
-    await this.ready();
+    await this.#nodes.control("restart");
   }
 
-  /** Ends everything, and removes its data. */
+  /** Closes the clients, stops the nodes, and deletes their data. */
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#clients.forEach((client) => {
+    for (const client of this.#clients) {
       client.close();
-    });
-    const killed = this.#nodes.map(async (_, place) => {
-      await this.kill(place);
-    });
-    await Promise.all(killed);
-    await rm(this.dir, { recursive: true, force: true });
-  }
-
-  async #ask(method: string, question: object, address?: string): Promise<object | undefined> {
-    for (const node of address === undefined ? this.endpoints : [address]) {
-      const answer = await fetch(`http://${node}/admin/v1/${method}`, {
-        method: "POST",
-        headers: { "content-type": "application/json" },
-        body: JSON.stringify(question),
-        ...SOON(),
-      }).catch(() => undefined);
-      if (answer?.ok === true) {
-        return (await answer.json()) as object;
-      }
     }
-    return undefined;
+    await this.#nodes.stop();
   }
 }
 
-interface Status {
-  readonly leaderId?: string;
-  readonly members?: readonly { nodeId: string; clientAddress: string }[];
-}
-
-const SOON = (): { signal: AbortSignal } => ({ signal: AbortSignal.timeout(2_000) });
-
-function launch(node: Node): void {
-  const log = openSync(node.log, "a");
-  node.process = spawn(binary(), node.args, { env: environment(), stdio: ["pipe", log, log] });
-}
-
-/** What the flags say must be all: the environment configures nodes, too. */
-function environment(): NodeJS.ProcessEnv {
-  const env = Object.entries(process.env).filter(([name]) => !name.startsWith("JETON"));
-  return { ...Object.fromEntries(env), JETON_ENDS_WITH_STDIN: "1" };
-}
-
-/** One node for development, as `jeton dev` starts it, and where it serves. */
+/** Starts one node with the tenant `default`. */
 export async function dev(): Promise<{ address: string; stop: () => Promise<void> }> {
-  const node = spawn(binary(), ["dev", "--listen", "127.0.0.1:0"], {
-    env: environment(),
-    stdio: ["pipe", "ignore", "pipe"],
-  });
-  const stop = async (): Promise<void> => {
-    node.kill("SIGTERM");
-    await gone(node);
-  };
-  const said: string[] = [];
-  for await (const line of createInterface(node.stderr)) {
-    const [address] = /127\.0\.0\.1:\d+/u.exec(line) ?? [];
-    if (address !== undefined) {
-      node.stderr.resume();
-      return { address, stop };
+  const { endpoints, stop } = await startDev(1);
+  return { address: endpoints[0] ?? "", stop };
+}
+
+async function startDev(count: number): Promise<RunningNodes> {
+  const flags = ["--listen=127.0.0.1:0", `--nodes=${String(count)}`, "--log-filter=info"];
+  const child = spawnJeton("dev", "--control", ...flags);
+  const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
+  const readResponse = async (): Promise<ControlResponse> => {
+    const line = await lines.next();
+    if (line.done === true) {
+      throw new Error("jeton dev has exited: see its standard error");
     }
-    said.push(line);
-  }
-  throw new Error(`jeton dev ended: ${said.join("\n")}`);
+    return JSON.parse(line.value) as ControlResponse;
+  };
+  const { nodes } = await readResponse();
+  return {
+    endpoints: nodes.map(({ address }) => address),
+    dir: dirname(dirname(nodes[0]?.log ?? "")),
+    control: async (command) => {
+      child.stdin.write(`${command}\n`);
+      return await readResponse();
+    },
+    stop: async () => {
+      await stopProcess(child);
+    },
+  };
 }
 
-async function gone(process: ChildProcess): Promise<void> {
-  if (process.exitCode === null && process.signalCode === null) {
-    await once(process, "exit");
+async function startServers(count: number, { args = [] }: ServerOptions): Promise<RunningNodes> {
+  const dir = await mkdtemp(join(tmpdir(), "jeton-client-"));
+  const endpoints = (await freePorts(count * 2)).map((port) => `127.0.0.1:${String(port)}`);
+  const peers = endpoints.splice(count);
+  const children = endpoints.map((address, index) => {
+    const flags = ["--data-dir", join(dir, String(index)), "--log-filter", "error"];
+    flags.push("--client-listen", address, "--peer-listen", peers[index] ?? "");
+    flags.push("--bootstrap-expect", String(count), "--join", peers.join(","));
+    return spawnJeton("server", ...flags, ...args);
+  });
+  return {
+    endpoints,
+    dir,
+    control: () => {
+      throw new Error("only nodes that were started without options accept commands");
+    },
+    stop: async () => {
+      await Promise.all(children.map(stopProcess));
+      await rm(dir, { recursive: true, force: true });
+    },
+  };
+}
+
+type JetonProcess = ChildProcessByStdio<Writable, Readable, null>;
+
+/** Starts the binary without the tests' `JETON*` variables, which would configure the nodes. */
+function spawnJeton(...args: string[]): JetonProcess {
+  const inherited = Object.entries(process.env).filter(([name]) => !name.startsWith("JETON"));
+  const env = { ...Object.fromEntries(inherited), JETON_ENDS_WITH_STDIN: "1" };
+  return spawn(binary(), args, { env, stdio: ["pipe", "pipe", "inherit"] });
+}
+
+async function stopProcess(child: JetonProcess): Promise<void> {
+  if (child.exitCode === null && child.signalCode === null) {
+    child.stdin.end();
+    await once(child, "exit");
   }
 }
 
-/** Free ports below those that the kernel gives to outgoing connections: they stay free for restarts. */
+/** Returns free ports below the ephemeral range, where no outgoing connection can take them. */
 export async function freePorts(count: number): Promise<number[]> {
   const ports: number[] = [];
   let port = 15_000 + ((process.pid * 331) % 16_000);

@@ -18,14 +18,9 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[4] / "scripts"))
 
-from lib.cluster import Cluster, call
+from lib.dev import DevCluster
 
 PROGRESS_TIMEOUT_S = 180
-
-
-def find_leader(cluster: Cluster) -> int:
-    members = call(cluster.clients[0], "admin/v1/ClusterService/GetStatus", {})["members"]
-    return cluster.clients.index(next(it["clientAddress"] for it in members if it.get("leader")))
 
 
 async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -65,16 +60,17 @@ async def wait_for_all(programs: list[subprocess.Popen], when: str, is_done: Cal
         await asyncio.sleep(0.05)
 
 
-async def main(cluster: Cluster, common: Path, start: Callable) -> None:
-    programs, leader = [], find_leader(cluster)
+async def main(cluster: DevCluster, common: Path, start: Callable) -> None:
+    programs = []
+    leader = cluster.clients.index(cluster.leader())
     for command in sys.argv[1:]:
         # Each program has its own balancer, so that its first connection goes to the leader.
         port = await start_balancer(cluster.clients[leader:] + cluster.clients[:leader])
         programs.append(start([*shlex.split(command), str(port), str(common)]))
     await wait_for_all(programs, "before the kill", lambda it: (common / f"warm-{it.pid}").exists())
-    leader = await asyncio.to_thread(find_leader, cluster)
-    cluster.nodes[leader].kill()
-    print(f"killed {cluster.clients[leader]}, the leader", flush=True)
+    address = await asyncio.to_thread(cluster.leader)
+    await asyncio.to_thread(cluster.kill, address)
+    print(f"killed {address}, the leader", flush=True)
     (common / "killed").touch()
     await wait_for_all(programs, "after the kill", lambda it: it.poll() == 0)
     print("every promise held")
@@ -82,7 +78,7 @@ async def main(cluster: Cluster, common: Path, start: Callable) -> None:
 
 with (
     tempfile.TemporaryDirectory() as directory,
-    Cluster(Path(directory), "default") as cluster,
+    DevCluster() as cluster,
     contextlib.ExitStack() as cleanup,
 ):
 
