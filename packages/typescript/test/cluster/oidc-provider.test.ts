@@ -57,7 +57,7 @@ after(async () => {
 
 /** Kills the nodes in turn, and waits for the cluster to recover in between. */
 function killByTurns(): { stop: () => Promise<number> } {
-  let stopped = false;
+  let stopped = false as boolean;
   let count = 0;
   const killing = (async () => {
     for (; !stopped; count++) {

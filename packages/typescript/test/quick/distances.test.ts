@@ -65,9 +65,9 @@ test("a measurement of a silent node lets the process end", async (t) => {
   });
   const source = (file: string): string => new URL(`../../src/${file}`, import.meta.url).href;
   const program = `
-    import { checked } from "${source("settings.js")}";
+    import { resolveSettings } from "${source("settings.js")}";
     import { Distances } from "${source("transport/distances.js")}";
-    const settings = checked({ endpoints: "${silent.address}", connectTimeoutMs: 60_000 });
+    const settings = resolveSettings({ endpoints: "${silent.address}", connectTimeoutMs: 60_000 });
     new Distances(settings, new AbortController().signal).measure("elsewhere");`;
   const flags = ["--input-type=module", "--eval", program];
   assert.equal(spawnSync(process.execPath, flags, { timeout: 20_000 }).status, 0);
