@@ -5,6 +5,7 @@ import os
 import subprocess
 import threading
 import time
+from collections.abc import Sequence
 from typing import Any, Self
 
 from .cluster import NODE_TIMEOUT_S, call
@@ -14,15 +15,18 @@ class DevCluster:
     """Nodes of the binary that JETON names, with temporary data and the tenant `default`.
 
     The nodes run inside a `with` block, and `clients` lists their client addresses.
+    Each of `settings` has the form `KEY=VALUE`, and applies to all nodes.
     """
 
-    def __init__(self, size: int = 3) -> None:
+    def __init__(self, size: int = 3, settings: Sequence[str] = ()) -> None:
         self._size = size
+        self._settings = settings
         self._lock = threading.Lock()
 
     def __enter__(self) -> Self:
         program = os.environ.get("JETON", "jeton")
         command = [program, "dev", "--control", "--listen=127.0.0.1:0", f"--nodes={self._size}"]
+        command += [f"--set={setting}" for setting in self._settings]
         pipe = subprocess.PIPE
         self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True)
         self.clients: list[str] = [node["address"] for node in self._read_response()["nodes"]]
