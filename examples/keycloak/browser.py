@@ -15,14 +15,14 @@ CALLBACK = "http://127.0.0.1:8080/callback"
 CLIENT = {"client_id": "web", "client_secret": "secret"}
 
 
-class StayHere(urllib.request.HTTPRedirectHandler):
+class NoRedirectHandler(urllib.request.HTTPRedirectHandler):
     """Disables redirects: the callback has no server, and only its URL is needed."""
 
     def redirect_request(self, *_):
         return None
 
 
-OPENER = urllib.request.build_opener(StayHere())
+OPENER = urllib.request.build_opener(NoRedirectHandler())
 
 
 class Browser:
@@ -37,20 +37,20 @@ class Browser:
         cookies = "; ".join(f"{name}={value}" for name, value in self.cookies.items())
         request = urllib.request.Request(url, data, {"Cookie": cookies})
         try:
-            answer = OPENER.open(request, timeout=120)
+            response = OPENER.open(request, timeout=120)
         except urllib.error.HTTPError as error:
-            answer = error
-        with answer:
-            if answer.status == 503 and attempts > 1:
+            response = error
+        with response:
+            if response.status == 503 and attempts > 1:
                 time.sleep(1)
                 return self.open(url, form, attempts - 1)
-            for cookie in answer.headers.get_all("Set-Cookie") or []:
+            for cookie in response.headers.get_all("Set-Cookie") or []:
                 name, _, value = cookie.partition(";")[0].partition("=")
                 if value and "Max-Age=0" not in cookie:
                     self.cookies[name] = value
                 else:
                     self.cookies.pop(name, None)
-            return answer.status, answer.headers, answer.read().decode()
+            return response.status, response.headers, response.read().decode()
 
     def code(self, realm, scope="openid", username="alice", password="wonderland"):
         """Returns an authorization code. Submits the password only if there is no session."""

@@ -37,7 +37,7 @@ def server_commands(
 
 
 def call(address: str, path: str, message: dict[str, Any] | None = None) -> Any:
-    """Sends a message to a node and returns its response. Without a message, it returns a page."""
+    """Posts `message` as JSON and decodes the response. Without it, returns the body of a GET."""
     body = None if message is None else json.dumps(message).encode()
     headers = {"Content-Type": "application/json"}
     request = urllib.request.Request(f"http://{address}/{path}", body, headers)
@@ -98,6 +98,7 @@ class Cluster:
     def call_when_ready(
         self, address: str, path: str, message: dict[str, Any] | None = None
     ) -> None:
+        """Retries a request until it succeeds. Exits on timeout, or if a node has exited."""
         deadline = time.monotonic() + NODE_TIMEOUT_S
         while time.monotonic() < deadline and not self.ended():
             try:

@@ -14,7 +14,7 @@ from runner.stories import Json
 from .oauth import Failed
 
 LAUNCHER = Path(__file__).with_name("server")
-PATIENCE_S = 180
+START_TIMEOUT_S = 180
 
 
 class Deployment:
@@ -31,12 +31,12 @@ class Deployment:
         *self.replicas, self.misspelt = (f"http://127.0.0.1:{port}" for port in self._ports)
 
     async def start(self, stack: ExitStack) -> None:
-        """Returns when all processes serve. They end with the stack."""
+        """Starts all processes and waits until they are ready. Closing `stack` stops them."""
         await self.proxy.start()
         stack.callback(self.proxy.stop)
         tenants = [self.name] * len(self.replicas) + ["misspelt"]
         processes = [self._launch(*it, stack) for it in zip(self._ports, tenants, strict=True)]
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + START_TIMEOUT_S
         for port, process in zip(self._ports, processes, strict=True):
             while not await _is_open(port):
                 if process.poll() is not None or time.monotonic() > deadline:

@@ -10,7 +10,7 @@ from urllib.parse import parse_qs, urlencode, urljoin, urlsplit
 
 from runner.stories import Json
 
-BACK = "http://127.0.0.1:1/back"
+REDIRECT_URI = "http://127.0.0.1:1/back"
 VERIFIERS = {"right": "r" * 50, "wrong": "w" * 50}
 
 
@@ -62,24 +62,24 @@ def post(url: str, form: dict[str, str]) -> Response:
 
 def register(url: str) -> str:
     """Registers a public client, and returns its id."""
-    client = {"redirect_uris": [BACK], "token_endpoint_auth_method": "none"}
+    client = {"redirect_uris": [REDIRECT_URI], "token_endpoint_auth_method": "none"}
     response = send(url, {"content-type": "application/json"}, json.dumps(client))
     if response.status != 201:
         raise Failed(f"no client was registered: {response.status} {response.text}")
     return str(response.body["client_id"])
 
 
-def authorize(url: str, asks: dict[str, str], user: str) -> str:
-    """Follows the redirects of a login, names the user at each page, and returns the code."""
+def authorize(url: str, parameters: dict[str, str], user: str) -> str:
+    """Follows the redirects of a login, submits `user` at each page, and returns the code."""
     digest = hashlib.sha256(VERIFIERS["right"].encode()).digest()
     query = {
         "response_type": "code",
-        "redirect_uri": BACK,
+        "redirect_uri": REDIRECT_URI,
         "state": secrets.token_urlsafe(),
         "code_challenge": base64.urlsafe_b64encode(digest).rstrip(b"=").decode(),
         "code_challenge_method": "S256",
     }
-    url = f"{url}?{urlencode(query | asks)}"
+    url = f"{url}?{urlencode(query | parameters)}"
     origin = urljoin(url, "/")
     cookies: dict[str, str] = {}
     for _ in range(10):

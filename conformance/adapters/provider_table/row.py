@@ -13,7 +13,7 @@ from . import oauth
 from .deployment import Deployment
 from .oauth import Failed, Response
 
-USUAL = {
+DEFAULT_OUTCOMES = {
     "log_in": "tokens",
     "exchange": "tokens",
     "refresh": "tokens",
@@ -21,16 +21,16 @@ USUAL = {
     "revoke": "ok",
 }
 COMMANDS = {"log_out": "revoke", "suspend": "suspend", "resume": "resume"}
-LOCAL_TRIES = 20
+LOCAL_READ_ATTEMPTS = 20
 
 
 def jeton(node: str, *arguments: str) -> None:
-    """Runs a command, as an operator does."""
+    """Runs a `jeton` command against the node."""
     command = [os.environ["JETON"], *arguments, "--endpoint", node]
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
 
 
-def _local_answers(node: str) -> float:
+def _count_local_reads(node: str) -> float:
     lines = oauth.send(f"http://{node}/metrics", {}).text.splitlines()
     counter = 'jeton_checks_total{answered="locally"}'
     return sum(float(line.split()[-1]) for line in lines if line.startswith(counter))
@@ -72,7 +72,7 @@ class Row:
             case "authorize":
                 await self._authorize(step)
             case _:
-                await self._ask(step)
+                await self._run_request(step)
 
     async def _without_cluster(self, steps: list[Json]) -> None:
         self._deployment.proxy.switch("cut")
@@ -82,21 +82,21 @@ class Row:
             raise Failed("\n".join(failures))
 
     async def _locally(self, step: Json) -> None:
-        before = await asyncio.to_thread(_local_answers, self._deployment.node)
+        before = await asyncio.to_thread(_count_local_reads, self._deployment.node)
         # Retry, because a busy node occasionally needs a quorum round trip.
-        for _ in range(LOCAL_TRIES):
+        for _ in range(LOCAL_READ_ATTEMPTS):
             await self._step(step)
-            if await asyncio.to_thread(_local_answers, self._deployment.node) > before:
+            if await asyncio.to_thread(_count_local_reads, self._deployment.node) > before:
                 return
         raise Failed(f"{json.dumps(step)}: the node has answered nothing locally")
 
     async def _authorize(self, step: Json) -> None:
         url = self._deployment.replicas[0] + self._paths["authorize"]
-        asks = self._deployment.settings["asks"] | {"client_id": self._clients["own"]}
+        parameters = self._deployment.settings["asks"] | {"client_id": self._clients["own"]}
         self._user = step.get("user", "alice")
-        self._code = await asyncio.to_thread(oauth.authorize, url, asks, self._user)
+        self._code = await asyncio.to_thread(oauth.authorize, url, parameters, self._user)
 
-    async def _ask(self, step: Json) -> None:
+    async def _run_request(self, step: Json) -> None:
         if step["do"] == "log_in":
             await self._authorize(step)
         is_misspelt = step.get("at") == "misspelt"
@@ -121,11 +121,11 @@ class Row:
             token = self._logins[step["of"]]["refresh_token"]
             form = {"grant_type": "refresh_token", "refresh_token": token}
         elif step["do"] == "revoke":
-            # The MCP SDK wants the field even from a public client.
+            # The MCP SDK requires this field even from a public client.
             form = {"token": self._logins[step["of"]][step["token"]], "client_secret": ""}
         else:
             form = {"grant_type": "authorization_code", "code": self._code}
-            form["redirect_uri"] = oauth.BACK
+            form["redirect_uri"] = oauth.REDIRECT_URI
             if verifier := step.get("verifier", "right"):
                 form["code_verifier"] = oauth.VERIFIERS[verifier]
         if client := step.get("client", "own"):
@@ -137,7 +137,7 @@ class Row:
 
     def _problem(self, step: Json, responses: list[Response]) -> str | None:
         """Describes how a step's responses differ from the expectation, or returns None."""
-        expected, last = step.get("expect", USUAL[step["do"]]), responses[-1]
+        expected, last = step.get("expect", DEFAULT_OUTCOMES[step["do"]]), responses[-1]
         outcomes = dict(Counter(it.outcome for it in responses))
         is_refused = expected == "refused" and 400 <= last.status < 500
         if not is_refused and outcomes != (expected if "times" in step else {expected: 1}):

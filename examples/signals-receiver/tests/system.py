@@ -129,7 +129,7 @@ class Receiver:
         self.process.wait()
 
     def has_received(self) -> bool:
-        """Whether it has received any event since it started."""
+        """Returns whether the receiver has received an event since it started."""
         return b" received " in self.log.read_bytes()[self._log_offset :]
 
     def is_active(self, **claims: object) -> bool:

@@ -13,7 +13,7 @@ import { join } from "node:path";
 
 export class Processes implements AsyncDisposable {
   readonly folder = mkdtempSync(join(tmpdir(), "single-sign-on-"));
-  /** By name, those that have been started last. */
+  /** The most recently started process of each name. */
   readonly #started = new Map<string, ChildProcess>();
 
   constructor() {
@@ -34,14 +34,14 @@ export class Processes implements AsyncDisposable {
     const started = spawn(program, args, {
       env: { PATH: process.env["PATH"], ...env },
       stdio: ["pipe", stdout ?? log, log],
-      // Ctrl-C is for this process, which ends the others.
+      // Only this process receives Ctrl-C. The children exit with it.
       detached: true,
     });
     this.#started.set(name, started);
     return started;
   }
 
-  /** Ends one of them. */
+  /** Stops the named process. */
   async stop(name: string): Promise<void> {
     const started = this.#started.get(name);
     if (started !== undefined) {
@@ -51,7 +51,7 @@ export class Processes implements AsyncDisposable {
     }
   }
 
-  /** What one of them has written, or all. */
+  /** Returns the log of the named process, or the logs of all processes. */
   logs(name?: string): string {
     const names = name === undefined ? [...this.#started.keys()].slice(1) : [name];
     return names.map((each) => `== ${each}\n${readFileSync(this.#log(each), "utf8")}`).join("\n");

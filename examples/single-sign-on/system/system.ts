@@ -15,7 +15,7 @@ import { until } from "./until.js";
 export type ServiceName = "wiki" | "payroll";
 
 export interface Options {
-  /** How long each signing key signs. */
+  /** The rotation interval of the signing keys. */
   readonly keyPeriodMs: number;
 }
 
@@ -24,7 +24,7 @@ export class System implements AsyncDisposable {
   readonly mailbox: Mailbox;
   readonly wiki: string;
   readonly payroll: string;
-  /** Where the load balancer is that stands before the provider's instances. */
+  /** The URL of the load balancer in front of the provider's instances. */
   readonly issuer: string;
   readonly instances: readonly string[];
   readonly #processes = new Processes();
@@ -44,7 +44,7 @@ export class System implements AsyncDisposable {
     this.cluster = new Cluster(this.#processes, jeton);
   }
 
-  /** Starts all of it with the binary that `JETON` names, and waits until it serves. */
+  /** Starts the system with the binary that `JETON` names, and waits until it is ready. */
   static async start(options: Options): Promise<System> {
     const system = new System(process.env["JETON"] ?? "jeton", await freePorts(6));
     try {
@@ -109,7 +109,7 @@ export class System implements AsyncDisposable {
     const server = this.#processes.start(name, process.execPath, args, {
       ...env,
       PORT: String(portOf(url)),
-      NODE_ENV: "production", // else Express shows people where it has failed
+      NODE_ENV: "production", // Hides stack traces from clients.
     });
     await until(`${name} answers`, async () => {
       if (server.exitCode !== null) {

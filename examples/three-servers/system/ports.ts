@@ -1,9 +1,9 @@
-/** Ports that nobody uses. */
+/** Finds free ports. */
 
 import { once } from "node:events";
 import { createServer } from "node:net";
 
-/** So many, below those that outgoing connections get: they stay free until they are used. */
+/** Returns free ports below the ephemeral range, so that no outgoing connection takes them. */
 export async function freePorts(count: number): Promise<number[]> {
   const ports: number[] = [];
   for (let port = 15_000 + ((process.pid * 331) % 16_000); ports.length < count; port++) {

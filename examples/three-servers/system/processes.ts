@@ -36,14 +36,14 @@ export class Processes implements AsyncDisposable {
     const started = spawn(program, args, {
       env: { PATH: process.env["PATH"], ...env },
       stdio: ["pipe", stdout ?? log, log],
-      // Ctrl-C is for this process, which ends the others.
+      // Only this process receives Ctrl-C. The children exit with it.
       detached: true,
     });
     this.#started.push(started);
     return started;
   }
 
-  /** What all of them have written. */
+  /** Returns the logs of all processes. */
   logs(): string {
     return this.#logs.map((path) => `== ${path}\n${readFileSync(path, "utf8")}`).join("\n");
   }

@@ -10,7 +10,7 @@ export class System implements AsyncDisposable {
   readonly authentication: string;
   readonly api: string;
   readonly images: string;
-  /** What is written here goes with the system. */
+  /** A temporary folder that is deleted when the system stops. */
   readonly folder: string;
   readonly #processes = new Processes();
 
@@ -23,7 +23,7 @@ export class System implements AsyncDisposable {
     this.cluster = new Cluster(this.#processes, jeton);
   }
 
-  /** Starts all of it with the binary that `JETON` names, and waits until it serves. */
+  /** Starts the system with the binary that `JETON` names, and waits until it is ready. */
   static async start(): Promise<System> {
     const system = new System(process.env["JETON"] ?? "jeton", await freePorts(3));
     try {

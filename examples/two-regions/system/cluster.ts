@@ -1,4 +1,4 @@
-/** Three Jeton nodes, each in a region of its own: two that have servers, too, and one for the majority. */
+/** Three Jeton nodes, one per region. Two regions also run servers, and the third is a tiebreaker. */
 
 import { execFile } from "node:child_process";
 import { realpathSync } from "node:fs";
@@ -18,7 +18,7 @@ interface Status {
 const run = promisify(execFile);
 
 export class Cluster {
-  /** Where each region's server finds its node. */
+  /** The client address of each region's node. */
   readonly endpoints: Readonly<Record<Region, string>>;
   readonly #jeton: string;
   readonly #folder: string;
@@ -29,7 +29,7 @@ export class Cluster {
     this.endpoints = { west: west ?? "", east: east ?? "", north: north ?? "" };
   }
 
-  /** Starts the nodes. Each takes three ports: for clients, for the others, and for the way to it. */
+  /** Starts the nodes. Each node needs a client port, a peer port and a relay port. */
   static async start(
     processes: Processes,
     border: Border,
@@ -38,14 +38,14 @@ export class Cluster {
   ): Promise<Cluster> {
     const { folder } = processes;
     const addresses = ports.map((port) => `127.0.0.1:${String(port)}`);
-    const ways = addresses.slice(6);
-    for (const [place, region] of REGIONS.entries()) {
-      await border.relay(region, ports[place + 6] ?? 0, ports[place + 3] ?? 0);
+    const relays = addresses.slice(6);
+    for (const [index, region] of REGIONS.entries()) {
+      await border.relay(region, ports[index + 6] ?? 0, ports[index + 3] ?? 0);
       const args = ["server", "--config", realpathSync("jeton.toml")];
-      args.push("--client-listen", addresses[place] ?? "");
-      args.push("--peer-listen", addresses[place + 3] ?? "");
-      args.push("--peer-advertise", ways[place] ?? "");
-      args.push("--bootstrap-expect", "3", "--join", ways.join(","));
+      args.push("--client-listen", addresses[index] ?? "");
+      args.push("--peer-listen", addresses[index + 3] ?? "");
+      args.push("--peer-advertise", relays[index] ?? "");
+      args.push("--bootstrap-expect", "3", "--join", relays.join(","));
       const env = { JETON_ENDS_WITH_STDIN: "1", cwd: `${folder}/${region}` };
       const node = processes.start(`${region}-node`, jeton, args, env);
       border.settle(region, node.pid ?? 0);
@@ -53,7 +53,7 @@ export class Cluster {
     return new Cluster(jeton, folder, addresses);
   }
 
-  /** Makes the tenant that the servers use, and lets them in, once the nodes have formed a cluster. */
+  /** Waits for the cluster, creates the tenant, and grants the servers access to it. */
   async admit(...servers: readonly Region[]): Promise<void> {
     await until("a node answers", async () => {
       return await this.#operate("cluster", "status").then(
@@ -69,10 +69,10 @@ export class Cluster {
     }
   }
 
-  /** Hands leadership to the node of a region. */
+  /** Transfers leadership to a region's node. */
   async lead(region: Region): Promise<void> {
     const status = JSON.parse(await this.#operate("cluster", "status", "-o", "json")) as Status;
-    const node = status.members.find((it) => it.client_address === this.endpoints[region]);
+    const node = status.members.find((member) => member.client_address === this.endpoints[region]);
     await this.#operate("cluster", "transfer-leader", String(node?.node_id));
   }
 

@@ -1,8 +1,8 @@
 /**
- * Processes, and a folder for what they write.
+ * Child processes, and a temporary folder for their data and logs.
  *
- * Each ends when its standard input does, whose other end this process alone has: so they end with it,
- * even if it is killed. The first one removes the folder then.
+ * Each child exits when its standard input is closed, so no child outlives this process, even after
+ * SIGKILL. The first child is a shell that then deletes the folder.
  */
 
 import { spawn, type ChildProcess } from "node:child_process";
@@ -17,12 +17,12 @@ export class Processes implements AsyncDisposable {
   readonly #started: ChildProcess[] = [];
 
   constructor() {
-    // Others may still write for a moment: then it tries again.
+    // The shell retries, because other children may still be writing.
     const script = 'cat; until rm -rf "$0" 2>/dev/null; do sleep 0.1; done';
     this.#started.push(spawn("sh", ["-c", script, this.folder], { detached: true }));
   }
 
-  /** Starts a program that writes into a log of this name. It finds its files in `cwd`. */
+  /** Starts a program in the directory `cwd`. Its output goes to the log `name`. */
   start(
     name: string,
     program: string,
@@ -36,14 +36,14 @@ export class Processes implements AsyncDisposable {
       cwd,
       env: { PATH: process.env["PATH"], ...env },
       stdio: ["pipe", log, log],
-      // Ctrl-C is for this process, which ends the others.
+      // Only this process receives Ctrl-C. The children exit with it.
       detached: true,
     });
     this.#started.push(started);
     return started;
   }
 
-  /** What all of them have written. */
+  /** Returns the logs of all processes. */
   logs(): string {
     return this.#logs.map((path) => `== ${path}\n${readFileSync(path, "utf8")}`).join("\n");
   }

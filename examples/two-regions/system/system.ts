@@ -1,4 +1,4 @@
-/** Everything, as processes of this machine: three nodes, two authorization servers, and the balancer. */
+/** Runs three nodes, two authorization servers and a load balancer as local processes. */
 
 import type { Server } from "node:http";
 
@@ -11,14 +11,14 @@ import { Processes } from "./processes.js";
 import { until } from "./until.js";
 
 export class System implements AsyncDisposable {
-  /** What is written here goes with the system. */
+  /** A temporary folder that is deleted when the system stops. */
   readonly folder: string;
-  /** Where people come to, whichever region answers. */
+  /** The public URL, which the load balancer routes to either region. */
   readonly balancer: string;
-  /** Each region by itself. */
+  /** The URLs that reach one specific region. */
   readonly west: string;
   readonly east: string;
-  /** Where regions are cut off. */
+  /** The URL of the API that partitions regions. */
   readonly links: string;
   readonly #ports: readonly number[];
   readonly #processes = new Processes();
@@ -36,7 +36,7 @@ export class System implements AsyncDisposable {
     this.#ports = ports;
   }
 
-  /** Starts all of it with the binary that `JETON` names, and waits until it serves. */
+  /** Starts the system with the binary that `JETON` names, and waits until it is ready. */
   static async start(): Promise<System> {
     const system = new System(await freePorts(15));
     try {
@@ -49,7 +49,7 @@ export class System implements AsyncDisposable {
     }
   }
 
-  /** Has the node of a region lead the cluster. */
+  /** Transfers leadership to a region's node. */
   async lead(region: Region): Promise<void> {
     await this.#cluster?.lead(region);
   }
@@ -70,7 +70,7 @@ export class System implements AsyncDisposable {
     await cluster.admit("west", "east");
     this.#serve("west", west, cluster);
     this.#serve("east", east, cluster);
-    // Whatever its version, it does what HAProxy 3.3 does by default. It ends with its standard input.
+    // Send the host as SNI, as HAProxy 3.3 does by default. Stop when standard input closes.
     const script = `
       sed 's/^ *default-server /&sni req.hdr(host),field(1,:) /' haproxy.cfg > "$CONFIG"
       haproxy -db -f "$CONFIG" & cat; kill $!; wait`;
@@ -94,7 +94,7 @@ export class System implements AsyncDisposable {
   #serve(region: Region, port: number, cluster: Cluster): void {
     const args = ["--import", "./build/system/ends-with-stdin.js", "./build/src/server.js"];
     this.#processes.start(`${region}-server`, process.execPath, args, {
-      NODE_ENV: "production", // Callers see no stacks.
+      NODE_ENV: "production", // Hides stack traces from clients.
       PORT: String(port),
       REGION: region,
       TLS: `${this.folder}/${region}/server-tls`,

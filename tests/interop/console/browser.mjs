@@ -1,4 +1,4 @@
-// What a user does in the console, in a real browser. Run by tests/interop/console/check.
+// Tests the console in a real browser. Run by tests/interop/console/check.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
@@ -22,13 +22,13 @@ process.on("exit", () => {
 });
 for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
 
-const taken = new Set();
+const usedPorts = new Set();
 
-/** A port that the system gives to no outgoing connection. */
+/** Returns a free port below the ephemeral range, so that no outgoing connection takes it. */
 async function freePort() {
   const port = 10_000 + Math.floor(Math.random() * 20_000);
-  if (taken.has(port)) return freePort();
-  taken.add(port);
+  if (usedPorts.has(port)) return freePort();
+  usedPorts.add(port);
   const server = createServer().listen(port, "127.0.0.1");
   return once(server, "listening").then(() => once(server.close(), "close").then(() => port), freePort);
 }
@@ -37,26 +37,27 @@ const address = `127.0.0.1:${await freePort()}`;
 const addresses = [address, `127.0.0.1:${await freePort()}`, `127.0.0.1:${await freePort()}`];
 const peers = [await freePort(), await freePort(), await freePort()].map((port) => `127.0.0.1:${port}`);
 
-async function start(...more) {
-  const all = ["--log-filter=off", "--console=true", "--bootstrap-expect=3", `--join=${peers}`, "--redis-subjects=user", ...more];
-  nodes = addresses.map((own, nth) => {
-    const flags = [`--data-dir=${join(folder, `data-${nth}`)}`, `--client-listen=${own}`, `--peer-listen=${peers[nth]}`];
+/** Starts or restarts the nodes. `jeton dev` can't enable access control at a restart. */
+async function start(...extraFlags) {
+  const all = ["--log-filter=off", "--console=true", "--bootstrap-expect=3", `--join=${peers}`, "--redis-subjects=user", ...extraFlags];
+  nodes = addresses.map((endpoint, index) => {
+    const flags = [`--data-dir=${join(folder, `data-${index}`)}`, `--client-listen=${endpoint}`, `--peer-listen=${peers[index]}`];
     return spawn(process.env.JETON, ["server", ...flags, ...all], { stdio: ["ignore", "inherit", "inherit"] });
   });
   const deadline = Date.now() + TIMEOUT_MS;
-  const ready = (own) => fetch(`http://${own}/readyz`).then((answer) => answer.ok, () => false);
+  const ready = (endpoint) => fetch(`http://${endpoint}/readyz`).then((response) => response.ok, () => false);
   while ((await Promise.all(addresses.map(ready))).includes(false)) {
-    assert(Date.now() < deadline, "the nodes do not serve");
+    assert(Date.now() < deadline, "the nodes did not become ready");
     await pause(50);
   }
 }
 
-function jeton(...words) {
+function jeton(...args) {
   const env = { ...process.env, JETON_ENDPOINTS: address };
-  return execFileSync(process.env.JETON, words, { env, encoding: "utf8" }).trim();
+  return execFileSync(process.env.JETON, args, { env, encoding: "utf8" }).trim();
 }
 
-// The first keys, from before callers need one.
+// Create the first API keys before enabling access control.
 await start();
 for (const tenant of ["acme", "empty"]) jeton("tenant", "create", tenant);
 jeton("access", "grant", "helpdesk", "support", "--tenant", "acme");
@@ -73,19 +74,21 @@ await start("--access-control=true");
 async function call(method, message) {
   const headers = { "Content-Type": "application/json", Authorization: `Bearer ${server}` };
   const body = JSON.stringify({ tenant: "acme", ...message });
-  const answer = await fetch(`http://${addresses[1]}/v1/${method}`, { method: "POST", headers, body });
-  assert(answer.ok, await answer.clone().text());
-  return answer.json();
+  const response = await fetch(`http://${addresses[1]}/v1/${method}`, { method: "POST", headers, body });
+  assert(response.ok, await response.clone().text());
+  return response.json();
 }
 const logIn = async (login) => (await call("TokenService/CreateFamily", { mint: true, graceMs: "0", ...login })).token;
 const isActive = async (text) => "active" in (await call("TokenService/Validate", { token: { text } }));
 
-const [subject, ip] = ["alice <b>", "198.51.100.23"];
+const subject = "alice <b>";
+const ip = "198.51.100.23";
 for (const device of ["laptop", "tablet"]) await call("SessionService/CreateSession", { subject, device, session: `s-${device}` });
 const web = await logIn({ subject, ip, client: "web", device: "laptop\u202e", session: "s-laptop" });
 const spent = await logIn({ subject, ip, client: "mobile", device: "phone", attributes: { release: "4.1" } });
 for (const from of [ip, "203.0.113.7"]) await call("TokenService/Rotate", { client: "mobile", token: { text: spent }, origin: { ip: from } });
-const [bobs] = [await logIn({ subject: "bob", client: "web" }), await logIn({ subject: "carol", client: "web" })];
+const bobToken = await logIn({ subject: "bob", client: "web" });
+await logIn({ subject: "carol", client: "web" });
 await call("RevocationService/Suspend", { what: { subject: "carol" }, reason: "suspected fraud" });
 jeton("record", "put", "web_session", "w", "--lifetime=1d", "--subject", subject, "--tenant=acme", "--api-key-file", join(folder, "server"));
 const redis = connect(Number(address.split(":")[1]), "127.0.0.1");
@@ -95,21 +98,21 @@ assert.equal((await redis.toArray()).join(""), "+OK\r\n".repeat(3));
 const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args: ["--no-sandbox"] });
 const page = await browser.newPage({ baseURL: `http://${address}` });
 page.setDefaultTimeout(TIMEOUT_MS);
-const troubles = [];
-page.on("pageerror", (error) => troubles.push(String(error)));
+const pageErrors = [];
+page.on("pageerror", (error) => pageErrors.push(String(error)));
 page.on("request", (request) => {
-  if (!request.url().startsWith(`http://${address}/`)) troubles.push(`it calls ${request.url()}`);
+  if (!request.url().startsWith(`http://${address}/`)) pageErrors.push(`unexpected request to ${request.url()}`);
 });
 
-/** Checks a page for people who see little, in both colours; keeps pictures of it if they are wanted. */
-async function look(name) {
+/** Checks accessibility and overflow in both colour schemes. Saves screenshots if SCREENSHOTS is set. */
+async function checkPage(name) {
   await page.locator("main[aria-busy=false]").waitFor();
   await page.evaluate(`void (globalThis.axe || (() => { ${axe} })())`);
   for (const colorScheme of ["light", "dark"]) {
     await page.emulateMedia({ colorScheme });
     const tags = ["wcag2a", "wcag2aa", "wcag21aa"];
     const { violations } = await page.evaluate((values) => globalThis.axe.run({ runOnly: { type: "tag", values } }), tags);
-    const found = violations.map(({ id, nodes }) => `${id}: ${nodes.map((it) => it.html).join(" ")}`);
+    const found = violations.map(({ id, nodes }) => `${id}: ${nodes.map((node) => node.html).join(" ")}`);
     assert.deepEqual(found, [], `${name}, ${colorScheme}`);
     for (const [screen, width] of [["phone", 390], ["screen", 1280]]) {
       await page.setViewportSize({ width, height: 800 });
@@ -123,7 +126,7 @@ async function look(name) {
 const button = (name, within = page) => within.getByRole("button", { name, exact: true });
 const link = (name) => page.getByRole("link", { name, exact: true });
 const row = (name) => page.getByRole("row", { name });
-const sees = (text) => page.getByText(text).first().waitFor();
+const waitForText = (text) => page.getByText(text).first().waitFor();
 
 async function visit(name, title = name) {
   await link(name).first().click();
@@ -136,30 +139,30 @@ async function signIn(key) {
 }
 
 await page.goto("/console");
-await look("sign-in");
+await checkPage("sign-in");
 await signIn("jkey_wrong");
 await page.getByRole("alert").waitFor();
 
-// Support finds who was robbed, sees from where, and logs that person out.
+// A support agent finds a stolen token and the thief's address, and logs the victim out.
 await signIn(helpdesk);
 await page.getByLabel("Find a person").fill("Ali");
 await page.getByRole("status").getByRole("link", { name: subject }).waitFor();
 assert.deepEqual(await page.getByRole("option").allTextContents(), ["acme"]);
 assert.equal(await link("Settings").or(link("Mass logout")).count(), 0);
-await look("people");
+await checkPage("people");
 await visit("Thefts");
 await row(/^mobile 4.1 1 0 1 /).waitFor();
-await look("thefts");
+await checkPage("thefts");
 await visit(subject);
-await sees("was used from 203.0.113.7");
+await waitForText("was used from 203.0.113.7");
 await row(/^web in session s-laptop Active laptop\[U\+202E\] 198.51.100.23/).waitFor();
 assert.match(await row(/ never /).innerText(), /^web/, "only this login was never refreshed");
 await row(/^database 0 Active/).waitFor();
 assert.doesNotMatch(await page.content(), /cookie/);
-await look("person");
+await checkPage("person");
 await visit("mobile", "Login at mobile");
 assert.match(await page.getByRole("list").innerText(), /Signed in.*Refreshed.*presented again/s);
-await look("login");
+await checkPage("login");
 await visit(subject);
 await button("Keep only this…", row(/^s-laptop/)).click();
 await button("Log out everywhere else").click();
@@ -170,75 +173,75 @@ await page.getByLabel("Reason").fill("lost <i>phone");
 await button("Log out everywhere").click();
 await row(/^web .*Revoked.*lost <i>phone/).waitFor();
 await row(/^database 0 Revoked/).waitFor();
-assert.deepEqual([await isActive(web), await isActive(bobs)], [false, true]);
-await sees("The person was then logged out everywhere");
-await look("logged-out");
+assert.deepEqual([await isActive(web), await isActive(bobToken)], [false, true]);
+await waitForText("The person was then logged out everywhere");
+await checkPage("logged-out");
 
 await visit("Suspensions");
-await look("suspensions");
+await checkPage("suspensions");
 await visit("carol");
-await look("suspended");
+await checkPage("suspended");
 await button("End…").click();
 await button("End this login").click();
 await row(/^web Revoked/).waitFor();
 await page.goto("/console#/person/acme/Alicia");
-await sees("These ids begin alike");
-await look("unknown");
+await waitForText("These ids begin alike");
+await checkPage("unknown");
 await page.goto("/console#/people/empty");
-await sees("There is no tenant “empty” that you may see.");
+await waitForText("There is no tenant “empty” that you may see.");
 
-// No Enter confirms a mass logout.
+// Pressing Enter must not confirm a mass logout.
 await button("Sign out").click();
 await signIn(server);
 await visit("Mass logout");
-await look("mass-logout");
+await checkPage("mass-logout");
 await page.getByLabel("Person").fill("bob ");
 await page.keyboard.press("Enter");
-await Promise.all([sees("bob␣"), sees(/^0 logins$/)]);
+await Promise.all([waitForText("bob␣"), waitForText(/^0 logins$/)]);
 await button("Cancel").click();
 await page.getByLabel("Person").clear();
 await page.getByLabel("App", { exact: true }).fill("web");
 await page.keyboard.press("Enter");
-await sees(/^1 login$/);
+await waitForText(/^1 login$/);
 assert(await button("End all matching logins").isDisabled());
 await page.getByLabel("to confirm").fill("acme");
 await page.keyboard.press("Enter");
-await look("confirm");
-assert(await isActive(bobs));
+await checkPage("confirm");
+assert(await isActive(bobToken));
 await button("End all matching logins").click();
-await sees("That ended 1 login.");
-assert(!(await isActive(bobs)));
+await waitForText("That ended 1 login.");
+assert(!(await isActive(bobToken)));
 await visit("Revocations");
 await row(/All users were logged out of this app/).waitFor();
-await look("revocations");
+await checkPage("revocations");
 await visit("Mass logout");
 await button("Log out all users…").click();
 await page.getByLabel("to confirm").fill("acme");
 await page.getByRole("dialog").getByRole("button", { name: "Log out all users" }).click();
-await sees(/That ended \d+ login/);
+await waitForText(/That ended \d+ login/);
 await visit("Revocations");
 await page.getByRole("combobox").selectOption("empty");
-await sees("Nothing was revoked");
+await waitForText("Nothing was revoked");
 for (const name of process.env.SCREENSHOTS ? ["People", "Thefts", "Revocations", "Suspensions"] : []) {
   await visit(name);
-  await look(`empty-${name.toLowerCase()}`);
+  await checkPage(`empty-${name.toLowerCase()}`);
 }
 
 await button("Sign out").click();
 await signIn(root);
-await sees(/The cluster (is healthy|serves)/);
-await look("cluster");
-const traffic = async (own) => {
+await waitForText(/The cluster (is healthy|serves)/);
+await checkPage("cluster");
+const countCalls = async (endpoint) => {
   const request = { method: "POST", headers: { "Content-Type": "application/json", Authorization: `Bearer ${root}` }, body: "{}" };
-  const { samples } = await (await fetch(`http://${own}/admin/v1/BrowseService/GetOverview`, request)).json();
+  const { samples } = await (await fetch(`http://${endpoint}/admin/v1/BrowseService/GetOverview`, request)).json();
   return samples.reduce((sum, sample) => sum + Number(sample.calls), 0);
 };
-for (const deadline = Date.now() + TIMEOUT_MS; (await traffic(addresses[2])) < 12; await pause(500)) {
-  assert(Date.now() < deadline, "a node without callers shows the calls at the others");
+for (const deadline = Date.now() + TIMEOUT_MS; (await countCalls(addresses[2])) < 12; await pause(500)) {
+  assert(Date.now() < deadline, "an idle node must report the requests to the other nodes");
 }
 await visit("Settings");
 await row(/^acme/).waitFor();
-await look("settings");
+await checkPage("settings");
 assert.equal(await link("People").count(), 0, "operators see no people");
 
 // The nodes fail, one after the other.
@@ -246,21 +249,21 @@ await button("Sign out").click();
 await signIn(helpdesk);
 await visit("Cluster");
 nodes[2].kill("SIGKILL");
-await sees("The cluster serves, but needs attention.");
+await waitForText("The cluster serves, but needs attention.");
 await row(/unreachable/i).waitFor();
-await sees("jeton cluster remove");
-await look("degraded");
+await waitForText("jeton cluster remove");
+await checkPage("degraded");
 nodes[1].kill("SIGKILL");
-await sees("Logins, refreshes and logouts fail");
+await waitForText("Logins, refreshes and logouts fail");
 await row(/not serving/i).waitFor();
-await sees("jeton recover");
+await waitForText("jeton recover");
 // A removal needs a majority.
 await page.getByText("jeton cluster remove").first().waitFor({ state: "detached" });
-await look("outage");
+await checkPage("outage");
 await visit("People", "The cluster can't answer now");
-await look("outage-people");
+await checkPage("outage-people");
 
 await browser.close();
-assert.deepEqual(troubles, []);
+assert.deepEqual(pageErrors, []);
 console.log("support found a theft and logged its user out, and the console showed an outage");
 process.exit(0);

@@ -1,7 +1,7 @@
-// What relying parties and resource servers do with what a node sends to them, by libraries of others.
+// Tests a node's events and status lists with third-party relying party and resource server libraries.
 //
-// Run by tests/interop/signals/check. The issuer is an OpenID provider that uses a node: it has the
-// discovery document, and the node signs in its name.
+// Run by tests/interop/signals/check. The issuer is an OpenID provider that serves the discovery
+// document, and the node signs tokens on its behalf.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
@@ -28,7 +28,7 @@ const folder = mkdtempSync(join(tmpdir(), "jeton-signals-"));
 const authority = join(folder, "pki");
 execFileSync(process.env.JETON, ["pki", "authority", authority], { stdio: "ignore" });
 
-/** Serves on any free port, and says which; with a certificate, if it has one. */
+/** Starts a server on a free port, with TLS if a certificate is given. */
 async function serve(app, secured) {
   const server = (secured ? createSecureServer(secured, app) : createServer(app)).listen(0, HOST);
   await once(server, "listening");
@@ -58,7 +58,7 @@ function jeton(...command) {
   execFileSync(process.env.JETON, command, { env, stdio: ["ignore", "ignore", "inherit"] });
 }
 
-/** The answer to a call with JSON. */
+/** Calls the node's JSON API, and returns the decoded response. */
 async function call(url, body) {
   const headers = { "Content-Type": "application/json" };
   const answer = await fetch(url, { method: "POST", headers, body: JSON.stringify(body) });
@@ -98,7 +98,7 @@ const [cert, key] = ["cert.pem", "key.pem"].map((name) => readFileSync(join(cert
 const own = `https://${HOST}:${(await serve(party, { cert, key })).port}`;
 const loggedOut = [];
 let refused = 0;
-/** Fails once for bob: then the library refuses his logout. */
+/** Fails once for bob, so that the library rejects his logout token. */
 function onLogoutToken(token) {
   if (token.sub === "bob" && refused++ === 0) throw new Error("the database is down");
   loggedOut.push(token);
@@ -123,7 +123,7 @@ assert.equal(jwks_uri, jwksUri);
 const keys = createRemoteJWKSet(new URL(jwks_uri));
 const stream = await call(configuration_endpoint, { description: "jose" });
 
-// Access tokens with a place in a list, as an authorization server signs them.
+// Sign access tokens with a status list index, as an authorization server does.
 const { privateKey } = await generateKeyPair("ES256");
 async function accessToken(jti, session) {
   const claims = { jti, subject: "alice", client: "web", session };
@@ -132,7 +132,7 @@ async function accessToken(jti, session) {
   return new SignJWT({ jti, status }).setProtectedHeader({ alg: "ES256" }).sign(privateKey);
 }
 
-/** What a resource server learns of a token from the list that it names. */
+/** Reads a token's status from its status list, as a resource server does. */
 async function statusOf(token) {
   const reference = getStatusListFromJWT(token);
   const answer = await fetch(reference.uri, { headers: { Accept: "application/statuslist+jwt" } });
@@ -161,7 +161,7 @@ assert.equal(payload.sub_id.session.id, "ends");
 assert.deepEqual(Object.keys(payload.events), [SESSION_REVOKED]);
 console.log("jose: a security event token says which session has ended");
 
-/** The logout token with this number. */
+/** Waits for the logout token with the given index. */
 async function logout(number) {
   const deadline = Date.now() + TIMEOUT_MS;
   while (loggedOut.length <= number) {
