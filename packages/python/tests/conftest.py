@@ -17,7 +17,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    """Fails the run if CI is set and a test was skipped, as for a framework that is missing."""
+    """Fails the run in CI if any test was skipped, such as for a missing framework."""
     reporter = session.config.pluginmanager.get_plugin("terminalreporter")
     if os.environ.get("CI") and reporter and reporter.stats.get("skipped"):
         reporter.write_line("\nCI is set, so no test may be skipped", red=True)

@@ -86,7 +86,7 @@ async def work(request: Question, _: jeton.Lease) -> bytes:
     return result.encode()
 
 
-async def of_tokens(tenant: jeton.Tenant, request: Question) -> Json | None:
+async def run_token_operation(tenant: jeton.Tenant, request: Question) -> Json | None:
     pick = request.pick
     ok = jeton.unwrap
     family = bytes.fromhex(request.get("family", ""))
@@ -140,7 +140,7 @@ async def of_tokens(tenant: jeton.Tenant, request: Question) -> Json | None:
     return None
 
 
-async def of_records(tenant: jeton.Tenant, request: Question) -> Json | None:
+async def run_record_operation(tenant: jeton.Tenant, request: Question) -> Json | None:
     pick = request.pick
     ok = jeton.unwrap
     place = (request.get("kind", ""), request.get("key", ""))
@@ -190,7 +190,7 @@ async def of_records(tenant: jeton.Tenant, request: Question) -> Json | None:
     return None
 
 
-async def of_revocations(tenant: Any, request: Question) -> Json | None:
+async def run_revocation_operation(tenant: Any, request: Question) -> Json | None:
     pick = request.pick
     ok = jeton.unwrap
     match request["do"]:
@@ -235,7 +235,7 @@ async def of_revocations(tenant: Any, request: Question) -> Json | None:
     return {"outcome": "revoked", "position": ok(did).position}
 
 
-async def of_handles(tenant: Any, request: Question) -> Json | None:
+async def run_handle_operation(tenant: Any, request: Question) -> Json | None:
     pick = request.pick
     ok = jeton.unwrap
     handle: Any = handles.get(request.get("handle", ""))
@@ -309,7 +309,12 @@ async def response_to(request: Question) -> Json:
     try:
         tenant = handles[request.get("via", "default")].tenant(request["tenant"])
         tenant = tenant.strict() if request.get("strict") else tenant
-        for group in (of_handles, of_tokens, of_records, of_revocations):
+        for group in (
+            run_handle_operation,
+            run_token_operation,
+            run_record_operation,
+            run_revocation_operation,
+        ):
             if response := await group(tenant, request):
                 return response
         return {"outcome": "unsupported"}
@@ -324,7 +329,7 @@ async def response_to(request: Question) -> Json:
             "why": str(error),
         }
     except (Exception, asyncio.CancelledError) as error:
-        # Python itself refuses a keyword that doesn't exist.
+        # A misspelled option raises TypeError in Python, before the client can validate it.
         is_untypable = isinstance(error, TypeError) and "misspelt" in request
         return {"outcome": "untypable" if is_untypable else "error", "why": repr(error)}
 

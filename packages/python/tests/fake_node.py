@@ -73,9 +73,9 @@ class FakeNode:
         """The delay of status responses, in seconds."""
         self.statuses = 0
         self.news: list[bytes] = []
-        """Messages that each watch sends before its first echo."""
+        """Messages that each watch sends before its first probe response."""
         self.echo: dict[str, Any] = {}
-        """Further fields of every echo."""
+        """Additional fields to set in every probe response."""
         self.now_ms = 1
         self.refuses: tuple[grpc.StatusCode, str] | None = None
         """If set, the status with which every stream is rejected."""

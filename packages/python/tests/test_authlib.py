@@ -33,7 +33,7 @@ pytestmark = [pytest.mark.always, pytest.mark.xdist_group("adapters")]
 DEVICE = "urn:ietf:params:oauth:grant-type:device_code"
 WEB = ("web", "s")
 APP = ("app", "")
-BRIEF = ("brief", "s")
+NO_REFRESH_CLIENT = ("brief", "s")
 """Three clients: confidential, public, and without refresh tokens."""
 Answer = tuple[int, dict[str, Any]]
 
@@ -116,8 +116,11 @@ def test_introspection_describes_a_token(server: Server) -> None:
 
 
 def test_a_code_without_a_refresh_token_is_exchanged_once(server: Server) -> None:
-    form = {"grant_type": "authorization_code", "code": server.authorize(BRIEF, "alice")["code"]}
-    answers = server.together(64, lambda: server.post("/token", BRIEF, **form))
+    form = {
+        "grant_type": "authorization_code",
+        "code": server.authorize(NO_REFRESH_CLIENT, "alice")["code"],
+    }
+    answers = server.together(64, lambda: server.post("/token", NO_REFRESH_CLIENT, **form))
     (won,) = [body for code, body in answers if code == 200]
     assert "refresh_token" not in won
     assert {body["error"] for code, body in answers if code != 200} == {"invalid_grant"}
@@ -126,7 +129,7 @@ def test_a_code_without_a_refresh_token_is_exchanged_once(server: Server) -> Non
     deadline = time.monotonic() + 30
     while server.is_active(won["access_token"]):
         assert time.monotonic() < deadline
-        assert server.post("/token", BRIEF, **form)[0] == 400
+        assert server.post("/token", NO_REFRESH_CLIENT, **form)[0] == 400
         time.sleep(0.1)
 
 
@@ -146,7 +149,7 @@ def test_scopes_may_be_narrowed_and_not_widened(server: Server) -> None:
     form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
     assert server.post("/token", WEB, **form, scope="profile email")[1]["error"] == "invalid_scope"
     assert server.expect("/token", WEB, **form, scope="profile")["scope"] == "profile"
-    assert server.refresh(token["refresh_token"], BRIEF)[0] == 400
+    assert server.refresh(token["refresh_token"], NO_REFRESH_CLIENT)[0] == 400
 
 
 def test_grant_without_rotation_keeps_the_refresh_token(nodes: Cluster) -> None:
@@ -186,7 +189,7 @@ def test_revocation_takes_effect_before_its_response(server: Server) -> None:
     ]:
         token = server.log_in("bob")
         form = {"token": token[shown], **({"token_type_hint": hint} if hint else {})}
-        assert server.post("/revoke", BRIEF, **form)[0] == 400
+        assert server.post("/revoke", NO_REFRESH_CLIENT, **form)[0] == 400
         assert server.is_active(token["access_token"])
         server.expect("/revoke", WEB, **form)
         assert not server.is_active(token["access_token"])
@@ -195,7 +198,7 @@ def test_revocation_takes_effect_before_its_response(server: Server) -> None:
     server.expect("/revoke", WEB, token="nobody knows this one")
 
 
-def test_client_credentials_and_password_grants(server: Server) -> None:
+def test_client_credentials_and_password_grants_issue_tokens(server: Server) -> None:
     own = server.expect("/token", WEB, grant_type="client_credentials", scope="jobs")
     assert "refresh_token" not in own
     assert "sub" not in server.expect("/introspect", WEB, token=own["access_token"])
@@ -253,7 +256,7 @@ def test_device_grant_is_pending_until_the_user_decides(server: Server) -> None:
     assert server.post("/token", APP, **form)[1]["error"] == "access_denied"
 
 
-@pytest.mark.parametrize("client", [APP, BRIEF], ids=["with refresh token", "without"])
+@pytest.mark.parametrize("client", [APP, NO_REFRESH_CLIENT], ids=["with refresh token", "without"])
 def test_device_login_ignores_revocations_before_approval(
     server: Server, nodes: Cluster, client: tuple[str, str]
 ) -> None:
@@ -274,6 +277,6 @@ def test_device_login_ignores_revocations_before_approval(
 
 
 def test_a_logout_ends_a_login_without_a_refresh_token(server: Server, nodes: Cluster) -> None:
-    token = server.log_in("erin", BRIEF)
+    token = server.log_in("erin", NO_REFRESH_CLIENT)
     nodes.expect("revoke", "--tenant", "acme", "--subject", "erin")
     assert not server.is_active(token["access_token"])

@@ -37,7 +37,7 @@ def two_nodes() -> Iterator[tuple[FakeNode, FakeNode]]:
         yield stack.enter_context(FakeNode()), stack.enter_context(FakeNode())
 
 
-def deleted(_: Any) -> Any:
+def respond_deleted(_: Any) -> Any:
     return {"delete_record": v1("DeleteRecordResponse")(position=7, existed=True)}
 
 
@@ -48,13 +48,13 @@ def in_sequence(*answers: Any) -> Any:
 
 
 def silent(_: Any) -> None:
-    """Never answers."""
+    """A request handler that never responds."""
 
 
 def delete_record_at(
     harness: Harness, endpoints: list[str] | str, within: float | None = None, **options: Any
 ) -> Any:
-    """Deletes a record at one of these nodes."""
+    """Deletes a record through a new client of the given nodes."""
 
     async def scenario() -> Any:
         async with harness.client(endpoints, **options) as client:
@@ -148,11 +148,11 @@ def test_a_client_outlives_its_event_loop() -> None:
             found = await asyncio.gather(*(acme.get_family(FAMILY) for _ in range(9)))
             assert [jeton.unwrap(item).id for item in found] == [FAMILY] * 9
 
-        async def last() -> None:
+        async def run_and_close() -> None:
             await scenario()
             await client.close()
 
-        for run in (scenario, scenario, last):
+        for run in (scenario, scenario, run_and_close):
             with warnings.catch_warnings():
                 # A caller that ends an event loop leaves its connections open.
                 warnings.simplefilter("ignore", ResourceWarning)
@@ -215,7 +215,7 @@ def test_an_idle_connection_answers_pings(monkeypatch: pytest.MonkeyPatch) -> No
 
 def test_retry_keeps_its_request_id_and_reports_its_age(harness: Harness, two_nodes: Any) -> None:
     unknown = failure(UNAVAILABLE, "OUTCOME_UNKNOWN", retry_after_ms=30)
-    two_nodes[0].answer = two_nodes[1].answer = in_sequence(unknown, unknown, deleted)
+    two_nodes[0].answer = two_nodes[1].answer = in_sequence(unknown, unknown, respond_deleted)
     response = delete_record_at(harness, [node.endpoint for node in two_nodes])
     assert response == jeton.Deleted(7, True)
     request = [
@@ -235,7 +235,7 @@ def test_retry_respects_the_requested_delay(harness: Harness) -> None:
     overloaded = failure(
         grpc.StatusCode.RESOURCE_EXHAUSTED, "OVERLOADED", retry_after_ms=250, not_executed=True
     )
-    with FakeNode(in_sequence(overloaded, deleted)) as node:
+    with FakeNode(in_sequence(overloaded, respond_deleted)) as node:
         began = time.monotonic()
         delete_record_at(harness, node.endpoint)
         assert time.monotonic() - began >= 0.25
@@ -276,7 +276,7 @@ def test_client_fails_over_from_a_silent_node(
 ) -> None:
     in_order(monkeypatch)
     two_nodes[0].answer = silent
-    two_nodes[1].answer = deleted
+    two_nodes[1].answer = respond_deleted
     response = delete_record_at(harness, [node.endpoint for node in two_nodes], attempt_timeout=0.2)
     assert response.existed
     names = [
@@ -290,7 +290,7 @@ def test_single_attempt_timeout_also_triggers_failover(
 ) -> None:
     in_order(monkeypatch)
     two_nodes[0].answer = silent
-    two_nodes[1].answer = deleted
+    two_nodes[1].answer = respond_deleted
 
     async def scenario() -> None:
         async with harness.client([node.endpoint for node in two_nodes], timeout=0.7) as client:
@@ -369,7 +369,7 @@ def test_node_without_a_cluster_is_skipped(
 ) -> None:
     in_order(monkeypatch)
     two_nodes[0].refuses = UNAVAILABLE, "it waits"
-    two_nodes[1].answer = deleted
+    two_nodes[1].answer = respond_deleted
     assert delete_record_at(harness, [node.endpoint for node in two_nodes]).existed
     assert not two_nodes[0].operations
 
@@ -381,7 +381,7 @@ def test_a_refused_client_receives_the_reason(harness: Harness) -> None:
             delete_record_at(harness, node.endpoint)
 
 
-def leads(address: str) -> Any:
+def redirect_to_leader(address: str) -> Any:
     return failure(UNAVAILABLE, "NOT_PROPOSED", not_executed=True, metadata={"leader": address})
 
 
@@ -389,8 +389,8 @@ def test_redirect_to_a_configured_leader_skips_backoff(
     harness: Harness, two_nodes: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     in_order(monkeypatch)
-    two_nodes[0].answer = leads(two_nodes[1].endpoint)
-    two_nodes[1].answer = deleted
+    two_nodes[0].answer = redirect_to_leader(two_nodes[1].endpoint)
+    two_nodes[1].answer = respond_deleted
     assert delete_record_at(
         harness, [two_nodes[0].endpoint, "127.0.0.1:1", two_nodes[1].endpoint]
     ).existed
@@ -399,22 +399,22 @@ def test_redirect_to_a_configured_leader_skips_backoff(
 
 def test_leader_hint_is_followed_only_to_a_member(harness: Harness, two_nodes: Any) -> None:
     first, second = two_nodes
-    second.answer = deleted
-    first.answer = in_sequence(leads(second.endpoint), deleted)
+    second.answer = respond_deleted
+    first.answer = in_sequence(redirect_to_leader(second.endpoint), respond_deleted)
     delete_record_at(harness, first.endpoint)
     assert not second.operations, "a failure alone opens no connection"
     first.members = [first.endpoint, second.endpoint]
-    first.answer = in_sequence(leads(second.endpoint), deleted)
+    first.answer = in_sequence(redirect_to_leader(second.endpoint), respond_deleted)
     delete_record_at(harness, first.endpoint, only_endpoints=True)
     assert not second.operations, "this client may use only its endpoints"
-    first.answer = in_sequence(leads(second.endpoint), deleted)
+    first.answer = in_sequence(redirect_to_leader(second.endpoint), respond_deleted)
     delete_record_at(harness, first.endpoint)
     assert len(second.operations) == 1
 
 
 def test_circular_redirects_back_off(harness: Harness, two_nodes: Any) -> None:
-    two_nodes[0].answer = leads(two_nodes[1].endpoint)
-    two_nodes[1].answer = leads(two_nodes[0].endpoint)
+    two_nodes[0].answer = redirect_to_leader(two_nodes[1].endpoint)
+    two_nodes[1].answer = redirect_to_leader(two_nodes[0].endpoint)
     with pytest.raises(jeton.DeadlineExceeded):
         delete_record_at(harness, [node.endpoint for node in two_nodes], within=1)
     assert 3 <= len(two_nodes[0].operations) + len(two_nodes[1].operations) < 80

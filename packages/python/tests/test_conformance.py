@@ -32,7 +32,7 @@ DIGESTS, TOKENS, SEALS, REQUESTS, VAULT, REFRESHES = map(
 )
 
 
-def test_digests() -> None:
+def test_digests_match_the_vectors() -> None:
     for vector in DIGESTS["digest"]:
         assert tokens.digest(vector["text"]) == h(vector["digest"])
     for vector in DIGESTS["peppered"]:
@@ -41,7 +41,7 @@ def test_digests() -> None:
         assert tokens.tenant_tag(vector["tenant"]) == h(vector["tag"])
 
 
-def test_native_tokens() -> None:
+def test_native_tokens_match_the_vectors() -> None:
     for vector in TOKENS["native"]:
         token = jeton.RefreshToken(vector["text"])
         assert token.expose() == vector["text"]
@@ -71,12 +71,12 @@ def test_malformed_tokens_are_rejected() -> None:
             assert len(vector["text"]) < 12 or vector["text"][8:] not in str(error.value)
 
 
-def test_opaque_tokens() -> None:
+def test_opaque_token_digests_match_the_vectors() -> None:
     for vector in TOKENS["opaque"]:
         assert jeton.OpaqueToken(vector["text"]).digest == h(vector["digest"])
 
 
-def test_xchacha20_poly1305() -> None:
+def test_cipher_matches_the_vectors() -> None:
     for vector in SEALS["hchacha20"]:
         assert sealing.hchacha20(h(vector["key"]), h(vector["nonce"])) == h(vector["subkey"])
     for vector in SEALS["xchacha20poly1305"]:
@@ -107,18 +107,18 @@ def flight(vector: dict[str, str]) -> tuple[sealing.Seal, bytes]:
     return seal, h(vector["result"])
 
 
-def closed(seal: sealing.Seal, plain: bytes, nonce: bytes) -> bytes:
+def seal_with_nonce(seal: sealing.Seal, plain: bytes, nonce: bytes) -> bytes:
     with patch.object(sealing, "random_bytes", return_value=nonce):
         return seal.close(plain)
 
 
 @pytest.mark.parametrize("kind", [native, opaque, flight])
-def test_seals(kind: Any) -> None:
+def test_seals_match_the_vectors(kind: Any) -> None:
     vectors = SEALS[kind.__name__]
     for vector in vectors["vectors"]:
         seal, plain = kind(vector)
         assert seal.aad.startswith(h(vector["context"]))
-        assert closed(seal, plain, h(vector["nonce"])) == h(vector["seal"])
+        assert seal_with_nonce(seal, plain, h(vector["nonce"])) == h(vector["seal"])
         assert seal.open(h(vector["seal"])) == plain
     seal, _ = kind(vectors["vectors"][0])
     for vector in vectors["must_not_open"]:
@@ -132,7 +132,7 @@ def opener(vector: dict[str, str]) -> jeton.Secret:
     return jeton.Secret(vector["text"] if "text" in vector else h(vector["bytes"]))
 
 
-def test_sealed_values(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sealed_values_match_the_vectors(monkeypatch: pytest.MonkeyPatch) -> None:
     with OfflineClient() as client:
         for vector in SEALS["record"]["vectors"]:
             tenant = client.tenant(vector["tenant"])
@@ -177,7 +177,9 @@ def test_vault_format_matches_the_vectors(monkeypatch: pytest.MonkeyPatch) -> No
         assert vault._seal(VAULT["name"], text) == h(VAULT["sealed"])
         failure = VAULT["failure"]
         seal = sealing.flight(VAULT["tenant"], lock, int(failure["fence"]), vault._flight_secret)
-        assert closed(seal, failure["text"].encode(), h(failure["nonce"])) == h(failure["sealed"])
+        assert seal_with_nonce(seal, failure["text"].encode(), h(failure["nonce"])) == h(
+            failure["sealed"]
+        )
 
 
 def test_stored_refresh_responses_match_the_vectors() -> None:
@@ -189,7 +191,7 @@ def test_stored_refresh_responses_match_the_vectors() -> None:
     seal = sealing.flight(
         vector["tenant"], vector["lock"], int(vector["fence"]), vector["refreshToken"].encode()
     )
-    assert closed(seal, result, h(vector["nonce"])) == h(vector["sealed"])
+    assert seal_with_nonce(seal, result, h(vector["nonce"])) == h(vector["sealed"])
 
 
 class OfflineClient:
@@ -208,7 +210,9 @@ class Sent(Exception):
 
 
 @pytest.mark.parametrize("case", REQUESTS["cases"], ids=lambda case: case["name"])
-def test_requests(case: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_encoded_requests_match_the_vectors(
+    case: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
     call = dict(case["call"])
     # Random values are generated in this order: secrets, nonces, request IDs.
     random = {
@@ -219,18 +223,18 @@ def test_requests(case: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None
     random[16].append(h(call["request_id"]))
     monkeypatch.setattr(sealing, "random_bytes", lambda size: random[size].pop(0))
 
-    async def caught(
+    async def capture_request(
         self: object, request: Request, deadline: float, attempt_timeout: object
     ) -> bytes:
         raise Sent(request.encode(request.first + call["age_ms"] / 1000 + 1e-6).hex())
 
-    monkeypatch.setattr("jeton._transport.router.Router.call", caught)
+    monkeypatch.setattr("jeton._transport.router.Router.call", capture_request)
     with OfflineClient() as client, pytest.raises(Sent) as sent:
-        run(asked(client._core.tenant(call["tenant"]), case["operation"], call))
+        run(call_from_vector(client._core.tenant(call["tenant"]), case["operation"], call))
     assert str(sent.value) == case["bytes"]
 
 
-def asked(tenant: jeton.Tenant, operation: str, call: dict[str, Any]) -> Any:
+def call_from_vector(tenant: jeton.Tenant, operation: str, call: dict[str, Any]) -> Any:
     """Makes the call that a test vector describes."""
     binding = jeton.Binding(**call["binding"]) if "binding" in call else None
     if operation == "rotate":

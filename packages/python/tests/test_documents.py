@@ -87,7 +87,7 @@ async def token_endpoint(**form: str) -> dict[str, Any]:
     return {"access_token": f"new for {form['refresh_token']}", "expires_in": 600}
 
 
-def test_the_rest_of_the_client_page_works(
+def test_remaining_examples_of_the_client_page_run(
     endpoint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -167,7 +167,7 @@ def test_the_authlib_server_logs_in_refreshes_and_revokes(endpoint: str) -> None
     asyncio.run(run())
 
 
-def test_the_page_about_tests_works(endpoint: str) -> None:
+def test_examples_of_the_testing_page_run(endpoint: str) -> None:
     async def run() -> None:
         async with examples("docs/develop/test.md", endpoint) as names:
             names["test_a_logout_revokes_the_refresh_token"](endpoint, "default")

@@ -17,17 +17,17 @@ from nodes import Cluster
 import jeton
 from jeton.sync import Client
 
-HALF = "half of a character: \ud800"
+LONE_SURROGATE = "half of a character: \ud800"
 
 
-def test_wrong_arguments_are_named() -> None:
+def test_error_names_the_invalid_argument() -> None:
     client = Client("127.0.0.1:1", timeout=0.1)
     acme: Any = client.tenant("acme")
     calls: list[Any] = [
-        lambda: client.tenant(HALF),
-        lambda: acme.get_record("code", HALF),
-        lambda: acme.create_family(HALF, "web"),
-        lambda: acme.consume("code", "c", shown={"client": HALF}),
+        lambda: client.tenant(LONE_SURROGATE),
+        lambda: acme.get_record("code", LONE_SURROGATE),
+        lambda: acme.create_family(LONE_SURROGATE, "web"),
+        lambda: acme.consume("code", "c", shown={"client": LONE_SURROGATE}),
         lambda: acme.create_family(5, "web"),
         lambda: acme.put_record("code", "c", "a text"),
         lambda: acme.put_record("code", "c", lifetime=float("nan")),
@@ -149,21 +149,21 @@ def test_a_strict_tenant_rejects_options_of_steps(nodes: Cluster) -> None:
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_using_dead_as_a_boolean_warns(nodes: Cluster) -> None:
+def test_using_the_dead_field_as_a_boolean_warns(nodes: Cluster) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
         acme.create_session("flagged", "flora")
         login = acme.create_family("flora", "web", session="flagged")
 
-        def both() -> list[Any]:
+        def read_session_and_family() -> list[Any]:
             return [acme.get_session("flagged"), acme.get_family(login.family)]
 
-        assert all(item.is_active for item in both())
+        assert all(item.is_active for item in read_session_and_family())
         acme.suspend(subject="flora")
-        assert not any(item.is_active for item in both())
+        assert not any(item.is_active for item in read_session_and_family())
         acme.resume(subject="flora")
         acme.end_session("flagged")
-        for ended in both():
+        for ended in read_session_and_family():
             assert not ended.is_active
             with pytest.warns(UserWarning, match="is_active"):
                 assert not ended.dead
@@ -193,7 +193,7 @@ def test_errors_can_be_pickled() -> None:
         assert vars(copy) == vars(error)
 
 
-def test_one_client_in_several_event_loops_at_once() -> None:
+def test_client_works_in_several_event_loops_at_once() -> None:
     """Each event loop keeps its own connection."""
     loops = 4
     calls = 20

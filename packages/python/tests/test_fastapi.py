@@ -1,4 +1,7 @@
-"""The guard's keys, cookies and WebSockets. `conformance/adapters/guards.json` has its tokens."""
+"""Tests the guard's keys, cookies and WebSockets.
+
+The test cases for token validation are in `conformance/adapters/guards.json`.
+"""
 
 # FastAPI evaluates annotations at runtime, so this module does not postpone them.
 import asyncio
@@ -54,7 +57,7 @@ def issuer() -> Iterator[Issuer]:
 
 @pytest.fixture(autouse=True)
 def long_check_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new guard asks the cluster, which may take over a second on a busy machine."""
+    """Raises the timeout for token checks, which can be slow on a busy machine."""
     monkeypatch.setattr("jeton.fastapi.guard._CHECK_TIMEOUT", 30.0)
 
 
@@ -97,7 +100,7 @@ async def ask(app: FastAPI, token: str, path: str = "/me") -> httpx.Response:
 
 
 async def handshake(app: FastAPI, headers: dict[str, str]) -> int:
-    """The status with which a WebSocket is opened or refused."""
+    """Opens a WebSocket, and returns the HTTP status of the handshake."""
     sent: list[Any] = []
 
     async def receive() -> dict[str, Any]:
@@ -146,7 +149,7 @@ def test_guard_logs_key_fetch_failures(issuer: Issuer, caplog: pytest.LogCapture
     assert caplog.text.count("nobody answers") == 1
 
 
-def test_keys_are_replaced_after_minutes_and_outlast_an_outage(
+def test_signing_keys_are_refetched_and_stay_cached_during_an_outage(
     issuer: Issuer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     successor = Issuer()
@@ -215,13 +218,15 @@ def test_concurrent_requests_refresh_once(nodes: Cluster, issuer: Issuer) -> Non
         apps = [application(guard(client.tenant("acme"))) for client in clients]
         ended = issuer.sign(sub="dave", exp=int(time.time()) - 9)
 
-        async def come(turn: int) -> tuple[int, str, str | None]:
+        async def request_with_expired_cookie(turn: int) -> tuple[int, str, str | None]:
             cookies = {"at": ended, "rt": first.token.expose()}
             async with browser(apps[turn % 2], **cookies) as web:
                 response = await web.get("/raw" if turn % 3 else "/me")
                 return response.status_code, response.text.strip('"'), response.cookies.get("rt")
 
-        answers = set(await asyncio.gather(*(come(turn) for turn in range(100))))
+        answers = set(
+            await asyncio.gather(*(request_with_expired_cookie(turn) for turn in range(100)))
+        )
         ((status, user, token),) = answers
         assert (status, user) == (200, "dave") and token != first.token.expose()
         assert exchanged == [first.token.expose()]
@@ -247,7 +252,7 @@ def test_concurrent_requests_refresh_once(nodes: Cluster, issuer: Issuer) -> Non
     asyncio.run(scenario())
 
 
-def test_an_exchange_outlasts_its_lease_and_the_wait_for_others(
+def test_slow_refresh_completes_despite_lease_loss_and_wait_timeout(
     nodes: Cluster, issuer: Issuer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jeton.fastapi.guard._REFRESH_TIMEOUT", 5.0)

@@ -31,7 +31,7 @@ CALLERS = 64
 
 
 def upstream(path: str, body: bytes) -> bytes:
-    """Returns, for a code or a refresh token, the token of the user that it names."""
+    """Simulates the upstream token endpoint. The code or refresh token names the user."""
     form = parse_qs(body.decode())
     name = form.get("code", form.get("refresh_token", [""]))[0].removeprefix("refresh-")
     token = {"access_token": f"upstream-{name}", "token_type": "Bearer", "expires_in": 3600}
@@ -68,7 +68,7 @@ def refresh_together(
     return dict(answers[0].json())
 
 
-def test_two_processes_give_one_successor(
+def test_two_processes_return_the_same_successor_token(
     nodes: Cluster, tmp_path: Path, rounds: Callable[[int, int], int]
 ) -> None:
     ports = free_port(), free_port()
@@ -143,7 +143,7 @@ def test_replicas_present_each_upstream_token_once(nodes: Cluster) -> None:
     assert presented == ["r0", "r1", "r2"]
 
 
-def test_an_upstream_refresh_outlasts_its_lease(private_nodes: Cluster) -> None:
+def test_upstream_refresh_completes_after_its_lease_is_lost(private_nodes: Cluster) -> None:
     presented: list[str] = []
 
     def rotating(path: str, body: bytes) -> bytes:
@@ -171,7 +171,7 @@ def test_a_storage_that_fails_logs_nobody_out(nodes: Cluster) -> None:
         assert call(web, {"access_token": token}).status_code == 500
 
 
-def test_a_slow_refresh_undoes_no_revocation(private_nodes: Cluster, tmp_path: Path) -> None:
+def test_slow_refresh_cannot_undo_a_revocation(private_nodes: Cluster, tmp_path: Path) -> None:
     def revoking(path: str, body: bytes) -> bytes:
         if b"grant_type=refresh_token" in body:
             with jeton.sync.Client(private_nodes.endpoints, timeout=60) as operator:

@@ -49,7 +49,7 @@ def message(data: bytes) -> bytes:
     return b"\0" + len(data).to_bytes(4, "big") + data
 
 
-def opened() -> tuple[Connection, RecordingSink]:
+def connection_with_stream() -> tuple[Connection, RecordingSink]:
     connection = Connection("http", "a:1", [])
     sink = RecordingSink()
     connection.open("/x", sink)
@@ -62,7 +62,7 @@ def test_fragmented_messages_are_reassembled(size: int) -> None:
     """Splits messages across reads and padded frames at arbitrary offsets."""
     sent = [b"", b"one", bytes(300), b"two" * 50]
     whole = b"".join(map(message, sent))
-    connection, sink = opened()
+    connection, sink = connection_with_stream()
     data = frame(HEADERS, 4, 1, OK)
     for at in range(0, len(whole), 13):
         data += frame(DATA, 8, 1, b"\2" + whole[at : at + 13] + b"\0\0")
@@ -74,7 +74,7 @@ def test_fragmented_messages_are_reassembled(size: int) -> None:
 
 
 def test_flow_control_delays_sending() -> None:
-    connection, sink = opened()
+    connection, sink = connection_with_stream()
     stream = next(iter(connection._streams.values()))
     connection.send(stream, bytes(100_000))
     connection.send(stream, b"later")
@@ -94,7 +94,7 @@ def test_flow_control_delays_sending() -> None:
 
 
 def test_goaway_marks_later_streams_as_not_executed() -> None:
-    connection, first = opened()
+    connection, first = connection_with_stream()
     second = RecordingSink()
     connection.open("/y", second)
     connection.receive(frame(GOAWAY, 0, 0, struct.pack(">II", 1, 0) + b"bye"))
@@ -107,7 +107,7 @@ def test_goaway_marks_later_streams_as_not_executed() -> None:
 
 
 def test_proxy_error_status_fails_the_call() -> None:
-    connection, sink = opened()
+    connection, sink = connection_with_stream()
     connection.receive(frame(HEADERS, 4, 1, hpack.encode([(b":status", b"503")])))
     (failure,) = sink.all
     assert isinstance(failure, Failure) and "HTTP status 503" in failure.message
@@ -129,7 +129,7 @@ def test_proxy_error_status_fails_the_call() -> None:
     ],
 )
 def test_protocol_violation_raises_wire_error(data: bytes) -> None:
-    connection, _ = opened()
+    connection, _ = connection_with_stream()
     with pytest.raises(WireError):
         connection.receive(data)
 

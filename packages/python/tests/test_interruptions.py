@@ -72,7 +72,7 @@ def test_rejected_watcher_backs_off_exponentially(harness: Harness) -> None:
     def end(context: Any) -> None:
         context.abort(grpc.StatusCode.UNAVAILABLE, "not now")
 
-    def end_for_long(context: Any) -> None:
+    def abort_with_long_retry_delay(context: Any) -> None:
         rpc = {name: messages()[f"google.rpc.{name}"] for name in ("Status", "RetryInfo")}
         info = rpc["RetryInfo"]()
         info.retry_delay.seconds = 60
@@ -87,7 +87,7 @@ def test_rejected_watcher_backs_off_exponentially(harness: Harness) -> None:
             view = client.tenant("acme").view()
             await pause(harness, 1.5)
             assert 3 <= node.watches <= 20
-            node.ends_watches = end_for_long
+            node.ends_watches = abort_with_long_retry_delay
             await until(harness, lambda: "not now" in view._watcher.why_left)
             seen = node.watches
             await until(harness, lambda: node.watches > seen)
@@ -156,7 +156,7 @@ def test_view_expires_entries_by_the_cluster_clock(
         harness.run(scenario())
 
 
-def test_an_incomplete_echo_loads_a_view_but_does_not_make_it_fresh(harness: Harness) -> None:
+def test_view_loads_but_stays_stale_during_a_revocation_sweep(harness: Harness) -> None:
     token = jeton.Claims("alice", "web", position=1)
 
     async def scenario() -> None:
@@ -174,7 +174,7 @@ def test_an_incomplete_echo_loads_a_view_but_does_not_make_it_fresh(harness: Har
         harness.run(scenario())
 
 
-def test_a_view_admits_no_token_behind_the_horizon(harness: Harness) -> None:
+def test_view_accepts_no_token_older_than_its_retained_revocations(harness: Harness) -> None:
     async def scenario() -> None:
         async with harness.client(node.endpoint) as client:
             view = client.tenant("acme").view(on_stale="allow")
@@ -191,7 +191,7 @@ def test_a_view_admits_no_token_behind_the_horizon(harness: Harness) -> None:
         harness.run(scenario())
 
 
-def test_a_watch_from_the_place_none_warns_once(
+def test_watch_with_none_as_its_cursor_warns_once(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jeton._operations.base._warned", set())
@@ -260,7 +260,7 @@ def test_garbage_collected_watcher_closes_its_connection(harness: Harness) -> No
         harness.run(scenario())
 
 
-FORKS = """
+FORKING_SCRIPT = """
 import asyncio, ctypes, os, sys, time, jeton, jeton.sync
 
 claims = jeton.Claims("alice", "web", position=1)
@@ -298,7 +298,7 @@ else:
 @pytest.mark.parametrize("fork", ["os.fork", "ctypes.PyDLL(None).fork"], ids=["Python", "uWSGI"])
 def test_a_forked_process_has_a_view_and_connections_of_its_own(fork: str) -> None:
     with FakeNode() as node:
-        command = [sys.executable, "-c", FORKS, node.endpoint, fork]
+        command = [sys.executable, "-c", FORKING_SCRIPT, node.endpoint, fork]
         done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
         assert done.returncode == 0, done.stderr
         assert node.streams == 2

@@ -27,11 +27,11 @@ from jeton.kv import JetonStore
 pytestmark = [pytest.mark.always, pytest.mark.xdist_group("adapters")]
 
 Scenario = Callable[[list[JetonStore]], Awaitable[None]]
-WRONG = "a key that is not the tenant's"
+WRONG_KEY = "a key that is not the tenant's"
 
 
 def run_scenario(nodes: Cluster, scenario: Scenario) -> None:
-    """Runs a story with a replica at each node."""
+    """Runs a scenario with one store per node, each simulating an application replica."""
     key = jeton.OpaqueToken().expose()
 
     async def run() -> None:
@@ -130,7 +130,7 @@ def test_the_cluster_sees_neither_keys_nor_values(nodes: Cluster) -> None:
     run_scenario(nodes, scenario)
 
 
-async def end_of(store: JetonStore, key: str) -> datetime | None:
+async def stored_expiry(store: JetonStore, key: str) -> datetime | None:
     found = await store._tenant.get_record("kv", store._digests(None, key)[0])
     return jeton.unwrap(found).expires_at
 
@@ -187,11 +187,11 @@ def test_old_key_still_decrypts_during_rotation(nodes: Cluster) -> None:
         async with jeton.Client(nodes.endpoints) as client:
             before, between, after, late, wrong = (
                 JetonStore(client.tenant(f"kv-{tenant}"), key, application="calendar")
-                for key in (old, [old, new], [new, old], new, WRONG)
+                for key in (old, [old, new], [new, old], new, WRONG_KEY)
             )
             await before.put_many(["a", "b", "c", "d"], [{"n": 1}] * 4)
             await before.put("e", {"n": 1}, ttl=60)
-            ends = await end_of(before, "e")
+            ends = await stored_expiry(before, "e")
             await after.put("a", {"n": 2})
             for store in (between, after, between):
                 assert await store.get_many(["a", "b"]) == [{"n": 2}, {"n": 1}]
@@ -203,7 +203,7 @@ def test_old_key_still_decrypts_during_rotation(nodes: Cluster) -> None:
             # Reading a value re-encrypts it with the new key.
             assert await after.get_many(["d", "e"]) == [{"n": 1}] * 2
             assert await late.get_many(["a", "c", "d"]) == [{"n": 4}, None, {"n": 1}]
-            assert ends is not None and await end_of(late, "e") == ends
+            assert ends is not None and await stored_expiry(late, "e") == ends
             for call in (wrong.get("a"), wrong.put("a", {}), wrong.delete("a")):
                 with pytest.raises(jeton.SealError, match="stored with another key"):
                     await call
@@ -217,7 +217,7 @@ def test_two_applications_share_a_tenant(nodes: Cluster, caplog: pytest.LogCaptu
     async def run() -> None:
         async with jeton.Client(nodes.endpoints, timeout=60) as client:
             first, second = (
-                JetonStore(client.tenant("two-applications"), key) for key in (b"f" * 16, WRONG)
+                JetonStore(client.tenant("two-applications"), key) for key in (b"f" * 16, WRONG_KEY)
             )
             await first.put("k", {"of": "first"})
             assert "secret may be wrong" not in caplog.text
@@ -234,7 +234,7 @@ def test_two_applications_share_a_tenant(nodes: Cluster, caplog: pytest.LogCaptu
 
 
 @pytest.mark.parametrize("keys", [[b"n" * 16], [b"n" * 16, b"o" * 16]], ids=["one key", "two keys"])
-def test_a_slow_request_undoes_no_revocation(nodes: Cluster, keys: list[bytes]) -> None:
+def test_slow_request_cannot_undo_a_revocation(nodes: Cluster, keys: list[bytes]) -> None:
     name = f"revoked-{len(keys)}"
     nodes.expect("tenant", "create", name)
 
@@ -249,7 +249,8 @@ def test_a_slow_request_undoes_no_revocation(nodes: Cluster, keys: list[bytes]) 
                 assert await asyncio.create_task(store.get(key)) is None
                 with pytest.raises(jeton.Refused):
                     await store.put(key, {}, ttl=60)
-            # Other requests can reuse the keys. The slow request can after rereading them.
+            # Other requests can write the revoked keys again. The slow request can write them only
+            # after it has read them again.
             await asyncio.create_task(store.put("k", {"new": 1}))
             assert await store.get("l") is None
             await store.put("l", {"new": 2})

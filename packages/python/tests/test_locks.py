@@ -41,7 +41,7 @@ def test_a_lock_has_one_holder_and_growing_fences(harness: Harness, nodes: Clust
     run_scenario(harness, nodes, scenario)
 
 
-def test_the_second_caller_learns_the_holder(harness: Harness, nodes: Cluster) -> None:
+def test_refused_acquire_reports_the_lock_holder(harness: Harness, nodes: Cluster) -> None:
     async def scenario(acme: jeton.Tenant) -> None:
         lock = name("lock")
         lease = unwrap(await acme.acquire(lock, holder="first", ttl=10))

@@ -41,7 +41,7 @@ def replicas(nodes: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterat
 
 
 def log_in(replicas: Replicas, client: dict[str, Any], user: str) -> dict[str, Any]:
-    """Begins at one replica, signs in at the other, and gets the tokens at the first."""
+    """Runs a login whose steps alternate between two replicas, and returns the tokens."""
     one, other = replicas
     login = Login(one, client, resource=f"{one.base_url}/mcp")
     back = parameters(other.get("/login", params={**login.sent, "user": user}))

@@ -30,11 +30,11 @@ def two(monkeypatch: pytest.MonkeyPatch) -> Iterator[Two]:
         yield first, second
 
 
-def scout_of(*endpoints: object) -> NodeSelector:
+def node_selector_for(*endpoints: object) -> NodeSelector:
     return NodeSelector(BlockingRuntime(), jeton.Client(map(str, endpoints))._core.settings)
 
 
-async def goes_to(harness: Harness, client: jeton.Client, node: FakeNode) -> None:
+async def wait_until_calls_reach(harness: Harness, client: jeton.Client, node: FakeNode) -> None:
     seen = len(node.operations)
     deadline = time.monotonic() + 10
     while len(node.operations) == seen:
@@ -56,10 +56,10 @@ async def goes_to(harness: Harness, client: jeton.Client, node: FakeNode) -> Non
         ((inf, inf, inf), MEMBER, A, MEMBER),
     ],
 )
-def test_node_selection_by_latency_and_leadership(
+def test_node_is_selected_by_latency_and_leadership(
     ms: tuple[float, ...], current: Address, leader: Address | None, chosen: Address
 ) -> None:
-    scout = scout_of(A, B, C)
+    scout = node_selector_for(A, B, C)
     scout._latencies = {candidate: far / 1000 for candidate, far in zip((A, B, C), ms, strict=True)}
     assert scout.choose(current, leader) == chosen
 
@@ -67,7 +67,7 @@ def test_node_selection_by_latency_and_leadership(
 def test_partial_measurements_do_not_switch_nodes(two: Two) -> None:
     two[0].distance = 0.5
     slow, quick = (Address.parse(node.endpoint) for node in two)
-    scout = scout_of(slow, quick)
+    scout = node_selector_for(slow, quick)
     run(scout.survey(slow, 0))
     while scout.choose(MEMBER, None) != quick:
         time.sleep(0.01)
@@ -77,7 +77,7 @@ def test_partial_measurements_do_not_switch_nodes(two: Two) -> None:
 def test_unready_and_failed_nodes_have_no_latency(two: Two) -> None:
     two[0].is_ready = False
     unready, ready = (Address.parse(node.endpoint) for node in two)
-    scout = scout_of(unready, ready)
+    scout = node_selector_for(unready, ready)
     run(scout.survey(unready, time.monotonic() + 10))
     assert scout.choose(unready, unready) == ready
     scout.forget(ready)
@@ -86,9 +86,9 @@ def test_unready_and_failed_nodes_have_no_latency(two: Two) -> None:
     assert [node.statuses for node in two] == [1, 3]
 
 
-def test_single_endpoint_is_measured_only_while_unused(two: Two) -> None:
+def test_sole_endpoint_is_measured_only_while_another_node_is_in_use(two: Two) -> None:
     only = Address.parse(two[0].endpoint)
-    scout = scout_of(only)
+    scout = node_selector_for(only)
     for current, statuses in ((only, 0), (MEMBER, 3)):
         run(scout.survey(current, time.monotonic() + 10))
         assert two[0].statuses == statuses
@@ -99,7 +99,7 @@ def test_a_near_leader_gets_the_calls_and_new_watches(harness: Harness, two: Two
         async with harness.client([node.endpoint for node in two]) as client:
             for leader in (two[1], two[0], two[1]):
                 two[0].leader = two[1].leader = leader.endpoint
-                await goes_to(harness, client, leader)
+                await wait_until_calls_reach(harness, client, leader)
             await until(harness, lambda: str(client._core.state.router.address) == two[1].endpoint)
             async with client.tenant("acme").view():
                 assert [node.watches for node in two] == [0, 1]
@@ -113,7 +113,7 @@ def test_prefer_leader_uses_a_distant_discovered_leader(harness: Harness, two: T
 
     async def scenario() -> None:
         async with harness.client(two[0].endpoint, prefer_leader=True) as client:
-            await goes_to(harness, client, two[1])
+            await wait_until_calls_reach(harness, client, two[1])
 
     harness.run(scenario())
 
@@ -124,7 +124,7 @@ def test_prefer_leader_false_keeps_the_current_node(harness: Harness, two: Two) 
     async def scenario() -> None:
         async with harness.client([node.endpoint for node in two], prefer_leader=False) as client:
             for _ in range(30):
-                await goes_to(harness, client, two[0])
+                await wait_until_calls_reach(harness, client, two[0])
 
     harness.run(scenario())
     assert not two[1].operations

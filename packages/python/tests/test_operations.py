@@ -20,13 +20,13 @@ from jeton.sync import Client
 
 
 def run_scenario(harness: Harness, nodes: Cluster, scenario: Any) -> Any:
-    """Runs a story with a tenant of a client that knows all nodes."""
+    """Runs a scenario against a tenant, through a client that is configured with all nodes."""
 
-    async def whole() -> Any:
+    async def run_with_client() -> Any:
         async with harness.client(nodes.endpoints) as client:
             return await scenario(client.tenant("acme"))
 
-    return harness.run(whole())
+    return harness.run(run_with_client())
 
 
 def name(what: str) -> str:
@@ -92,7 +92,7 @@ def test_malformed_tokens_are_refused(harness: Harness, nodes: Cluster) -> None:
     run_scenario(harness, nodes, scenario)
 
 
-def test_opaque_tokens(harness: Harness, nodes: Cluster) -> None:
+def test_opaque_token_is_rotated_once_for_all_callers(harness: Harness, nodes: Cluster) -> None:
     async def scenario(acme: jeton.Tenant) -> None:
         first = jeton.OpaqueToken()
         created = unwrap(await acme.create_family(name("alice"), "web", token=first))
@@ -111,7 +111,7 @@ def test_opaque_tokens(harness: Harness, nodes: Cluster) -> None:
     run_scenario(harness, nodes, scenario)
 
 
-def test_families(harness: Harness, nodes: Cluster) -> None:
+def test_families_can_be_created_read_and_updated(harness: Harness, nodes: Cluster) -> None:
     async def scenario(acme: jeton.Tenant) -> None:
         alice = name("alice")
         binding = jeton.Binding(jkt="thumbprint")
@@ -162,7 +162,7 @@ def test_families(harness: Harness, nodes: Cluster) -> None:
     run_scenario(harness, nodes, scenario)
 
 
-def test_revocation_and_access_tokens(harness: Harness, nodes: Cluster) -> None:
+def test_revocations_deny_matching_access_tokens(harness: Harness, nodes: Cluster) -> None:
     async def scenario(acme: jeton.Tenant) -> None:
         alice = name("alice")
         before = await acme.position()
@@ -200,7 +200,7 @@ def test_revocation_and_access_tokens(harness: Harness, nodes: Cluster) -> None:
     run_scenario(harness, nodes, scenario)
 
 
-def test_sessions(harness: Harness, nodes: Cluster) -> None:
+def test_sessions_can_be_created_read_and_ended(harness: Harness, nodes: Cluster) -> None:
     async def scenario(acme: jeton.Tenant) -> None:
         alice = name("alice")
         sid = name("sid")
@@ -243,7 +243,7 @@ def test_exactly_one_concurrent_caller_consumes_a_code(harness: Harness, nodes: 
     run_scenario(harness, nodes, scenario)
 
 
-def test_records(harness: Harness, nodes: Cluster) -> None:
+def test_records_can_be_stored_found_and_deleted(harness: Harness, nodes: Cluster) -> None:
     async def scenario(acme: jeton.Tenant) -> None:
         kind = name("consent")
         owner = name("alice")
@@ -286,7 +286,7 @@ def test_records(harness: Harness, nodes: Cluster) -> None:
     run_scenario(harness, nodes, scenario)
 
 
-def test_guesses_are_counted(harness: Harness, nodes: Cluster) -> None:
+def test_failed_record_lookups_are_counted(harness: Harness, nodes: Cluster) -> None:
     kind = name("device")
     limits = ("--misses", "2", "--misses-per-tenant", "100", "--window", "1m")
     created = nodes.cli("record", "kind", "set", "--tenant", "acme", kind, *limits)

@@ -68,7 +68,7 @@ def assert_replay_rules(ask: Ask, logins: Logins) -> None:
     assert ask(newest, credentials())[0] == 400
 
 
-def test_only_the_resource_may_be_repeated() -> None:
+def test_only_the_resource_parameter_may_occur_twice() -> None:
     headers = {"content-type": "application/x-www-form-urlencoded"}
     body = b"grant_type=refresh_token&refresh_token=t&resource=b&resource=a"
     request = refresh_request(headers, body, None)
@@ -116,7 +116,7 @@ def test_asgi_middleware_refreshes_once_across_processes(nodes: Cluster, logins:
 
 
 def test_asgi_middleware_replays_only_matching_requests(nodes: Cluster, logins: Logins) -> None:
-    async def whole(token: str, headers: dict[str, str], more: Any = ()) -> Answer:
+    async def post_refresh(token: str, headers: dict[str, str], more: Any = ()) -> Answer:
         app = jeton.asgi.RefreshOnce(
             logins.asgi, client.tenant("acme"), logins.authenticate, grace=1.5
         )
@@ -127,7 +127,7 @@ def test_asgi_middleware_replays_only_matching_requests(nodes: Cluster, logins: 
 
     client = jeton.Client(nodes.endpoints, timeout=60)
     loop = asyncio.new_event_loop()
-    assert_replay_rules(lambda *request: loop.run_until_complete(whole(*request)), logins)
+    assert_replay_rules(lambda *request: loop.run_until_complete(post_refresh(*request)), logins)
     loop.run_until_complete(client.close())
     loop.close()
 

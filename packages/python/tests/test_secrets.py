@@ -13,13 +13,13 @@ import pytest
 import jeton
 from jeton._documents import secrets
 
-TEXT = "tGzv3JOkF0XG5Qx2TlKWIA"
-GRANT = {"access_token": TEXT, "refresh_token": TEXT, "expires_in": 60}
+SECRET_TEXT = "tGzv3JOkF0XG5Qx2TlKWIA"
+GRANT = {"access_token": SECRET_TEXT, "refresh_token": SECRET_TEXT, "expires_in": 60}
 SECRETS: list[Any] = [
-    jeton.OpaqueToken(TEXT),
+    jeton.OpaqueToken(SECRET_TEXT),
     jeton.RefreshToken._from_parts(bytes(4), 1, bytes(16), 3, b"\x11" * 32, bytes(16)),
-    jeton.Secret(TEXT),
-    jeton.Pepper(TEXT.encode()),
+    jeton.Secret(SECRET_TEXT),
+    jeton.Pepper(SECRET_TEXT.encode()),
     jeton.Grant(GRANT),
 ]
 
@@ -27,7 +27,7 @@ SECRETS: list[Any] = [
 @pytest.mark.parametrize("secret", SECRETS, ids=lambda secret: type(secret).__name__)
 def test_secrets_are_redacted(secret: Any) -> None:
     shown = f"{secret} {secret!r} {secret:>40} {[secret]} {secret!s}"
-    assert TEXT not in shown and "jrt_" not in shown and "ERER" not in shown
+    assert SECRET_TEXT not in shown and "jrt_" not in shown and "ERER" not in shown
     with pytest.raises(TypeError, match="can't be pickled"):
         pickle.dumps(secret)
     assert not hasattr(secret, "__dict__")
@@ -42,20 +42,25 @@ def test_key_can_be_any_byte_buffer() -> None:
 
 def test_results_redact_their_tokens() -> None:
     issued = jeton.Issued(
-        token=jeton.OpaqueToken(TEXT),
+        token=jeton.OpaqueToken(SECRET_TEXT),
         family=bytes(16),
         generation=0,
         position=1,
         expires_at=jeton.model.instant(0),
         idle_expires_at=jeton.model.instant(0),
     )
-    assert TEXT not in repr(issued) and "OpaqueToken(…)" in repr(issued)
+    assert SECRET_TEXT not in repr(issued) and "OpaqueToken(…)" in repr(issued)
     assert dataclasses.asdict(issued)["token"] is issued.token
     assert copy.deepcopy(issued) == issued
 
 
 def test_code_redacts_its_key() -> None:
-    assert repr(jeton.Code("code", TEXT, {"client": TEXT}, TEXT)).count(TEXT) == 0
+    assert (
+        repr(jeton.Code("code", SECRET_TEXT, {"client": SECRET_TEXT}, SECRET_TEXT)).count(
+            SECRET_TEXT
+        )
+        == 0
+    )
 
 
 def test_token_with_a_lone_surrogate_is_invalid() -> None:
@@ -66,9 +71,13 @@ def test_token_with_a_lone_surrogate_is_invalid() -> None:
 
 
 def test_tokens_are_equal_by_their_text_and_kind() -> None:
-    assert jeton.OpaqueToken(TEXT) == jeton.OpaqueToken(TEXT) != jeton.OpaqueToken(TEXT + "x")
-    assert jeton.OpaqueToken(TEXT) != jeton.Secret(TEXT)
-    assert len({jeton.OpaqueToken(TEXT), jeton.OpaqueToken(TEXT)}) == 1
+    assert (
+        jeton.OpaqueToken(SECRET_TEXT)
+        == jeton.OpaqueToken(SECRET_TEXT)
+        != jeton.OpaqueToken(SECRET_TEXT + "x")
+    )
+    assert jeton.OpaqueToken(SECRET_TEXT) != jeton.Secret(SECRET_TEXT)
+    assert len({jeton.OpaqueToken(SECRET_TEXT), jeton.OpaqueToken(SECRET_TEXT)}) == 1
     assert jeton.OpaqueToken() != jeton.OpaqueToken()
 
 

@@ -17,7 +17,7 @@ def invalid_fields(**options: Any) -> list[str]:
     return [violation.field for violation in error.value.violations]
 
 
-def test_addresses() -> None:
+def test_endpoint_list_is_parsed_and_normalized() -> None:
     client = Client(" 10.0.0.1:7401, node-2 ,http://[::1]:7402/")
     assert repr(client) == "Client(10.0.0.1:7401, node-2:7401, [::1]:7402)"
 
@@ -130,6 +130,6 @@ def test_an_empty_criterion_revokes_nobody(missing: Any) -> None:
     acme = Client("127.0.0.1:1", timeout=0.1).tenant("acme")
     with pytest.raises(jeton.InvalidRequest, match="subject must be text"):
         acme.revoke_where(subject=missing, client="web")
-    # None is the default.
+    # None counts as an omitted criterion, so the call passes validation and tries to connect.
     with pytest.raises((jeton.Unavailable, jeton.DeadlineExceeded)):
         acme.revoke_where(subject=None, client="web")

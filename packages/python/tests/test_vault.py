@@ -16,7 +16,7 @@ import jeton
 from jeton.sync import Client
 
 KEY = bytes(range(32))
-OLD = {"access_token": "a0", "refresh_token": "r0", "expires_in": 0}
+EXPIRED_GRANT = {"access_token": "a0", "refresh_token": "r0", "expires_in": 0}
 NOT_FOUND = 1
 VERSION_MISMATCH = 11
 HELD = 50
@@ -60,7 +60,7 @@ class FakeStore:
         return v1("UpdateRecordResponse")(position=9, version=request.version + 1)
 
     def on_transact(self, request: Any) -> Any:
-        """A vault's put: it deletes the record, and creates it."""
+        """Handles the transaction of `Vault.put`, which deletes and recreates the record."""
         self.record = None
         if (put := self.on_put_record(request.then[1].put_record)) is None:
             return None
@@ -117,7 +117,7 @@ def test_hanging_refresh_does_not_block_other_callers(
         nonlocal goes_on
         async with harness.client(fake_store.endpoint) as client:
             vault = client.tenant("acme").vault(bytearray(KEY))
-            await vault.put("host", OLD)
+            await vault.put("host", EXPIRED_GRANT)
             began = time.monotonic()
             with pytest.raises(jeton.DeadlineExceeded) as error:
                 await vault.get("host", hang, timeout=0.5)
@@ -169,7 +169,7 @@ def test_unsaved_grant_outlives_its_vault_object(
     async def scenario() -> None:
         async with harness.client(fake_store.endpoint) as client:
             acme = client.tenant("acme")
-            await acme.vault(KEY).put("host", OLD)
+            await acme.vault(KEY).put("host", EXPIRED_GRANT)
             fake_store.on_update_record = lambda _: None
             with pytest.raises(jeton.RefreshFailed):
                 await acme.vault(KEY).get("host", refresh)
@@ -181,13 +181,13 @@ def test_unsaved_grant_outlives_its_vault_object(
     harness.run(scenario())
 
 
-def test_a_vault_takes_its_key_under_both_released_names() -> None:
+def test_vault_accepts_key_or_keys_as_keyword() -> None:
     acme = jeton.Client().tenant("acme")
     vaults = jeton.Vault(acme, key=KEY, margin=5), jeton.Vault(acme, keys=[KEY], margin=5)
     assert {vault._digest("host") for vault in vaults} == {acme.vault(KEY)._digest("host")}
 
 
-def test_a_grant_may_end_at_a_datetime() -> None:
+def test_grant_accepts_a_datetime_as_its_expiry() -> None:
     ends = datetime(2030, 1, 2, tzinfo=timezone.utc)
     assert jeton.Grant({"access_token": "a1", "expires_at": ends}).expires_at == ends
     local = ends.astimezone().replace(tzinfo=None)
@@ -210,7 +210,7 @@ def test_unsaved_grant_is_attached_to_the_error(
 
 
 @pytest.mark.parametrize("step", ["acquire", "put_record", "release"])
-def test_putting_has_one_deadline_for_all_its_steps(
+def test_timeout_of_put_covers_all_its_requests(
     harness: Harness, fake_store: Any, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     async def scenario() -> None:
@@ -218,10 +218,10 @@ def test_putting_has_one_deadline_for_all_its_steps(
             vault = client.tenant("acme").vault(KEY)
             began = time.monotonic()
             if step == "release":
-                await vault.put("host", OLD, timeout=0.5)
+                await vault.put("host", EXPIRED_GRANT, timeout=0.5)
             else:
                 with pytest.raises(jeton.DeadlineExceeded):
-                    await vault.put("host", OLD, timeout=0.5)
+                    await vault.put("host", EXPIRED_GRANT, timeout=0.5)
             assert time.monotonic() - began < 5
 
     monkeypatch.setattr(fake_store, f"on_{step}", lambda _: None)

@@ -20,7 +20,7 @@ import jeton.sync
 
 pytestmark = [pytest.mark.always, pytest.mark.xdist_group("nodes")]
 KEY = bytes(range(32))
-ENDS = ("sigterm", "exception", "loop", "closed", "worker")
+EXIT_MODES = ("sigterm", "exception", "loop", "closed", "worker")
 
 
 class Upstream:
@@ -50,8 +50,8 @@ def client(nodes: Cluster) -> Iterator[jeton.sync.Client]:
 
 
 @pytest.mark.parametrize("way", ["asyncio", "threads"])
-@pytest.mark.parametrize("end", ENDS)
-def test_the_user_stays_logged_in_upstream(
+@pytest.mark.parametrize("end", EXIT_MODES)
+def test_process_exit_during_a_refresh_loses_no_token(
     client: jeton.sync.Client, rounds: Callable[[int, int], int], way: str, end: str
 ) -> None:
     endpoint = str(client._core.settings.addresses[0])

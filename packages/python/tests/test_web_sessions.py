@@ -1,4 +1,4 @@
-"""Sessions of web applications: a request that began before a logout doesn't bring them back."""
+"""Tests web sessions, including that a slow request cannot undo a logout."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def act(session: Any, user: str, action: str, asked: dict[str, str]) -> dict[str
         session["slow"] = {"at": 1}
         session["cart"] = [*session["cart"], "milk"]
         if hasattr(session, "save"):
-            # Django saves once more at the end.
+            # Save explicitly. Django saves the session a second time when the request ends.
             session.save()
     elif action == "note":
         session["note"] = asked["text"]
@@ -109,7 +109,7 @@ def flask_app(tenant: jeton.sync.Tenant) -> flask.Flask:
 def django_answer(request: Any, action: str) -> JsonResponse:
     session = request.session
     requested = request.GET.dict()
-    # As django.contrib.auth does it.
+    # Log in and out with the same session calls as django.contrib.auth.
     if action == "login":
         session.cycle_key()
     elif action in ("logout", "leave"):
@@ -175,10 +175,10 @@ class AsyncSite(Site):
         self._thread.start()
 
     def _run(self, work: Callable[[], Awaitable[Any]]) -> Any:
-        async def whole() -> Any:
+        async def await_work() -> Any:
             return await work()
 
-        return asyncio.run_coroutine_threadsafe(whole(), self._loop).result(60)
+        return asyncio.run_coroutine_threadsafe(await_work(), self._loop).result(60)
 
     def ask(self, url: str, cookies: dict[str, str]) -> httpx.Response:
         async def work() -> httpx.Response:

@@ -63,7 +63,8 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
         return found
 
     async def exchange_with_lock(client: Any, refresh_token: Any, scopes: list[str]) -> Any:
-        # FastMCP has found this token in its storage, so it is one of its JWTs.
+        # The token needs no verification here: FastMCP has found it in its own storage, so it is a
+        # JWT that FastMCP issued.
         claims = json.loads(urlsafe_b64decode(refresh_token.token.split(".")[1] + "=="))
         mapping = await proxy._jti_mapping_store.get(key=claims["jti"])
         async with lock(mapping.upstream_token_id if mapping else claims["jti"]):

@@ -213,7 +213,7 @@ def refresh_request(headers: Mapping[str, str], body: bytes, native: Any) -> Tok
         pairs = parse_qsl(body.decode("ascii"), keep_blank_values=True, errors="strict")
     except ValueError:
         return None
-    # RFC 8707 lets a client repeat this one parameter.
+    # `resource` is the only parameter that a client may repeat (RFC 8707).
     if resources := [value for name, value in pairs if name == "resource"]:
         pairs = [pair for pair in pairs if pair[0] != "resource"] + [
             ("resource", " ".join(resources))

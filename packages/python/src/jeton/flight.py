@@ -114,7 +114,10 @@ async def join(
 async def await_landing(
     tenant: Tenant, lock: str, secret: bytes, after: int, wait: float, deadline: float
 ) -> Landed | None:
-    """Waits for a result newer than `after`. Returns None on timeout, or if no flight runs."""
+    """Waits for a result whose fence is greater than `after`.
+
+    Returns None on timeout, or if no caller is computing a result.
+    """
     ends = monotonic() + wait
     attempt_timeout = wait + tenant._core.settings.attempt_timeout
 
@@ -163,7 +166,8 @@ async def land(
             lease._end()
             done.set()
 
-    # Keep renewing the lease, but make `give_back` and `Guard` ignore it.
+    # Mark the lease as released, so that the caller's cleanup leaves it alone. It is still renewed
+    # until the background task has published the result.
     lease._is_released = True
     tenant._core.runtime.start(publish, "jeton-publishing")
     await done.wait(timeout)

@@ -13,7 +13,8 @@ The cluster sees neither keys nor values:
  names, records = HMAC-SHA-256(the store's key, `jeton/kv/1/` and `names` or `records`)
 ```
 
-A check record, which only the correct keys decrypt, lets a process detect that its key is wrong.
+The store also writes one empty, encrypted record. A process that cannot decrypt that record knows
+that its key is wrong.
 
 A slow request must not recreate a revoked value. So each write carries the position at which its
 task read the value, and the cluster refuses the write if the tenant was revoked since.
@@ -112,7 +113,7 @@ class JetonStore(AsyncKeyValue):
         await self.close()
 
     async def close(self) -> None:
-        """Leaves the client open, as other stores do with a client that they were given."""
+        """Does nothing. The Jeton client stays open, because the caller owns it."""
 
     async def get(self, key: str, *, collection: str | None = None) -> dict[str, Any] | None:
         """Returns a value, or None if it is missing or has expired."""
@@ -121,7 +122,10 @@ class JetonStore(AsyncKeyValue):
     async def ttl(
         self, key: str, *, collection: str | None = None
     ) -> tuple[dict[str, Any] | None, float | None]:
-        """Returns a value and its remaining seconds, or None for a missing value or expiry."""
+        """Returns a value and the seconds until it expires.
+
+        The seconds are None if the value never expires. Both are None if the key is missing.
+        """
         with record_failures():
             return await self._get(collection, key, self._task_reads())
 
@@ -159,8 +163,8 @@ class JetonStore(AsyncKeyValue):
                 await self._put(collection, key, sealed, None, when, expires_at=record.expires_at)
             return value, remaining
         if len(locations) > 1:
-            # The value may have moved between the reads. Check all keys atomically, in a
-            # transaction with a no-op step.
+            # Another process may have re-encrypted the value between the reads, which changes its
+            # record key. Check all record keys atomically, in a transaction with a no-op step.
             absent = [When.record_absent(_KIND, record_key) for record_key, _ in locations]
             nothing = self._tenant.step.delete_record(_KIND, "no record has this key")
             if not await self._transact(nothing, when=absent):
@@ -273,8 +277,9 @@ class JetonStore(AsyncKeyValue):
                     _KEY_MISMATCH_WARNING, self._tenant.name, _KEY_MISMATCH_MESSAGE
                 )
         elif record is None or not self._can_decrypt(record, self._openers[:1]):
-            # Write the check record on first use, or after key rotation. Losing a race is harmless,
-            # because the winner writes an equivalent record.
+            # On first use or after key rotation, write the empty record that other processes
+            # decrypt to verify their key. Concurrent writes are harmless, because they store
+            # equivalent records.
             value = self._tenant.seal_value(_KIND, record_key, b"", self._openers)
             version = None if record is None else record.version
             await self._tenant.put_record(

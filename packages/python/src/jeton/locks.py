@@ -41,7 +41,7 @@ _RENEW_INTERVAL_DIVISOR = 3
 _BATCH_WINDOW_DIVISOR = 6
 _ATTEMPT_TIMEOUT_DIVISOR = 6
 _RETRY_DELAY_DIVISOR = 30
-_GRANT_AGE_DIVISOR = 10
+_SLOW_ACQUIRE_DIVISOR = 10
 _RENEW_BATCH_MAX = 256
 _POLL_INTERVAL = 1.0
 _CLEANUP_TIMEOUT = 5.0
@@ -78,7 +78,7 @@ class Lease:
 
     @property
     def fence(self) -> int:
-        """The fencing token, which increases with each grant of the lock.
+        """The fencing token, which increases with each acquisition of the lock.
 
         Send it to the protected resource, which should reject tokens below the highest it has seen.
         """
@@ -112,7 +112,7 @@ class Lease:
         try:
             response = await self._tenant._request(m.RELEASE, request, timeout)
         except CancelledError:
-            _clean_up(self._tenant, m.RELEASE, request)
+            _send_cleanup_request(self._tenant, m.RELEASE, request)
             raise
         if response.refusal is not None and response.refusal.code is RefusalCode.LOST:
             return False
@@ -129,8 +129,8 @@ class Lease:
         self._is_over = True
         self._ended_signal.set()
 
-    async def _renew_first(self, timeout: float) -> bool:
-        """Renews a grant whose remaining time is unknown. Returns whether it is still held."""
+    async def _renew_before_use(self, timeout: float) -> bool:
+        """Renews a new lease whose remaining time is unknown. Returns whether it is held."""
         sent = uptime()
         if await _send_renewal([self], timeout):
             return False
@@ -189,7 +189,10 @@ class Keeper:
                     self._is_running = False
 
     def _renew_due(self) -> float | None:
-        """Starts due renewals. Returns the seconds until the next, or None without leases."""
+        """Starts renewing the leases whose renewal time has come.
+
+        Returns the seconds until the next renewal, or None if there are no leases.
+        """
         now = uptime()
         with self._lock:
             held = [lease for ref in self._leases if (lease := ref()) is not None and lease.is_held]
@@ -268,13 +271,13 @@ async def acquire(
         grant = required(response.granted, "grant")
         lease_name = m.LeaseName(lock=lock, holder=name, fence=grant.fence)
         lease = Lease(tenant, lease_name, grant.ttl_ms / 1000, sent_at)
-        is_old = grant.waited or uptime() - sent_at > lease._ttl / _GRANT_AGE_DIVISOR
+        is_old = grant.waited or uptime() - sent_at > lease._ttl / _SLOW_ACQUIRE_DIVISOR
         try:
-            if not is_old or await lease._renew_first(extra):
+            if not is_old or await lease._renew_before_use(extra):
                 tenant._core.state.keeper.take(lease)
                 return lease
         except BaseException:
-            _clean_up(tenant, m.RELEASE, m.ReleaseRequest(lease=lease_name))
+            _send_cleanup_request(tenant, m.RELEASE, m.ReleaseRequest(lease=lease_name))
             raise
         if uptime() >= ends:
             return Refusal(RefusalCode.LOST, "the lease had ended when its grant came")
@@ -285,7 +288,7 @@ async def _send_acquire(
 ) -> m.AcquireResponse:
     """Sends an acquire request, and withdraws it on cancellation or an unknown outcome."""
     request_id = sealing.random_bytes(16)
-    # One attempt covers the whole wait, because a retry would keep the same queue position.
+    # Let one attempt last for the whole wait. Retrying earlier would not get the lock any sooner.
     attempt_timeout = wait + tenant._core.settings.attempt_timeout
     try:
         return await tenant._request(
@@ -293,14 +296,17 @@ async def _send_acquire(
         )
     except BaseException as error:
         if not isinstance(error, Error) or not error.outcome_known:
-            _clean_up(
+            _send_cleanup_request(
                 tenant, m.WITHDRAW, m.WithdrawRequest(lock=request.lock, acquire_id=request_id)
             )
         raise
 
 
-def _clean_up(tenant: Tenant, operation: Operation[Any, Any], request: Any) -> None:
-    """Releases or withdraws in the background. On failure, the lease or wait simply expires."""
+def _send_cleanup_request(tenant: Tenant, operation: Operation[Any, Any], request: Any) -> None:
+    """Releases a lock, or withdraws an acquire request, in the background.
+
+    Failures are ignored, because the lease or the request expires anyway.
+    """
 
     async def work() -> None:
         with suppress(Error):
@@ -375,7 +381,8 @@ class Guard(AbstractAsyncContextManager[None]):
         self, kind: type[BaseException] | None, error: object, traceback: object
     ) -> None:
         self._cancel()
-        # Python 3.11 and later count cancellations, so an unrelated one can be propagated.
+        # Python 3.11 and later count a task's cancellations. If other code has also cancelled the
+        # task, propagate that cancellation.
         caller = self._interrupted
         is_own = caller is not None and (sys.version_info < (3, 11) or caller.uncancel() == 0)
         is_cancelled = kind is not None and issubclass(kind, CancelledError)

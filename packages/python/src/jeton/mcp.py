@@ -67,7 +67,7 @@ class AuthorizationCode(sdk.AuthorizationCode):
     subject: str | None = None
     """The user's ID."""
     is_replayed: bool = False
-    """Whether the replay grace has passed, so that another exchange revokes the code's tokens."""
+    """Whether the code was used over `replay_grace` ago. If so, reuse revokes its tokens."""
 
 
 class RefreshToken(sdk.RefreshToken):
@@ -365,7 +365,8 @@ class JetonProvider(
         """Consumes a code, and returns the first tokens. Raises `TokenError` if it is refused."""
         granted = authorization_code
         stored = {"scopes": granted.scopes, "resource": granted.resource}
-        # Keep the value, so that a replay can be verified like the first exchange.
+        # Keep the code's value after consumption, so that a replayed code goes through the same
+        # client and PKCE checks as the first exchange.
         presented = {"client": granted.client_id}
         is_replay = granted.is_replayed
         issued = _require_granted(
@@ -444,7 +445,8 @@ class JetonProvider(
         """Ends the login of an access token that a suspension hides, if it is this client's."""
         value = await self._read(_ACCESS_KIND, token, include_suspended=True)
         if value is None:
-            # Nodes of release 0.3.0 never return a hidden record, but they delete it.
+            # Nodes of release 0.3.0 can't return a suspended record, but can delete one. Delete the
+            # token's record, so that the token stays revoked after the suspension.
             unwrap(await self._tenant.delete_record(_ACCESS_KIND, token))
         elif value["client_id"] == client.client_id:
             await self.revoke_token(AccessToken.model_validate({**value, "token": token}))
@@ -475,7 +477,7 @@ class JetonProvider(
             lifetime=self._access_lifetime,
             roots=Roots(subject=subject or "", client=client, family=issued.family),
         )
-        # The user may have logged out meanwhile.
+        # The write is refused if the user has logged out during this request.
         _require_granted(put)
         return OAuthToken(
             access_token=text,

@@ -177,7 +177,8 @@ class Refusal:
     _is_dead: bool = field(default=False, compare=False, repr=False)
 
     def __bool__(self) -> Literal[False]:
-        # `dead` must stay falsy, because programs may return it as their own refusal.
+        # A refusal in `Family.dead` or `Session.dead` must be falsy like any other, because
+        # programs may return it as their own result.
         if self._is_dead:
             warnings.warn("`dead` is false like every refusal: use `is_active`", stacklevel=2)
         return False
@@ -242,7 +243,7 @@ class Stopped:
     answer: Refusal | Superseded
     """The result of the refused step."""
     unmet: int | None
-    """The index of the first false condition if `otherwise` ran, and None if not."""
+    """The index of the first condition that failed, or None if all conditions held."""
 
     def __bool__(self) -> bool:
         return False
@@ -397,7 +398,7 @@ class Family:
     created_at: datetime
     """The creation time."""
     origin_position: int
-    """The log position that cutoffs are compared with."""
+    """The log position after which revocations apply to the family."""
     authenticated_at: int | None
     """Position at which the user's credentials were checked, if that is known."""
     rotated_at: datetime
@@ -847,7 +848,7 @@ class Record:
     created_at: datetime
     """The creation time."""
     origin_position: int
-    """The log position that cutoffs are compared with."""
+    """The log position after which revocations apply to the record."""
     expires_at: datetime | None
     """The expiry time, or None if the record has none."""
     idle: float | None
@@ -920,7 +921,7 @@ class Consumed:
     created_at: datetime
     """The creation time."""
     origin_position: int
-    """The log position that cutoffs are compared with."""
+    """The log position after which revocations apply to the record."""
     authenticated_at: int | None
     """The log position at which the user's credentials were checked."""
     expires_at: datetime | None

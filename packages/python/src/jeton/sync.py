@@ -117,7 +117,7 @@ class Lease(_Wrapper[locks.Lease]):
 
     @property
     def fence(self) -> int:
-        """The fencing token, which increases with each grant of the lock.
+        """The fencing token, which increases with each acquisition of the lock.
 
         Send it to the protected resource, which should reject tokens below the highest it has seen.
         """
@@ -162,6 +162,8 @@ class RevocationView(_Wrapper[view.RevocationView]):
 
     def check(self, claims: Claims) -> Access:
         """Checks an access token for revocation locally. Does not check signature or expiry.
+
+        * `claims`: the access token's claims.
 
         Returns an `Access`, which is falsy if the token is revoked or the view cannot decide.
         Raises `InvalidRequest` for invalid claims.
@@ -312,6 +314,9 @@ class Tenant(_Wrapper[tenant.Tenant]):
         random name. `timeout` is added to `wait`. Locks are not reentrant.
 
         Raises `Error` if the call fails.
+
+        Refusal codes: `HELD`, `LOST`, `LIMIT_REACHED`, `TENANT_UNKNOWN`, `NAME_REUSED` or
+        `STALE_REQUEST`.
         """
         lease = run(self._inner.acquire(*args, **kwargs))
         return lease if isinstance(lease, Refusal) else Lease(lease)
@@ -338,6 +343,9 @@ class Tenant(_Wrapper[tenant.Tenant]):
         timeout: Seconds | None = None,
     ) -> Landed:
         """Runs `work` in one of all concurrent callers, in any process, and returns its result.
+
+        * `lock`: the lock's name.
+        * `ttl`: how long the lock stays taken if its holder crashes.
 
         The result is encrypted with `secret`, and cached for `result_ttl`. To request a newer
         result, pass the old result's fence as `after`. If `work` raises, only its caller gets the
@@ -369,6 +377,8 @@ class Tenant(_Wrapper[tenant.Tenant]):
         proved. `refresh` returns your token response, or None to refuse. Callers with the same
         token, client and key get that response. Callers with another client or key get None.
 
+        * `token`: the refresh token that the client presented.
+
         Raises `Error` if the call fails.
         """
 
@@ -392,6 +402,9 @@ class Tenant(_Wrapper[tenant.Tenant]):
         If a condition in `when` is false, the steps in `otherwise` run instead. Returns
         `Transacted`, `Stopped` if a step is refused, or a `Refusal` of the whole transaction.
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `REVOKED`, `LIMIT_REACHED`, `TENANT_UNKNOWN`, `NAME_REUSED` or
+        `STALE_REQUEST`.
         """
         return run(self._inner.transact(*then, **kwargs))
 

@@ -37,7 +37,7 @@ _WAIT_FOR_ALL = "/jeton.v1.RevocationService/WaitForAll"
 _APPLICATION_ERROR_CODES = ("TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST")
 """Refusal codes that indicate a fault in the application, not an invalid user token."""
 _FROM_NOW = Place(b"", 0, 0)
-"""Sentinel for an omitted start, because None may mean that a saved position was not found."""
+"""The default of `begin`. It differs from None, which may mean a caller lost its cursor."""
 TIMEOUT_MAX = 600.0
 """The maximum timeout in seconds. After this time, the cluster forgets a request ID."""
 
@@ -142,7 +142,8 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         share = self._core.state.sharing.share
         response, is_shared = await share((self.name, self._is_strict, key), work, seconds)
         if is_shared and isinstance(response, Refusal) and response.code.name == "REVOKED":
-            # The shared refusal may come from a suspension that ended before this call.
+            # Send a separate request: the refusal that another caller received may come from a
+            # suspension that was lifted before this call began.
             return await work()
         if not is_shared or not isinstance(response, Issued):
             return response
@@ -168,6 +169,11 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
     ) -> Cutoff:
         """Revokes all logins, sessions and records of a subject, and returns the `Cutoff`.
 
+        * `subject`: the user's ID.
+        * `reason`: a description that later refusals include.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails or is refused.
         """
         revoked = await self.strict().revoke_where(
@@ -179,6 +185,10 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         self, *, reason: str = "", timeout: Seconds | None = None, request_id: bytes | None = None
     ) -> Cutoff:
         """Ends every login of the tenant, and returns the `Cutoff`.
+
+        * `reason`: a description that later refusals include.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
 
         Registered clients, consents and used proofs are kept. Raises `Error` if the call fails or
         is refused, such as while any node runs release 0.3.0 or older.
@@ -223,7 +233,12 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         stays taken. `ttl` is how long the lock outlives a crashed holder. `holder` defaults to a
         random name. `timeout` is added to `wait`. Locks are not reentrant.
 
+        * `lock`: the lock's name.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `HELD`, `LOST`, `LIMIT_REACHED`, `TENANT_UNKNOWN`, `NAME_REUSED` or
+        `STALE_REQUEST`.
         """
         return await locks.acquire(self, lock, ttl=ttl, wait=wait, holder=holder, timeout=timeout)
 
@@ -256,6 +271,9 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
     ) -> flight.Landed:
         """Runs `work` in one of all concurrent callers, in any process, and returns its result.
 
+        * `lock`: the lock's name.
+        * `ttl`: how long the lock stays taken if its holder crashes.
+
         The result is encrypted with `secret`, and cached for `result_ttl`. To request a newer
         result, pass the old result's fence as `after`. If `work` raises, only its caller gets the
         exception, and the next caller runs it. Raises `DeadlineExceeded` if waiting takes longer
@@ -285,6 +303,8 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         `client` is the authenticated client, and `key` is the thumbprint of the key that it has
         proved. `refresh` returns your token response, or None to refuse. Callers with the same
         token, client and key get that response. Callers with another client or key get None.
+
+        * `token`: the refresh token that the client presented.
 
         Raises `Error` if the call fails.
         """
@@ -316,9 +336,14 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
             respond(done.answers[0].token.expose())
         ```
 
+        * `timeout`: the time limit, including retries. Default: the client's.
+
         If a condition in `when` is false, the steps in `otherwise` run instead. Returns
         `Transacted`, `Stopped` if a step is refused, or a `Refusal` of the whole transaction.
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `REVOKED`, `LIMIT_REACHED`, `TENANT_UNKNOWN`, `NAME_REUSED` or
+        `STALE_REQUEST`.
         """
         return await transactions.transact(self, then, when, otherwise, timeout)
 

@@ -74,7 +74,7 @@ class Transacted:
     answers: tuple[Any, ...]
     """The result of each step, in order. It contains no refusals."""
     unmet: int | None
-    """The index of the first false condition if `otherwise` ran, and None if not."""
+    """The index of the first condition that failed, or None if all conditions held."""
 
 
 @dataclass(slots=True)

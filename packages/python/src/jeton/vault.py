@@ -76,8 +76,8 @@ _REFRESH_TIMEOUT = 60.0
 _SAVE_TIMEOUT = 60.0
 """Timeout in seconds for storing a refreshed token, which exists only in memory until then."""
 _POLL_INTERVAL = 0.02
-_LIFETIME = 400 * 86_400.0
-"""The lifetime in seconds of an entry with roots, counted from its last refresh."""
+_OWNED_ENTRY_LIFETIME = 400 * 86_400.0
+"""Seconds after its last refresh at which an entry with owners (roots) expires."""
 _UPSTREAM_DELAY_MAX = 3_600.0
 """The assumed maximum delay of an upstream response, in seconds."""
 _TRANSIENT_REFUSALS = RefusalCode.SUSPENDED, RefusalCode.LIMIT_REACHED, RefusalCode.STALE_REQUEST
@@ -194,7 +194,7 @@ class Vault:
         self._check_not_none = tenant._check_not_none
         first, *older = documents.secrets(key)
         self._older = [Vault(tenant, older_key, margin) for older_key in older]
-        # One secret for each purpose.
+        # Derive separate secrets for entry names, stored values and shared refresh results.
         names, records, flights = (
             hmac.digest(first, f"jeton/vault/1/{purpose}".encode(), "sha256")
             for purpose in ("names", "records", "flights")
@@ -235,7 +235,7 @@ class Vault:
             self._tenant._core.state.sharing.share, key, partial(self._refresh_or_wait, request)
         )
         entry = await self._read(name, deadline)
-        while not (grant := self._usable(entry, request)):
+        while not (grant := self._grant_if_usable(entry, request)):
             grant, has_joined = await share(deadline - monotonic())
             if not has_joined:
                 break
@@ -270,7 +270,7 @@ class Vault:
         lease = unwrap(await acquire(self._tenant, self._lock(name), wait=wait, timeout=rest))
         try:
             value = self._seal(name, _serialize_grant(new_grant, lease.fence))
-            lifetime = None if roots is None else _LIFETIME
+            lifetime = None if roots is None else _OWNED_ENTRY_LIFETIME
             await self._replace(
                 name, _time_left(deadline), value=value, roots=roots, lifetime=lifetime
             )
@@ -299,7 +299,7 @@ class Vault:
         self._state.unsaved.pop(name, None)
 
     async def _write_marker(self, timeout: float | None = None) -> None:
-        """Writes this secret's marker once, so that a vault with a wrong secret can warn."""
+        """Records that this secret is in use, so that a vault with a wrong secret can warn."""
         if not self._state.is_marked:
             self._state.is_marked = True
             key = self._digest(_MARKER)
@@ -326,7 +326,7 @@ class Vault:
         return self._pepper.digest(name)
 
     def _check_roots(self, roots: Roots | None) -> Roots | None:
-        """Leaves out the roots that are `None`, unless the caller's tenant is strict."""
+        """Drops roots that are None. A strict tenant raises `InvalidRequest` instead."""
         if not isinstance(roots, Roots):
             return roots
         self._check_not_none(given := asdict(roots))
@@ -355,7 +355,7 @@ class Vault:
             await self._store(unsaved, _time_left(deadline))
         return await self._read(name, deadline)
 
-    def _usable(
+    def _grant_if_usable(
         self, entry: _Entry, request: _GetRequest, refreshed: int | None = None
     ) -> Grant | None:
         """Returns the grant if it is valid. The margin does not apply right after a refresh."""
@@ -378,7 +378,9 @@ class Vault:
             # Ignore results that are older than the stored grant.
             after = (await self._read(request.name, deadline)).fence
             refreshed = await self._await_refresh(lock, after, _time_left(deadline) * 0.9, deadline)
-            if grant := self._usable(await self._read(request.name, deadline), request, refreshed):
+            if grant := self._grant_if_usable(
+                await self._read(request.name, deadline), request, refreshed
+            ):
                 return grant
         raise DeadlineExceeded("no process refreshed the token before the deadline")
 
@@ -416,7 +418,7 @@ class Vault:
             refreshed = await self._await_refresh(
                 lease.lock, max(0, entry.fence - 1), 0.0, deadline
             )
-            return self._usable(entry, request, refreshed) or await self._renew(
+            return self._grant_if_usable(entry, request, refreshed) or await self._renew(
                 request, entry, lease
             )
         finally:
@@ -435,7 +437,8 @@ class Vault:
                 raise await self._fail(lease, probe.code.name)
         source: tuple[str, bytes] | None = None
         if entry.record is None and request.roots is not None:
-            # The entry derives from this record, so a revocation during the refresh covers it.
+            # Store a placeholder record before the refresh, and derive the new entry from it. A
+            # revocation during the refresh then also applies to the new entry.
             source = (_KIND, sealing.random_bytes(16))
             unwrap(
                 await self._tenant.put_record(
@@ -469,7 +472,7 @@ class Vault:
         try:
             if (refusal := await self._store(new, _SAVE_TIMEOUT)) is not None:
                 entry = await self._read(new.request.name, monotonic() + _SAVE_TIMEOUT)
-                if grant := self._usable(entry, new.request):
+                if grant := self._grant_if_usable(entry, new.request):
                     return grant
                 raise Refused(refusal)
         except Exception as error:
@@ -501,7 +504,7 @@ class Vault:
             # Also compare the creation position, because a recreated record restarts at version 1.
             update = self._tenant.update_record
             store = partial(update, version=old.version, created=old.created_position)
-        lifetime = _LIFETIME if (roots if old is None else old.expires_at) else None
+        lifetime = _OWNED_ENTRY_LIFETIME if (roots if old is None else old.expires_at) else None
         key = self._digest(name)
         response = await store(_KIND, key, value=value, lifetime=lifetime, timeout=timeout)
         if isinstance(response, Refusal) and response.code in _TRANSIENT_REFUSALS:
@@ -530,7 +533,7 @@ class Vault:
                         name,
                         value=self._seal(name, _serialize_grant(grant, lease.fence)),
                         roots=record.roots,
-                        lifetime=None if record.expires_at is None else _LIFETIME,
+                        lifetime=None if record.expires_at is None else _OWNED_ENTRY_LIFETIME,
                         made_from=(_KIND, record.key),
                     )
                     await self._write_marker()
@@ -570,7 +573,7 @@ class _Entry(NamedTuple):
 
 
 class _RefreshResult(NamedTuple):
-    """Upstream's response, and the record that it replaces or is made from."""
+    """A refreshed grant, with the record that it replaces or is derived from."""
 
     vault: Vault
     request: _GetRequest

@@ -1,9 +1,10 @@
 """An in-memory replica of a tenant's revocations, for checking access tokens without I/O.
 
-A `Watcher` supplies a snapshot, and then every event. Staleness is the time since the latest echoed
-probe was sent, including system suspend where supported. Beyond `max_staleness`, the view reports
-no token as active, unless `on_stale` allows it. Known revocations always apply. The view accepts no
-token before it has loaded, and none older than the feed's horizon.
+A `Watcher` supplies a snapshot, and then every event. Staleness is the time since the latest
+answered probe was sent, including system suspend where supported. Beyond `max_staleness`, the view
+reports no token as active, unless `on_stale` allows it. Known revocations always apply. The view
+accepts no token before it has loaded, and no token so old that the feed may have dropped its
+revocations.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from jeton._operations.base import warn_once
 from jeton._transport.runtime import Signal
 from jeton.errors import DeadlineExceeded, Error, invalid, mistyped
 from jeton.model import Access, Basis, Claims, Seconds, instant, unix_ms, unwrap
-from jeton.watching import Change, Event, Snapshot, Watcher, _Echo
+from jeton.watching import Change, Event, Snapshot, Watcher, _ProbeResponse
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
@@ -29,7 +30,7 @@ With `allow`, the view uses old data, and may accept revoked tokens. A view that
 accepts no token.
 """
 
-_HORIZON_WARNING = (
+_TOKEN_TOO_OLD_WARNING = (
     "a view can't judge an access token that is older than the tenant's access_ttl_max, or than "
     "the cluster. If your tokens last longer, raise access_ttl_max"
 )
@@ -54,7 +55,7 @@ class Marks:
 
     def __init__(self) -> None:
         self._marks: dict[tuple[str | bytes, ...], _RevocationEntry] = {}
-        self._masks: set[tuple[bool, bool, bool, bool]] = set()
+        self._cutoff_field_sets: set[tuple[bool, bool, bool, bool]] = set()
         """The combinations of subject, client, device and session that cutoffs use."""
 
     def __len__(self) -> int:
@@ -79,7 +80,9 @@ class Marks:
     def _key(self, change: Change) -> tuple[str | bytes, ...]:
         if change.kind == "cutoff":
             names = change.subject, change.client, change.device, change.session
-            self._masks.add((bool(names[0]), bool(names[1]), bool(names[2]), bool(names[3])))
+            self._cutoff_field_sets.add(
+                (bool(names[0]), bool(names[1]), bool(names[2]), bool(names[3]))
+            )
             return ("cutoff", *names)
         if change.kind in ("suspended", "resumed"):
             return ("suspended", change.subject, change.client, change.family)
@@ -121,7 +124,7 @@ class Marks:
         mark = self._marks.get(("reauthentication", claims.subject))
         found = [] if mark is None else [mark]
         names = claims.subject, claims.client, claims.device, claims.session
-        for mask in tuple(self._masks):
+        for mask in tuple(self._cutoff_field_sets):
             chosen = tuple(name if wanted else "" for name, wanted in zip(names, mask, strict=True))
             mark = self._marks.get(("cutoff", *chosen))
             if mark is None or claims.family in mark.change.except_families:
@@ -148,8 +151,8 @@ class RevocationView:
         self._on_stale = on_stale
         self._marks = Marks()
         self._confirmed: float | None = None
-        self._echo: _Echo | None = None
-        """The latest echo, or None until the view has loaded."""
+        self._probe_response: _ProbeResponse | None = None
+        """The node's latest response to a probe, or None until the view has loaded."""
         self._prune_at = uptime() + _PRUNE_INTERVAL
         self._position = 0
         self._error: Error | None = None
@@ -187,17 +190,21 @@ class RevocationView:
             for signal in list(self._waiting):
                 signal.set()
 
-    def _apply(self, notice: Snapshot | Event | _Echo) -> None:
+    def _apply(self, notice: Snapshot | Event | _ProbeResponse) -> None:
         if isinstance(notice, Snapshot):
             marks = Marks()
             for event in notice.events:
                 marks.take(event)
-            if self._echo is not None and self._echo.place.cluster != notice.place.cluster:
-                # Another cluster has its own horizon.
-                self._echo = self._confirmed = None
+            if (
+                self._probe_response is not None
+                and self._probe_response.place.cluster != notice.place.cluster
+            ):
+                # Discard the previous cluster's probe response, because the new cluster's
+                # revocations may not reach as far back.
+                self._probe_response = self._confirmed = None
             self._marks = marks
-        elif isinstance(notice, _Echo):
-            self._echo = notice
+        elif isinstance(notice, _ProbeResponse):
+            self._probe_response = notice
             if not notice.is_incomplete:
                 self._confirmed = notice.sent
             if uptime() >= self._prune_at:
@@ -223,19 +230,20 @@ class RevocationView:
         # Read the confirmation time before the revocations, and the clock after them. A process
         # that is paused in between then treats its view as stale.
         confirmed = self._confirmed
-        is_loaded = self._echo is not None
+        is_loaded = self._probe_response is not None
         denied = self._marks.judge(claims)
         if denied is not None:
             return denied
         if claims.jti and not claims.client:
             raise invalid("client", "is empty: name the client that the jti was issued to")
         is_stale = confirmed is None or uptime() - confirmed > self._max_staleness
-        # Read after the marks, because another thread forgets marks as the horizon moves.
-        echo = self._echo if is_loaded else None
+        # Read the probe response after the revocations. If another thread has just pruned this
+        # token's revocation, the response then reports the token as too old to check.
+        echo = self._probe_response if is_loaded else None
         if echo is None or (is_stale and self._on_stale != "allow"):
             return Access(active=False, stale=True)
         if not echo.covers(claims):
-            warn_once(_HORIZON_WARNING)
+            warn_once(_TOKEN_TOO_OLD_WARNING)
             return Access(active=False, stale=True)
         return Access(active=True)
 
@@ -285,11 +293,15 @@ class RevocationView:
                 age = self.staleness
                 if age is not None and age <= self._max_staleness and self._position >= position:
                     return
-                if self._echo is None and self._error is not None and self._error is not earlier:
+                if (
+                    self._probe_response is None
+                    and self._error is not None
+                    and self._error is not earlier
+                ):
                     raise self._error
                 if not await signal.wait(deadline - uptime()):
                     reason = self._watcher.why_left
-                    if self._echo is not None and self._echo.is_incomplete:
+                    if self._probe_response is not None and self._probe_response.is_incomplete:
                         reason = "the cluster is still writing the events of a revocation"
                     message = f"the view did not become fresh{': ' if reason else ''}{reason}"
                     raise DeadlineExceeded(message)

@@ -5,9 +5,10 @@
                   ▲──────────────────────── from the place of the last event ──────────────┘
 ```
 
-The watcher sends probes while the stream is open. An echo proves that the node has applied
-everything committed before the probe was sent. Staleness is measured from that moment on the local
-monotonic clock, so neither a partitioned node nor a paused watcher can appear fresh.
+The watcher sends probes while the stream is open. A node's response to a probe is an echo. An echo
+proves that the node has applied everything committed before the probe was sent. Staleness is
+measured from that moment on the local monotonic clock, so neither a partitioned node nor a paused
+watcher can appear fresh.
 """
 
 from __future__ import annotations
@@ -149,8 +150,8 @@ Notice = Snapshot | Event | Fresh
 
 
 @dataclass(frozen=True, slots=True)
-class _Echo:
-    """A node's response to a probe, including the feed's horizon."""
+class _ProbeResponse:
+    """A node's response to a probe. It reports how far back the feed's revocations reach."""
 
     place: Place
     sent: float
@@ -240,7 +241,7 @@ class _WatchStream:
             self.call.send(m.WatchRequest(probe=m.WatchProbe(nonce=self.nonce)).encode())
 
     def echoed(self, nonce: int) -> float | None:
-        """Returns when the echoed probe was sent, and discards earlier probes."""
+        """Returns when the probe with this nonce was sent, and discards earlier probes."""
         while self.sent and self.sent[0][0] <= nonce:
             known, at = self.sent.popleft()
             if known == nonce:
@@ -299,13 +300,13 @@ class Watcher:
         Raises `Error` if the tenant is unknown or the credentials are rejected. The next call
         retries.
         """
-        while isinstance(notice := await self._receive(), _Echo):
+        while isinstance(notice := await self._receive(), _ProbeResponse):
             if not notice.is_incomplete:
                 return Fresh(notice.place, notice.sent)
         return notice
 
-    async def _receive(self) -> Snapshot | Event | _Echo | None:
-        """Like `next`, but returns every echo as it came, for views."""
+    async def _receive(self) -> Snapshot | Event | _ProbeResponse | None:
+        """Like `next`, but also returns the raw probe responses, which views need."""
         self._tenant._core.notice_fork()
         while not self._is_closed:
             try:
@@ -321,7 +322,8 @@ class Watcher:
                 if failure.reason in ("COMPACTED", "WRONG_CLUSTER"):
                     self._snapshot = True
                 self._fail_over(str(error), failure.retry_after or 0.0)
-                # Only a new connection proves that the newest key is rejected.
+                # Give up only if a new connection fails. An older connection may have used an API
+                # key that has since been replaced.
                 if is_new and (failure.is_denial or failure.reason in _PERMANENT_FAILURES):
                     raise failure.error() from None
             except (CallError, WireError) as error:
@@ -410,8 +412,8 @@ class Watcher:
         self.place = Place.of(response.started)
         return _WatchStream(link, call)
 
-    async def _listen(self, stream: _WatchStream) -> Event | _Echo | None:
-        """Waits for the next message, and sends a probe if one is due."""
+    async def _listen(self, stream: _WatchStream) -> Event | _ProbeResponse | None:
+        """Waits for the next message, and sends a probe when the probe interval has passed."""
         if monotonic() >= stream.probe_at:
             stream.probe(self._probe_every)
         silent_at = stream.received_at + self._silence_timeout
@@ -427,14 +429,14 @@ class Watcher:
             raise NotSent("it ended the stream")
         response = m.WatchResponse.decode(data)
         stream.received_at = monotonic()
-        notice: Event | _Echo | None = None
+        notice: Event | _ProbeResponse | None = None
         if response.event is not None:
             notice = _parse_event(response.event)
             self.place = notice.place
         elif (echo := response.echo) is not None:
             self.place = Place.of(echo.at)
             if (sent := stream.echoed(echo.nonce)) is not None:
-                notice = _Echo(self.place, sent, echo)
+                notice = _ProbeResponse(self.place, sent, echo)
         else:
             raise WireError("the node sent a message that this client doesn't know: upgrade it")
         self._failovers = 0

@@ -71,9 +71,9 @@ class RequestSender(ABC):
         return Listing(fetch)
 
     def _raise_if_strict(self, error: Error, otherwise: str) -> None:
-        """Raises `error` on a strict tenant.
+        """Raises `error` if the tenant is strict.
 
-        Other tenants log the consequence, `otherwise`, once.
+        If it is not, logs one warning, in which `otherwise` describes what the call does instead.
         """
         if self._is_strict:
             raise error
@@ -99,7 +99,7 @@ def warn_once(message: str) -> None:
 
 def with_criteria(method: F) -> F:
     """Decorates a method to report empty criteria, which would silently widen the match."""
-    # For compatibility, these values count as omitted, like None.
+    # For compatibility, a criterion that equals its default value counts as omitted.
     blanks = {**(getattr(method, "__kwdefaults__", None) or {}), "attributes": {}}
 
     @wraps(method)

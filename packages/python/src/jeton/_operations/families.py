@@ -181,8 +181,14 @@ class Families(RequestSender):
         * `token`: the first token of an opaque family. Default: a new native token.
         * `idempotency_key`: makes retries with equal arguments return the same family and token.
           Different arguments fail with `NAME_REUSED`, and an expired key with `STALE_REQUEST`.
+        * `timeout`: the time limit, including retries. Default: the client's.
 
         Raises `Error` if the call fails.
+
+        Refusal codes: `REVOKED`, `SUSPENDED`, `SESSION_DEAD`, `CAP_REACHED`, `LIMIT_REACHED`,
+        `ALREADY_EXISTS`, `DIGEST_IN_USE`, `ATTEMPTS_EXCEEDED`, `CODE_NOT_FOUND`,
+        `CODE_PRECONDITION_FAILED`, `CODE_ALREADY`, `CODE_EXPIRED`, `TENANT_UNKNOWN`, `NAME_REUSED`
+        or `STALE_REQUEST`.
         """
         if not session and session is not _UNBOUND:
             error = invalid("session", "is None or empty: leave it out if you don't mean it")
@@ -251,7 +257,19 @@ class Families(RequestSender):
         `adopt`, a caller that loses a race keeps its own successor, which is as valid as the
         winner's.
 
+        * `token`: the refresh token that the client presented.
+        * `client`: the OAuth client's ID.
+        * `binding`: the keys whose possession the client has proved.
+        * `device`: the device's ID.
+        * `ip`: the IP address that the request came from.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `REVOKED` (also during a suspension), `EXPIRED`,
+        `CLIENT_MISMATCH`, `BINDING_MISMATCH`, `INTEGRITY`, `REUSED`, `DIGEST_IN_USE`,
+        `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         presented = parse_or_none(token)
         if presented is None:
@@ -371,7 +389,15 @@ class Families(RequestSender):
         Unlike `refresh`, this method does not detect reuse, and checks `client` and `binding` only
         if they are given and not empty.
 
+        * `token`: the refresh token that the client presented.
+        * `at_least`: allows a stale read that reflects at least this log position.
+        * `max_age`: allows a read that is stale by at most this duration.
+        * `timeout`: the time limit, including retries. Default: the client's.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `REVOKED` (also during a suspension), `EXPIRED`,
+        `CLIENT_MISMATCH`, `BINDING_MISMATCH`, `INTEGRITY`, `SPENT` or `TENANT_UNKNOWN`.
         """
         presented = parse_or_none(token)
         if presented is None:
@@ -400,7 +426,14 @@ class Families(RequestSender):
 
         The predecessor's grace period ends 5 s later. Only the newest token can be confirmed.
 
+        * `token`: the refresh token that the client presented.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `REVOKED` (also during a suspension), `EXPIRED`, `INTEGRITY`,
+        `SPENT`, `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         presented = parse_or_none(token)
         if presented is None:
@@ -427,7 +460,16 @@ class Families(RequestSender):
         nothing: to turn the option off, pass `grace`. True without `grace` also sets the grace
         period to 30 s.
 
+        * `family`: the family's ID.
+        * `attributes`: application-defined names and values.
+        * `payload`: application data.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `REVOKED` (also during a suspension), `EXPIRED`,
+        `VERSION_MISMATCH`, `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         request = m.UpdateFamilyRequest(
             family_id=family_id(family),
@@ -453,7 +495,14 @@ class Families(RequestSender):
         Pass an ID as bytes. A string is always treated as a token, because opaque tokens can look
         like IDs, and IDs are not secret.
 
+        * `family`: the family's ID, or one of its tokens.
+        * `at_least`: allows a stale read that reflects at least this log position.
+        * `max_age`: allows a read that is stale by at most this duration.
+        * `timeout`: the time limit, including retries. Default: the client's.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND` or `TENANT_UNKNOWN`.
         """
         request = m.GetFamilyRequest(consistency=consistency(at_least, max_age))
         if isinstance(family, bytes):
@@ -490,7 +539,19 @@ class Families(RequestSender):
         A subject, client, device, session or grant is required. `include_dead` also lists inactive
         families. A family that matches throughout the iteration appears exactly once.
 
+        * `subject`: the user's ID.
+        * `client`: the OAuth client's ID.
+        * `device`: the device's ID.
+        * `session`: the session's ID.
+        * `grant`: the grant's name.
+        * `attributes`: application-defined names and values.
+        * `page_size`: the maximum number of items to fetch per request.
+        * `at_least`: allows a stale read that reflects at least this log position.
+        * `max_age`: allows a read that is stale by at most this duration.
+
         `timeout` applies to each page. Iteration can raise `Refused` or `Error`.
+
+        Refusal codes: `TENANT_UNKNOWN`.
         """
         request = m.ListFamiliesRequest(
             filter=_filter(subject, client, device, session, grant, attributes, include_dead),
@@ -516,7 +577,20 @@ class Families(RequestSender):
     ) -> Count | Refusal:
         """Returns the number of matching families, exact up to 10,000, or a `Refusal`.
 
+        * `subject`: the user's ID.
+        * `client`: the OAuth client's ID.
+        * `device`: the device's ID.
+        * `session`: the session's ID.
+        * `grant`: the grant's name.
+        * `attributes`: application-defined names and values.
+        * `include_dead`: also counts inactive families.
+        * `at_least`: allows a stale read that reflects at least this log position.
+        * `max_age`: allows a read that is stale by at most this duration.
+        * `timeout`: the time limit, including retries. Default: the client's.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `TENANT_UNKNOWN`.
         """
         request = m.CountFamiliesRequest(
             filter=_filter(subject, client, device, session, grant, attributes, include_dead),

@@ -20,7 +20,14 @@ class LockStates(RequestSender):
     ) -> LockState | Refusal:
         """Returns a lock's holder and number of waiters, or a `Refusal`.
 
+        * `lock`: the lock's name.
+        * `at_least`: allows a stale read that reflects at least this log position.
+        * `max_age`: allows a read that is stale by at most this duration.
+        * `timeout`: the time limit, including retries. Default: the client's.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `TENANT_UNKNOWN`.
         """
         request = m.GetLockRequest(lock=lock, consistency=consistency(at_least, max_age))
         response = await self._request(m.GET_LOCK, request, timeout)

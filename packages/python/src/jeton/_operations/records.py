@@ -81,8 +81,16 @@ class Records(RequestSender):
         * `authenticated_at`: the result of `position()` from before the credentials were checked.
         * `made_from`: the kind and key of a source record. Revocations since the source's creation
           also apply to the new record.
+        * `kind`: the record's kind.
+        * `key`: the record's key, or its 16-byte digest.
+        * `value`: the bytes to store.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
 
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `REVOKED`, `SUSPENDED`, `EXPIRED`, `ALREADY`, `ALREADY_EXISTS`,
+        `VERSION_MISMATCH`, `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         if absent and (version, created) != (None, None):
             field = "created" if version is None else "version"
@@ -130,7 +138,19 @@ class Records(RequestSender):
         All other fields, including the roots, are unchanged. The idle timeout restarts. `version`
         and `created` make the update conditional on the record's version and creation position.
 
+        * `kind`: the record's kind.
+        * `key`: the record's key, or its 16-byte digest.
+        * `value`: the bytes to store.
+        * `lifetime`: the time from now until the expiry.
+        * `expires_at`: the expiry time, as a `datetime` or Unix seconds.
+        * `index_keys`: the new secondary keys, which replace all existing ones.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `REVOKED`, `SUSPENDED`, `EXPIRED`, `ALREADY`,
+        `VERSION_MISMATCH`, `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         request = m.UpdateRecordRequest(
             kind=kind,
@@ -161,7 +181,14 @@ class Records(RequestSender):
         `include_suspended` also returns a record that a suspension hides. Set it only to find what
         a logout must end, never to grant access.
 
+        * `kind`: the record's kind.
+        * `at_least`: allows a stale read that reflects at least this log position.
+        * `max_age`: allows a read that is stale by at most this duration.
+        * `timeout`: the time limit, including retries. Default: the client's.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `LIMIT_REACHED` or `TENANT_UNKNOWN`.
         """
         _require_one_key(key, index_key)
         request = m.GetRecordRequest(
@@ -194,7 +221,15 @@ class Records(RequestSender):
         `include_suspended` also lists records that a suspension hides. Set it only to find what a
         logout must end, never to grant access.
 
+        * `kind`: the record's kind.
+        * `index_key`: a secondary key that was set with `index_keys`.
+        * `page_size`: the maximum number of items to fetch per request.
+        * `at_least`: allows a stale read that reflects at least this log position.
+        * `max_age`: allows a read that is stale by at most this duration.
+
         `timeout` applies to each page. Iteration can raise `Refused` or `Error`.
+
+        Refusal codes: `TENANT_UNKNOWN`.
         """
         request = m.FindRecordsRequest(
             kind=kind,
@@ -220,7 +255,16 @@ class Records(RequestSender):
         Use this method for kinds that limit guessing. `guesser` identifies the caller, such as by
         session or IP address.
 
+        * `kind`: the record's kind.
+        * `key`: the record's key, or its 16-byte digest.
+        * `index_key`: a secondary key that was set with `index_keys`.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `ATTEMPTS_EXCEEDED`, `TENANT_UNKNOWN`, `NAME_REUSED` or
+        `STALE_REQUEST`.
         """
         _require_one_key(key, index_key)
         request = m.LookUpRecordRequest(
@@ -251,7 +295,15 @@ class Records(RequestSender):
         the deletion conditional on the record's version and creation position. If a record serves
         as a lock, `created` prevents releasing a later holder's lock.
 
+        * `kind`: the record's kind.
+        * `key`: the record's key, or its 16-byte digest.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `VERSION_MISMATCH`, `TENANT_UNKNOWN`, `NAME_REUSED` or
+        `STALE_REQUEST`.
         """
         request = m.DeleteRecordRequest(
             kind=kind, key=key_digest(key), version=version, created_position=created
@@ -269,7 +321,14 @@ class Records(RequestSender):
     ) -> Done | Refusal:
         """Atomically deletes all records with an index key, and returns `Done` or a `Refusal`.
 
+        * `kind`: the record's kind.
+        * `index_key`: a secondary key that was set with `index_keys`.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         request = m.DeleteRecordsRequest(kind=kind, index_key=key_digest(index_key))
         response = await self._request(m.DELETE_RECORDS, request, timeout, request_id)
@@ -286,7 +345,15 @@ class Records(RequestSender):
     ) -> Collected | Refusal:
         """Deletes up to 1,000 retained expired records, and returns `Collected` or a `Refusal`.
 
+        * `kind`: the record's kind.
+        * `before`: only records that expired before this time are deleted.
+        * `records_max`: the maximum number of records to delete.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         request = m.CollectExpiredRequest(
             kind=kind, before_unix_ms=unix_ms(before), records_max=records_max
@@ -317,8 +384,15 @@ class Records(RequestSender):
         * `keep_value`: later reads still return the value, along with the time of consumption.
         * `family`: the family that will be derived from the record. To create it atomically, pass a
           `Code` to `create_family` instead.
+        * `kind`: the record's kind.
+        * `key`: the record's key, or its 16-byte digest.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
 
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `ALREADY`, `EXPIRED`, `REVOKED`, `PRECONDITION_FAILED`,
+        `ATTEMPTS_EXCEEDED`, `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         record = Code(kind, key, shown, guesser, revoke_on_replay, keep_value).message()
         request = m.ConsumeRequest(record=record, family_id=family_id(family))
@@ -351,7 +425,16 @@ class Records(RequestSender):
         A replay is refused with `REPLAY`. Pass the proof's `iat` as `issued_at`: without it, a
         restored cluster can't tell a new proof from one that was used before the restore.
 
+        * `kind`: the record's kind.
+        * `issuer`: the proof's `iss` claim.
+        * `id`: the proof's `jti` claim.
+        * `expires_at`: the expiry time, as a `datetime` or Unix seconds.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `REPLAY`, `EXPIRED`, `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         request = m.SeenOnceRequest(
             kind=kind,

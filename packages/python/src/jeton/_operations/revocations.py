@@ -62,7 +62,15 @@ class Revocations(RequestSender):
         Spent tokens work, too. An unknown token succeeds with the result `UNKNOWN`. A malformed
         token is refused with `NOT_FOUND`, because the intended token may still be active.
 
+        * `token`: the refresh token that the client presented.
+        * `client`: the OAuth client's ID.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `CLIENT_MISMATCH`, `NOT_FOUND`, `TENANT_UNKNOWN`, `NAME_REUSED` or
+        `STALE_REQUEST`.
         """
         presented = parse_or_none(token)
         if presented is None:
@@ -82,7 +90,13 @@ class Revocations(RequestSender):
 
         Later refusals of the family's tokens include `reason`.
 
+        * `family`: the family's ID.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         request = m.RevokeFamilyRequest(family_id=family_id(family), reason=reason)
         return _parse_revocation(await self._request(m.REVOKE_FAMILY, request, timeout, request_id))
@@ -101,7 +115,13 @@ class Revocations(RequestSender):
         The revocation lasts until `expires_at`. If that is missing or before 2001, it lasts for the
         tenant's maximum access token lifetime.
 
+        * `client`: the OAuth client's ID.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         expiry = self._zoned_unix_ms(expires_at, "expires_at")
         expiry = expiry if expiry and expiry >= _UNIX_MS_MIN else None
@@ -139,7 +159,21 @@ class Revocations(RequestSender):
 
         `whole_tenant` also destroys registered clients. `log_out_all_users` ends only the logins.
 
+        * `subject`: the user's ID.
+        * `client`: the OAuth client's ID.
+        * `device`: the device's ID.
+        * `session`: the session's ID.
+        * `region`: the value of the attribute `region`.
+        * `ip`: an IP address, or a range such as `10.0.0.0/8`.
+        * `attributes`: application-defined names and values.
+        * `created_before`: matches only items that were created before this time.
+        * `reason`: a description that later refusals include.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         before = self._zoned_unix_ms(created_before, "created_before")
         if before is not None and before < _UNIX_MS_MIN:
@@ -189,7 +223,13 @@ class Revocations(RequestSender):
     ) -> RevocationProgress | Refusal:
         """Returns the progress of the `revoke_where` at `position`, or a `Refusal`.
 
+        * `at_least`: allows a stale read that reflects at least this log position.
+        * `max_age`: allows a read that is stale by at most this duration.
+        * `timeout`: the time limit, including retries. Default: the client's.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND` or `TENANT_UNKNOWN`.
         """
         request = m.GetRevocationRequest(
             revocation=position, consistency=consistency(at_least, max_age)
@@ -224,7 +264,14 @@ class Revocations(RequestSender):
     ) -> Done | Refusal:
         """Revokes everything from a subject's earlier authentications. Returns `Done` or `Refusal`.
 
+        * `subject`: the user's ID.
+        * `reason`: a description that later refusals include.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         request = m.RequireReauthenticationRequest(subject=subject, reason=reason)
         response = await self._request(m.REQUIRE_REAUTHENTICATION, request, timeout, request_id)
@@ -244,7 +291,18 @@ class Revocations(RequestSender):
     ) -> Suspension | Refusal:
         """Blocks one subject, client, family or the whole tenant until `resume` is called.
 
+        * `subject`: the user's ID.
+        * `client`: the OAuth client's ID.
+        * `family`: the family's ID.
+        * `whole_tenant`: selects the whole tenant.
+        * `reason`: a description that later refusals include.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Returns a `Suspension` or a `Refusal`. Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `REVOKED`, `EXPIRED`, `TENANT_UNKNOWN`, `NAME_REUSED` or
+        `STALE_REQUEST`.
         """
         what = _suspendable(subject, client, family, whole_tenant)
         request = m.SuspendRequest(what=what, reason=reason)
@@ -264,7 +322,17 @@ class Revocations(RequestSender):
     ) -> Suspension | Refusal:
         """Lifts a suspension. Anything that was revoked in the meantime stays revoked.
 
+        * `subject`: the user's ID.
+        * `client`: the OAuth client's ID.
+        * `family`: the family's ID.
+        * `whole_tenant`: selects the whole tenant.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Returns a `Suspension` or a `Refusal`. Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `REVOKED`, `EXPIRED`, `TENANT_UNKNOWN`, `NAME_REUSED` or
+        `STALE_REQUEST`.
         """
         request = m.ResumeRequest(what=_suspendable(subject, client, family, whole_tenant))
         response = await self._request(m.RESUME, request, timeout, request_id)
@@ -280,7 +348,14 @@ class Revocations(RequestSender):
     ) -> list[Access] | Refusal:
         """Checks 1 to 256 access tokens for revocation.
 
+        * `tokens`: the claims of each access token.
+        * `at_least`: allows a stale read that reflects at least this log position.
+        * `max_age`: allows a read that is stale by at most this duration.
+        * `timeout`: the time limit, including retries. Default: the client's.
+
         Returns one `Access` per token, in order, or a `Refusal`. Raises `Error` if the call fails.
+
+        Refusal codes: `TENANT_UNKNOWN`.
         """
         claims = [to_message(token, Claims) for token in listed(tokens, "tokens")]
         request = m.CheckAccessRequest(tokens=claims, consistency=consistency(at_least, max_age))
@@ -293,6 +368,8 @@ class Revocations(RequestSender):
 
     async def position(self, *, timeout: Seconds | None = None) -> int:
         """Returns the cluster's current log position, for use as `authenticated_at`.
+
+        * `timeout`: the time limit, including retries. Default: the client's.
 
         Read it before you check the user's credentials. A revocation between that check and the
         creation of the family or session then applies, too. Raises `Error` if the call fails or the
@@ -314,7 +391,14 @@ class Revocations(RequestSender):
     ) -> Tracked | Refusal:
         """Allocates a status list entry for a new access token. Returns `Tracked` or `Refusal`.
 
+        * `claims`: the access token's claims.
+        * `expires_at`: the expiry time, as a `datetime` or Unix seconds.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         request = m.TrackAccessTokenRequest(
             claims=to_message(claims, Claims), expires_at_unix_ms=maybe_unix_ms(expires_at)
@@ -337,7 +421,15 @@ class Revocations(RequestSender):
     ) -> Done | Refusal:
         """Sends an OpenID CAEP event, such as `credential-change`, to the tenant's receivers.
 
+        * `subject`: the user's ID.
+        * `event`: the event type.
+        * `details`: the event's fields.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Returns `Done` or a `Refusal`. Raises `Error` if the call fails.
+
+        Refusal codes: `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         try:
             text = json.dumps(dict(details))

@@ -51,7 +51,20 @@ class Sessions(RequestSender):
         `session` is a random ID that you generate. `proof` records how the user signed in, for
         step-up authentication.
 
+        * `subject`: the user's ID.
+        * `device`: the device's ID.
+        * `attributes`: application-defined names and values.
+        * `payload`: application data.
+        * `lifetime`: the time from now until the expiry.
+        * `idle`: the idle timeout.
+        * `authenticated_at`: the result of `position()` from before the credentials were checked.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `ALREADY_EXISTS`, `REVOKED`, `SUSPENDED`, `TENANT_UNKNOWN`, `NAME_REUSED` or
+        `STALE_REQUEST`.
         """
         request = m.CreateSessionRequest(
             session=session,
@@ -90,7 +103,14 @@ class Sessions(RequestSender):
         without a refresh token to those that `end_session` returns. `proof` records a new
         authentication. Neither `client` nor `proof` requires `version`.
 
+        * `session`: the session's ID.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `REVOKED` (also during a suspension), `EXPIRED`,
+        `VERSION_MISMATCH`, `LIMIT_REACHED`, `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         request = m.TouchSessionRequest(
             session=session,
@@ -118,7 +138,14 @@ class Sessions(RequestSender):
     ) -> EndedSession | Refusal:
         """Ends a session and everything bound to it. Returns the clients to notify, or a `Refusal`.
 
+        * `session`: the session's ID.
+        * `reason`: a description that later refusals include.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
         request = m.EndSessionRequest(session=session, reason=reason)
         response = await self._request(m.END_SESSION, request, timeout, request_id)
@@ -142,7 +169,14 @@ class Sessions(RequestSender):
     ) -> Session | Refusal:
         """Returns a session, active or ended, or else a `Refusal`.
 
+        * `session`: the session's ID.
+        * `at_least`: allows a stale read that reflects at least this log position.
+        * `max_age`: allows a read that is stale by at most this duration.
+        * `timeout`: the time limit, including retries. Default: the client's.
+
         Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND` or `TENANT_UNKNOWN`.
         """
         request = m.GetSessionRequest(session=session, consistency=consistency(at_least, max_age))
         response = await self._request(m.GET_SESSION, request, timeout)
@@ -164,7 +198,15 @@ class Sessions(RequestSender):
     ) -> Listing[Session]:
         """Returns an iterator over a subject's sessions.
 
+        * `subject`: the user's ID.
+        * `include_ended`: also lists sessions that have ended.
+        * `page_size`: the maximum number of items to fetch per request.
+        * `at_least`: allows a stale read that reflects at least this log position.
+        * `max_age`: allows a read that is stale by at most this duration.
+
         `timeout` applies to each page. Iteration can raise `Refused` or `Error`.
+
+        Refusal codes: `TENANT_UNKNOWN`.
         """
         request = m.ListSessionsRequest(
             subject=subject,
@@ -188,7 +230,15 @@ class Sessions(RequestSender):
 
         Pass `EndedSession.next_page_token` to list only the clients that `end_session` omitted.
 
+        * `session`: the session's ID.
+        * `page_token`: the cursor at which the listing starts.
+        * `page_size`: the maximum number of items to fetch per request.
+        * `at_least`: allows a stale read that reflects at least this log position.
+        * `max_age`: allows a read that is stale by at most this duration.
+
         `timeout` applies to each page. Iteration can raise `Refused` or `Error`.
+
+        Refusal codes: `NOT_FOUND` or `TENANT_UNKNOWN`.
         """
         request = m.ListSessionClientsRequest(
             session=session,

@@ -169,7 +169,7 @@ class _ShieldedTask(asyncio.Task[T]):
 
 
 def _close_late(pending_socket: Future[socket.socket]) -> None:
-    """Closes a connection that comes after its caller has given up."""
+    """Closes a socket that finished connecting after its caller stopped waiting."""
     if pending_socket.exception() is None:
         pending_socket.result().close()
 
@@ -251,7 +251,7 @@ class AsyncRuntime(Runtime):
         loop = asyncio.get_running_loop()
         create = partial(_ShieldedTask, loop=loop) if shielded else loop.create_task
         task = create(work(), name=name)
-        # The event loop itself holds tasks weakly.
+        # Keep a reference, because the event loop holds only weak references to tasks.
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task.cancel

@@ -217,14 +217,16 @@ class BlockingLink(Link):
             waiter.wakeup_lock = wakeup_lock
             self._sleepers[waiter] = None
         try:
-            # If the reader has already left, no thread would wake this one.
+            # Sleep only while another thread is reading, because only a reader wakes sleeping
+            # threads.
             if self._read_lock.locked():
                 wakeup_lock.acquire(timeout=max(0.0, deadline - monotonic()))
         finally:
             with self.lock:
                 waiter.wakeup_lock = None
                 self._sleepers.pop(waiter, None)
-            # Hand off reading in case this thread was chosen just as it timed out.
+            # This thread may have been woken to take over reading just as it timed out. If no
+            # thread is reading, wake another thread to read.
             if not self._read_lock.locked():
                 self._hand_off_reading()
 

@@ -45,9 +45,9 @@ _FAILURE = b"\x12"
 
 
 def _trace_parent() -> bytes:
-    """The current span, as a field of an operation: `traceparent`.
+    """Encodes the current OpenTelemetry span as an operation's `traceparent` field.
 
-    Empty without one, and in programs that don't import OpenTelemetry.
+    Returns empty bytes if there is no span, or the program has not imported OpenTelemetry.
     """
     current = getattr(sys.modules.get("opentelemetry.trace"), "get_current_span", None)
     if current is None:

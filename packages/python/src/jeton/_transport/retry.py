@@ -95,7 +95,7 @@ class Retry:
         """Decides how to retry a failed attempt. Raises `errors.Error` if the failure is final."""
         # A node reports a timeout slightly before the attempt's deadline.
         is_late = isinstance(error, CallFailed) and error.failure.code == Code.DEADLINE_EXCEEDED
-        # A timer can also fire slightly early.
+        # `TimedOut` counts even before the deadline, because timers can fire slightly early.
         self._timeouts += is_late or isinstance(error, TimedOut) or now >= self._attempt_deadline
         if isinstance(error, CallFailed):
             return self._decide_on_failure(error.failure, now)
@@ -128,7 +128,8 @@ class Retry:
         try:
             decision = self._back_off(failure.retry_after or 0.0, failure.message, now)
         except errors.Error:
-            # No time remains for a backoff, but the first redirect needs none.
+            # No time remains for a backoff. Retry only for the first redirect to the leader, which
+            # is followed immediately.
             if not hint or self._redirects or now >= self.deadline:
                 raise
             decision = RetryDecision(max(0.0, self.deadline - now))
@@ -138,7 +139,8 @@ class Retry:
     def _back_off(self, at_least: float, reason: str, now: float) -> RetryDecision:
         bound = _BACKOFF_INITIAL * (1 << min(max(self._attempts - 1, 0), 16))
         backoff = at_least + random.uniform(0, min(bound, _BACKOFF_MAX))
-        # Prefer the cluster's definite failure to a final attempt that would time out.
+        # If little time remains, report the cluster's last failure. Another attempt would probably
+        # time out, and leave the outcome unknown.
         spare = _ATTEMPT_TIME_MIN if self._cluster_message and not self._is_outcome_unknown else 0.0
         if now + backoff + spare < self.deadline:
             self._previous_error = reason

@@ -172,7 +172,8 @@ class Router:
                 if self.hints.may_call(leader, monotonic()):
                     return await self._open(leader, half)
             except CallError:
-                # A short timeout does not prove that the leader is unreachable.
+                # Mark the leader as unreachable only if connecting failed before the time limit,
+                # because the caller's limit may simply be too short.
                 if monotonic() < half:
                     self.hints.unreachable(leader, monotonic())
             finally:

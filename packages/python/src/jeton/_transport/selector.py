@@ -30,31 +30,35 @@ class NodeSelector:
         self._runtime = runtime
         self._settings = settings
         self._latencies = dict.fromkeys(settings.addresses, inf)
-        self._due = dict.fromkeys(settings.addresses, 0.0)
+        self._next_measurement_at = dict.fromkeys(settings.addresses, 0.0)
         """The time of each endpoint's next measurement, or infinity while one is running."""
         self._cancels: dict[Address, Cancel] = {}
 
     async def survey(self, current: Address, end: float) -> None:
-        """Measures all endpoints that are due at once, and waits for them until `end`."""
-        if list(self._due) == [current]:
+        """Measures all endpoints with outdated latencies in parallel, waiting until `end`."""
+        if list(self._next_measurement_at) == [current]:
             return
         due = {
             candidate: self._runtime.signal()
-            for candidate, at in self._due.items()
+            for candidate, at in self._next_measurement_at.items()
             if at <= monotonic()
         }
         for address, done in due.items():
-            self._due[address] = inf
+            self._next_measurement_at[address] = inf
             measure = partial(self._measure, address, done)
             self._cancels[address] = self._runtime.start(measure, "jeton-distance")
         for done in due.values():
             await done.wait(end - monotonic())
 
     def choose(self, current: Address, leader: Address | None) -> Address:
-        """Returns the first near node among the leader, the current node and the nearest node."""
+        """Returns the node to call.
+
+        Prefers the leader, and then the current node, if its latency is close to the lowest.
+        Otherwise returns the node with the lowest latency.
+        """
         latencies = dict(self._latencies)
         nearest = min(latencies, key=latencies.__getitem__)
-        is_pending = latencies.get(current) == inf == self._due[current]
+        is_pending = latencies.get(current) == inf == self._next_measurement_at[current]
         if latencies[nearest] == inf or is_pending:
             return current
         near = [
@@ -70,9 +74,9 @@ class NodeSelector:
 
     def forget(self, address: Address) -> None:
         """Discards the latency of a failed node, and schedules a new measurement."""
-        if address in self._due:
+        if address in self._next_measurement_at:
             self._latencies[address] = inf
-            self._due[address] = monotonic() + _MEASURE_RETRY_INTERVAL
+            self._next_measurement_at[address] = monotonic() + _MEASURE_RETRY_INTERVAL
 
     def close(self) -> None:
         """Ends the measurements that are under way."""
@@ -84,9 +88,9 @@ class NodeSelector:
         with suppress(CallError):
             latency = await self._time_calls(address)
         # Discard the measurement if the node has failed since it started.
-        if self._due[address] == inf:
+        if self._next_measurement_at[address] == inf:
             self._latencies[address] = latency
-            self._due[address] = monotonic() + (
+            self._next_measurement_at[address] = monotonic() + (
                 _MEASURE_RETRY_INTERVAL if latency == inf else _MEASURE_INTERVAL
             )
         done.set()

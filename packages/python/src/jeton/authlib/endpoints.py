@@ -10,7 +10,7 @@ from jeton.authlib.kept import Token
 from jeton.authlib.store import Store
 
 _CLUSTER_LEEWAY = 60
-"""The maximum clock skew, in seconds, that the cluster assumes for a proof's `iat`."""
+"""How many seconds before its `iat` the cluster assumes that a proof can be accepted."""
 
 
 class RevocationEndpoint(rfc7009.RevocationEndpoint):
@@ -24,7 +24,10 @@ class RevocationEndpoint(rfc7009.RevocationEndpoint):
         return self.store._find_for_revocation(token_string, token_type_hint)
 
     def revoke_token(self, token: Token, request: Any) -> None:
-        """Revokes a token and its family. An access token with a matching hint is revoked alone."""
+        """Revokes a token and its family.
+
+        If the token is an access token and the hint is `access_token`, the family stays active.
+        """
         self.store.revoke_token(token, request.form.get("token_type_hint"))
 
 

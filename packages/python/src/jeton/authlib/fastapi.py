@@ -57,7 +57,7 @@ class _Request(OAuth2Request):
 
     @property
     def form(self) -> dict[str, str]:
-        """The parameters."""
+        """The request's parameters by name."""
         assert self.payload is not None
         return self.payload.data
 

@@ -17,6 +17,7 @@ class Token(TokenMixin):
     text: str = field(repr=False)
     """The token string that the client presented."""
     is_refresh: bool
+    """Whether this is a refresh token instead of an access token."""
     client_id: str
     """The OAuth client's ID."""
     user_id: str | None
@@ -28,10 +29,11 @@ class Token(TokenMixin):
     expires_at: int
     """The expiry time in Unix seconds."""
     user: Any = field(default=None, repr=False)
+    """The user object from the store's `load_user`, or None."""
     family: bytes = b""
     """The ID of the token's refresh token family, or empty."""
     client: Any = field(default=None, repr=False)
-    """The OAuth client's ID."""
+    """The client object from the store's `load_client`, or None."""
 
     def check_client(self, client: Any) -> bool:
         """Returns whether the token was issued to `client`."""
@@ -77,12 +79,15 @@ class AuthorizationCode(AuthorizationCodeMixin):
     scope: str
     """The scopes, separated by spaces."""
     code_challenge: str | None
+    """The PKCE challenge, or None if the request had none."""
     code_challenge_method: str | None
+    """The PKCE method, or None if the request had none."""
     nonce: str | None
+    """The OpenID Connect `nonce`, or None if the request had none."""
     auth_time: int
     """The time of the user's consent, in Unix seconds."""
     is_replayed: bool = False
-    """Whether the replay grace has passed, so that another exchange revokes the code's tokens."""
+    """Whether the code was used over `replay_grace` ago. If so, reuse revokes its tokens."""
 
     def get_redirect_uri(self) -> str:
         """Returns the redirect URI of the authorization request."""

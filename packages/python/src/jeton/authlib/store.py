@@ -42,7 +42,7 @@ _POLL_KIND = "authlib/poll"
 _NONCE_KIND = "authlib/nonce"
 _ASSERTION_KIND = "authlib/assertion"
 _DAY = 86_400
-"""Seconds for which a nonce is remembered, and an expired access token can still log out."""
+"""Seconds for which nonces are kept, and an expired access token can be used to log out."""
 
 
 def identify(user: Any) -> str:
@@ -140,10 +140,11 @@ class Store:
         self._save_access_token(token, scope, client, user, family, source)
 
     def _source(self, request: Any) -> Code | None:
-        """The code that a token is exchanged for."""
+        """Returns the authorization code or device code that the request redeems, or None."""
         source = request.authorization_code or request.credential
         if isinstance(source, AuthorizationCode):
-            # Keep the value, so that a replay can be verified like the first exchange.
+            # Keep the code's value after consumption, so that a replayed code goes through the same
+            # client and PKCE checks as the first exchange.
             presented = {"client": source.client_id}
             return Code(
                 _CODE_KIND,
@@ -197,7 +198,7 @@ class Store:
             roots=Roots(subject=user or "", client=client, family=family),
             made_from=None if source is None else (source.kind, source.key),
         )
-        # The user may have logged out meanwhile.
+        # The write is refused if the user has logged out during this request.
         _require_granted(put)
 
     def query_token(self, text: str, hint: str | None = None) -> Token | None:
@@ -259,7 +260,10 @@ class Store:
         )
 
     def revoke_token(self, token: Token, hint: str | None = None) -> None:
-        """Revokes a token and its family. An access token with a matching hint is revoked alone."""
+        """Revokes a token and its family.
+
+        If the token is an access token and the hint is `access_token`, the family stays active.
+        """
         if token.family and (token.is_refresh or hint != "access_token"):
             unwrap(self._tenant.revoke_family(token.family))
         if not token.is_refresh:
@@ -274,7 +278,8 @@ class Store:
         )
         if hidden is not None:
             return self._token_from_record(text, hidden)
-        # Nodes of release 0.3.0 never return a hidden record, but they delete it.
+        # Nodes of release 0.3.0 can't return a suspended record, but can delete one. Delete the
+        # token's record, so that the token stays revoked after the suspension.
         unwrap(self._tenant.delete_record(_ACCESS_KIND, text))
         return None
 

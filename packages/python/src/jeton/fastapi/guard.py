@@ -111,7 +111,7 @@ class Guard(SecurityBase):
         """
         needed = {"issuer": issuer, "audience": audience}
         violations = [Violation(name, "is missing") for name, value in needed.items() if not value]
-        # These values would silently turn a check off.
+        # Reject an empty or non-string claim name, which would silently disable a revocation check.
         for name, claim in {"family_claim": family_claim, "device_claim": device_claim}.items():
             if not (claim and isinstance(claim, str)):
                 violations.append(Violation(name, f"is {claim!r}: name a claim, or leave it out"))
@@ -260,7 +260,8 @@ class Guard(SecurityBase):
         if not old or self._refresh is None or not self._cookie or not self._refresh_cookie:
             return None
         if request.scope["type"] == "websocket":
-            # A route that closes the socket at once sends no cookies: the new tokens would be lost.
+            # Don't refresh for a WebSocket. If the route closed the socket immediately, no cookies
+            # would be sent, and the new tokens would be lost.
             return None
         cookies = cookies_of(request)
         try:

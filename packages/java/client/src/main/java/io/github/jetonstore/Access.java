@@ -25,8 +25,8 @@ public sealed interface Access {
   record Denied(Basis basis, RevocationCause cause, long position, Instant at) implements Access {}
 
   /**
-   * A {@link RevocationView} can't decide: the view is out of date, or the token is older than the
-   * view's revocations. Don't accept the token.
+   * A {@link RevocationView} can't decide: the view is out of date, or the token is so old that the
+   * view may no longer have its revocations. Don't accept the token.
    *
    * @param age the age of the view's data, or empty if it has none yet
    */

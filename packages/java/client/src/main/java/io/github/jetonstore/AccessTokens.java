@@ -19,7 +19,7 @@ public final class AccessTokens {
    * Checks whether an access token was revoked or is suspended.
    *
    * @param token the token's claims
-   * @return the decision, or a refusal
+   * @return the decision, or a refusal with {@code TENANT_UNKNOWN}
    * @throws JetonException if the request fails or times out
    */
   public Answer<Access> check(AccessClaims token) {
@@ -30,7 +30,7 @@ public final class AccessTokens {
    * Checks several access tokens in one request.
    *
    * @param tokens the claims of 1 to 256 tokens
-   * @return one decision per token, in the same order, or a refusal
+   * @return one decision per token, in the same order, or a refusal with {@code TENANT_UNKNOWN}
    * @throws JetonException if the request fails or times out
    */
   public Answer<List<Access>> check(AccessClaims... tokens) {
@@ -38,7 +38,7 @@ public final class AccessTokens {
     return scope.read(
         "RevocationService/CheckAccess",
         new JsonObject().put("tokens", claims),
-        json -> answers(json.objects("answers"), tokens.length));
+        json -> decodeDecisions(json.objects("answers"), tokens.length));
   }
 
   /**
@@ -48,7 +48,8 @@ public final class AccessTokens {
    * @param client the OAuth client's id
    * @param expiresAt the token's expiry. A time before 2001 is treated as the latest expiry that
    *     the tenant allows
-   * @return the result of the revocation, or a refusal
+   * @return the result of the revocation, or a refusal with {@code TENANT_UNKNOWN}, {@code
+   *     NAME_REUSED} or {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out
    */
   public Answer<RevocationResult> revoke(String id, String client, Instant expiresAt) {
@@ -64,7 +65,8 @@ public final class AccessTokens {
    *
    * @param claims the access token's claims
    * @param expiresAt the expiry of the token and its entry
-   * @return the entry's location, or a refusal
+   * @return the entry's location, or a refusal with {@code TENANT_UNKNOWN}, {@code NAME_REUSED} or
+   *     {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out
    */
   public Answer<StatusPlace> track(AccessClaims claims, Instant expiresAt) {
@@ -73,14 +75,14 @@ public final class AccessTokens {
     return scope.change("RevocationService/TrackAccessToken", request, StatusPlace::of);
   }
 
-  private static List<Access> answers(List<JsonObject> answers, int tokens) {
+  private static List<Access> decodeDecisions(List<JsonObject> answers, int tokens) {
     if (answers.size() != tokens) {
       throw JetonException.malformed("it lacks a result for some tokens");
     }
-    return answers.stream().map(AccessTokens::access).toList();
+    return answers.stream().map(AccessTokens::decodeDecision).toList();
   }
 
-  private static Access access(JsonObject json) {
+  private static Access decodeDecision(JsonObject json) {
     if (json.flag("active")) {
       return new Access.Active();
     }

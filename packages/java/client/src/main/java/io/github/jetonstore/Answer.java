@@ -7,6 +7,10 @@ import java.util.function.Function;
 /**
  * The cluster's response to a call: either a value or a {@link Refusal}.
  *
+ * <p>Each operation lists its own refusal codes. In addition, any call can be refused with {@code
+ * TENANT_UNKNOWN}, and any write with {@code NAME_REUSED} or {@code STALE_REQUEST}. A {@linkplain
+ * Tenant#strict strict} tenant throws these three as a {@link JetonException}.
+ *
  * @param <T> the value's type
  */
 public sealed interface Answer<T> {

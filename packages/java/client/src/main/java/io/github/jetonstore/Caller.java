@@ -95,11 +95,14 @@ final class Caller implements AutoCloseable {
    */
   JsonObject call(Call call) {
     Retry retry = new Retry(call.isRead());
-    // Queueing counts toward the request's age, because grace is measured from the call's start.
+    // Time spent waiting for a permit counts toward the request's age, because the cluster applies
+    // the grace period as of the call's start.
     long startedAt = MonotonicClock.now();
     try {
       if (call.waitMs() > 0) {
-        // A blocking call takes no permit: it could starve the very calls that would unblock it.
+        // A call that waits in the cluster, such as for a lock, is exempt from the in-flight limit.
+        // Otherwise waiting calls could use up all permits, and block the release that they wait
+        // for.
         return attempt(call, retry, startedAt);
       }
       if (!permits.tryAcquire(call.timeoutMs(), TimeUnit.MILLISECONDS)) {

@@ -21,7 +21,7 @@ final class Endpoint {
     return address.toLowerCase(Locale.ROOT).startsWith("https:");
   }
 
-  /** Reads {@code host:port}, with or without its scheme. */
+  /** Parses {@code host:port}, with or without a scheme, into the node's base URI. */
   static URI of(String address, boolean encrypted) {
     Matcher parts = ADDRESS.matcher(address.strip());
     if (!parts.matches() || Integer.parseInt(parts.group(3)) > 65_535) {
@@ -52,7 +52,8 @@ final class Endpoint {
       return endpoint;
     }
     if (isSecure(endpoint.toString())) {
-      // Verifying the certificate against the resolved IP address would trust DNS.
+      // With TLS, don't substitute the IP address: the certificate would then be verified against
+      // an address from DNS, and not against the configured host name.
       throw new UnknownHostException(
           "Java can't verify the certificate of a host with an underscore: use an alias");
     }

@@ -15,7 +15,8 @@ public final class Families {
    * Reads a family by its id, even if it has {@linkplain Family#ended ended}.
    *
    * @param familyId the family's id, as 32 hexadecimal digits
-   * @return the family, or a refusal
+   * @return the family, or a refusal with {@code NOT_FOUND}. {@link Answer} lists the codes common
+   *     to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Family> get(String familyId) {
@@ -26,7 +27,8 @@ public final class Families {
    * Reads the family of a token, even if the token is spent.
    *
    * @param token the refresh token that the client presented
-   * @return the family, or a refusal
+   * @return the family, or a refusal with {@code NOT_FOUND}. {@link Answer} lists the codes common
+   *     to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Family> get(Token token) {
@@ -42,7 +44,7 @@ public final class Families {
    * {@return all matching families, in order of creation}
    *
    * @param filter the criteria to match
-   * @throws RefusedException if the tenant doesn't exist
+   * @throws RefusedException with {@code TENANT_UNKNOWN} if the tenant doesn't exist
    * @throws JetonException if the request fails or times out
    */
   public Stream<Family> list(FamilyFilter filter) {
@@ -54,7 +56,7 @@ public final class Families {
    *
    * @param filter the criteria to match
    * @param next the previous page's {@link Page#next}, or empty for the first page
-   * @return the page, or a refusal
+   * @return the page, or a refusal with {@code TENANT_UNKNOWN}
    * @throws JetonException if the request fails or times out
    */
   public Answer<Page<Family>> page(FamilyFilter filter, String next) {
@@ -66,7 +68,7 @@ public final class Families {
    * Counts the matching families. The count is exact up to 10,000, and a lower bound beyond.
    *
    * @param filter the criteria to match
-   * @return the count, or a refusal
+   * @return the count, or a refusal with {@code TENANT_UNKNOWN}
    * @throws JetonException if the request fails or times out
    */
   public Answer<Long> count(FamilyFilter filter) {
@@ -81,7 +83,9 @@ public final class Families {
    * Updates a family.
    *
    * @param change the update to apply
-   * @return the new version, or a refusal
+   * @return the new version, or a refusal with {@code NOT_FOUND}, {@code REVOKED} (also during a
+   *     suspension), {@code EXPIRED} or {@code VERSION_MISMATCH}. {@link Answer} lists the codes
+   *     common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Long> update(FamilyChange change) {
@@ -93,7 +97,8 @@ public final class Families {
    *
    * @param familyId the family's id, as 32 hexadecimal digits
    * @param reason a description that later refusals include, or empty
-   * @return the result of the revocation, or a refusal
+   * @return the result of the revocation, or a refusal with {@code TENANT_UNKNOWN}, {@code
+   *     NAME_REUSED} or {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out
    */
   public Answer<RevocationResult> revoke(String familyId, String reason) {
@@ -104,7 +109,8 @@ public final class Families {
    * Revokes a family and all its tokens, without recording a reason.
    *
    * @param familyId the family's id, as 32 hexadecimal digits
-   * @return the result of the revocation, or a refusal
+   * @return the result of the revocation, or a refusal with {@code TENANT_UNKNOWN}, {@code
+   *     NAME_REUSED} or {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out
    */
   public Answer<RevocationResult> revoke(String familyId) {

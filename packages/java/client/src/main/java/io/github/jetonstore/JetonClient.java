@@ -143,9 +143,9 @@ public final class JetonClient implements AutoCloseable {
 
     /**
      * Sets whether the client prefers the leader among its endpoints. By default, it prefers the
-     * leader only if the leader is near.
+     * leader only if the leader's latency is close to the lowest.
      *
-     * @param preferLeader true to prefer the leader at any distance, false for no preference
+     * @param preferLeader true to prefer the leader whatever its latency, false for no preference
      * @return this object, for chaining
      */
     public Builder preferLeader(boolean preferLeader) {

@@ -78,7 +78,7 @@ public class JetonException extends RuntimeException {
   }
 
   /**
-   * Returns whether a node of an older release has rejected the request because it has this field.
+   * Returns whether the request failed because an older node doesn't know the field {@code name}.
    */
   boolean isAboutUnknownField(String name) {
     return reason.equals("UNDECODABLE_MESSAGE")

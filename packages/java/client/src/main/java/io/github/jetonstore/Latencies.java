@@ -15,17 +15,21 @@ final class Latencies {
   /** The round-trip time of a node that is unreachable or not ready. */
   static final long NONE = Long.MAX_VALUE;
 
-  private static final long NEAR_MARGIN_NS = 5_000_000;
+  private static final long LATENCY_TOLERANCE_NS = 5_000_000;
   private static final long MEASURE_INTERVAL_MS = 60_000;
   private static final long RETRY_INTERVAL_MS = 2_000;
 
   private final Map<URI, Long> roundTripsNs = new HashMap<>();
-  private final Map<URI, Long> dueAt = new HashMap<>();
+  private final Map<URI, Long> nextMeasurementAt = new HashMap<>();
   private final Set<URI> measuring = new HashSet<>();
 
-  /** Marks a measurement as started and returns true, if one is due. */
+  /**
+   * Returns whether the caller should measure the node's latency now, and if so marks the
+   * measurement as running. Returns false if it is too early or a measurement is already running.
+   */
   synchronized boolean begin(URI node) {
-    return dueAt.getOrDefault(node, Long.MIN_VALUE) <= MonotonicClock.now() && measuring.add(node);
+    return nextMeasurementAt.getOrDefault(node, Long.MIN_VALUE) <= MonotonicClock.now()
+        && measuring.add(node);
   }
 
   /** Records a measurement, unless the client has failed over from the node in the meantime. */
@@ -38,23 +42,24 @@ final class Latencies {
   synchronized void set(URI node, long roundTripNs) {
     measuring.remove(node);
     roundTripsNs.compute(node, (key, old) -> roundTripNs == NONE ? null : roundTripNs);
-    dueAt.put(
+    nextMeasurementAt.put(
         node,
         MonotonicClock.now() + (roundTripNs == NONE ? RETRY_INTERVAL_MS : MEASURE_INTERVAL_MS));
   }
 
   /**
-   * Returns the preferred node (may be null) if it is near, else the current node if it is near,
-   * else the nearest node.
+   * Chooses the node to call. Returns {@code preferred} (which may be null) or else {@code
+   * current}, if that node's latency is close to the lowest. Otherwise returns the node with the
+   * lowest latency.
    */
   synchronized URI choose(URI preferred, URI current) {
-    // A node that is being measured for the first time may be the nearest.
+    // Keep the current node until its first measurement completes, because it may be the fastest.
     if (roundTripsNs.isEmpty()
         || measuring.contains(current) && !roundTripsNs.containsKey(current)) {
       return current;
     }
     URI nearest = Collections.min(roundTripsNs.keySet(), Comparator.comparing(roundTripsNs::get));
-    long nearNs = roundTripsNs.get(nearest) + NEAR_MARGIN_NS;
+    long nearNs = roundTripsNs.get(nearest) + LATENCY_TOLERANCE_NS;
     Predicate<URI> isNear = node -> roundTripsNs.getOrDefault(node, NONE) <= nearNs;
     return Stream.of(preferred, current).filter(isNear).findFirst().orElse(nearest);
   }

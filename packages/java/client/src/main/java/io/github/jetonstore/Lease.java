@@ -47,9 +47,9 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * {@return the fencing token, which grows with each grant of this lock} Send it to the guarded
-   * resource, which should reject a smaller token than it has seen: a paused process may act after
-   * its lease has expired.
+   * {@return the fencing token, which grows with each acquisition of this lock} Send it to the
+   * guarded resource, which should reject a smaller token than it has seen: a paused process may
+   * act after its lease has expired.
    */
   public long fence() {
     return identity.number("fence");
@@ -128,7 +128,7 @@ public final class Lease implements AutoCloseable {
     try {
       release();
     } catch (JetonException e) {
-      // The lease will expire.
+      // Ignore the failure, because the cluster frees the lock when the lease expires.
     }
   }
 
@@ -195,7 +195,8 @@ public final class Lease implements AutoCloseable {
   }
 
   /**
-   * Marks the lease as ended, which freezes its listeners. Returns false if it had already ended.
+   * Marks the lease as ended, after which no listeners can be added. Returns false if the lease had
+   * already ended.
    */
   synchronized boolean end() {
     boolean isFirst = !ended;

@@ -9,10 +9,16 @@ import java.util.concurrent.TimeUnit;
 
 /** Distributed locks with leases, and single flight across processes. */
 public final class Locks {
-  /** A grant that took longer than a tenth of its lease is renewed before it is used. */
-  private static final int STALE_GRANT_DIVISOR = 10;
+  /**
+   * If acquiring a lock took longer than the TTL divided by this number, the lease is renewed
+   * before the caller receives it.
+   */
+  private static final int SLOW_ACQUIRE_TTL_DIVISOR = 10;
 
-  /** How long a caller waits for its result to be published before that moves to the background. */
+  /**
+   * How long a caller waits for its result to be published. After this time, publishing continues
+   * in the background.
+   */
   private static final long PUBLISH_WAIT_MS = 5_000;
 
   private final Scope scope;
@@ -22,10 +28,12 @@ public final class Locks {
   }
 
   /**
-   * Acquires a lock without waiting. If the lock is taken, the refusal is {@code HELD}.
+   * Acquires a lock without waiting. The client renews the lease automatically until you release or
+   * close it.
    *
    * @param lock the lock's name
-   * @return the lease, or a refusal
+   * @return the lease, or a refusal with {@code HELD} or {@code LOST}. {@link Answer} lists the
+   *     codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Lease> acquire(String lock) {
@@ -33,10 +41,12 @@ public final class Locks {
   }
 
   /**
-   * Acquires a lock, optionally waiting for it. Waiters are served in order of arrival.
+   * Acquires a lock, optionally waiting for it. Waiters are served in order of arrival. The client
+   * renews the lease automatically until you release or close it.
    *
    * @param wanted the lock and its options
-   * @return the lease, or a refusal
+   * @return the lease, or a refusal with {@code HELD}, {@code LOST} or {@code LIMIT_REACHED}.
+   *     {@link Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Lease> acquire(NewLease wanted) {
@@ -61,7 +71,7 @@ public final class Locks {
    * Reads a lock's holder and its number of waiters.
    *
    * @param lock the lock's name
-   * @return the lock's state, or a refusal
+   * @return the lock's state, or a refusal with {@code TENANT_UNKNOWN}
    * @throws JetonException if the request fails or times out
    */
   public Answer<LockState> get(String lock) {
@@ -106,20 +116,21 @@ public final class Locks {
   }
 
   /**
-   * Creates the lease for a grant, and starts renewing it. Returns null if it has already expired.
+   * Creates the lease for a newly acquired lock, and starts renewing it. Returns null if the lease
+   * has already expired.
    */
   private Lease lease(NewLease wanted, JsonObject granted, long sentAt) {
     long ttlMs = granted.number("ttlMs");
     // After a wait, the remaining lease time is unknown, so renew the lease first.
     long now = MonotonicClock.now();
-    boolean isOld = granted.flag("waited") || now - sentAt > ttlMs / STALE_GRANT_DIVISOR;
+    boolean isOld = granted.flag("waited") || now - sentAt > ttlMs / SLOW_ACQUIRE_TTL_DIVISOR;
     Lease lease = new Lease(scope, wanted, granted.number("fence"), ttlMs, isOld ? now : sentAt);
     try {
       if (isOld && !lease.renewWith(scope)) {
         return null;
       }
     } catch (JetonException e) {
-      // Release the unused grant for the next caller.
+      // This caller won't use the lock, so release it for the next caller.
       scope.caller().run(lease::close);
       throw e;
     }

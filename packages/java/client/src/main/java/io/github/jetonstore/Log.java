@@ -6,7 +6,7 @@ import java.util.concurrent.ConcurrentHashMap;
 /** The client's warnings, in the logger {@code io.github.jetonstore}. They contain no secret. */
 final class Log {
   private static final System.Logger LOGGER = System.getLogger("io.github.jetonstore");
-  private static final Set<String> TOPICS = ConcurrentHashMap.newKeySet();
+  private static final Set<String> WARNED_TOPICS = ConcurrentHashMap.newKeySet();
 
   private Log() {}
 
@@ -17,7 +17,7 @@ final class Log {
 
   /** Logs only the first message of a topic in this process. */
   static void warnOnce(String topic, String message) {
-    if (TOPICS.add(topic)) {
+    if (WARNED_TOPICS.add(topic)) {
       warn(message);
     }
   }

@@ -16,7 +16,8 @@ import java.util.concurrent.ThreadLocalRandom;
  * Selects the node that receives the client's calls, and fails over to the next one.
  *
  * <p>An active client polls the cluster's status once a second to discover members, which it uses
- * if its endpoints fail. It prefers near endpoints, and among those the leader, which saves a hop.
+ * if its endpoints fail. It prefers endpoints with low latency, and among those the leader, which
+ * saves a hop.
  */
 final class Nodes {
   /** The policy for switching to a leader that is one of the endpoints. */
@@ -60,7 +61,7 @@ final class Nodes {
       polledAt = now;
       URI polledNode = current;
       background.execute(() -> applyStatus(polledNode, status(polledNode)));
-      // A client that is using its only endpoint has nothing to compare.
+      // Skip latency measurements if the client is already using its only endpoint.
       if (!endpoints.equals(List.of(current))) {
         endpoints.stream()
             .filter(latencies::begin)
@@ -154,7 +155,8 @@ final class Nodes {
       }
     }
     if (!onlyEndpoints && !reportedMembers.isEmpty()) {
-      // A discovered address may later be reassigned to another cluster.
+      // Require discovered nodes to belong to this cluster, because their addresses may later be
+      // reassigned to another cluster.
       transport.expectedCluster =
           node -> Optional.of(id).filter(clusterId -> !endpoints.contains(node));
       members = reportedMembers.stream().filter(transport.credentials::maySendTo).toList();

@@ -9,7 +9,7 @@ import java.util.function.IntFunction;
 
 /** A refresh token that your server generates. The cluster receives only its digest. */
 public final class OpaqueToken extends Token {
-  /** The length of 128 bits in base64url. */
+  /** The minimum length of a token, which is the length of 128 bits in base64url. */
   private static final int BYTES_MIN = 22;
 
   private static final int BYTES_MAX = 4_096;

@@ -13,7 +13,7 @@ import java.util.stream.Stream;
  * @param next the token of the next page, or empty on the last page
  */
 public record Page<T>(List<T> items, String next) {
-  /** Reads a response whose page has its items in the member {@code name}. */
+  /** Returns a decoder for a page whose items are in the response field {@code name}. */
   static <T> Function<JsonObject, Page<T>> of(String name, Function<JsonObject, T> item) {
     return json -> of(json, Step.outcome(json, "page").objects(name).stream().map(item).toList());
   }

@@ -51,7 +51,9 @@ public final class Records {
    * Creates or replaces a record.
    *
    * @param record the record to store
-   * @return the new version, or a refusal
+   * @return the new version, or a refusal with {@code NOT_FOUND}, {@code REVOKED}, {@code
+   *     SUSPENDED}, {@code EXPIRED}, {@code ALREADY}, {@code ALREADY_EXISTS} or {@code
+   *     VERSION_MISMATCH}. {@link Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Long> put(NewRecord record) {
@@ -62,7 +64,9 @@ public final class Records {
    * Updates a record.
    *
    * @param change the update to apply
-   * @return the new version, or a refusal
+   * @return the new version, or a refusal with {@code NOT_FOUND}, {@code REVOKED}, {@code
+   *     SUSPENDED}, {@code EXPIRED}, {@code ALREADY} or {@code VERSION_MISMATCH}. {@link Answer}
+   *     lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Long> update(RecordChange change) {
@@ -73,7 +77,8 @@ public final class Records {
    * Reads a record by its key.
    *
    * @param key the record's kind and key
-   * @return the record, or a refusal
+   * @return the record, or a refusal with {@code NOT_FOUND}. {@link Answer} lists the codes common
+   *     to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<StoredRecord> get(RecordKey key) {
@@ -84,7 +89,8 @@ public final class Records {
    * Reads the newest record with an index key. At most 1,000 records may share that key.
    *
    * @param indexKey the record kind and the index key
-   * @return the record, or a refusal
+   * @return the record, or a refusal with {@code NOT_FOUND} or {@code LIMIT_REACHED}. {@link
+   *     Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<StoredRecord> newest(RecordKey indexKey) {
@@ -103,7 +109,7 @@ public final class Records {
    * {@return all records with an index key, ordered by their primary keys}
    *
    * @param indexKey the record kind and the index key
-   * @throws RefusedException if the tenant doesn't exist
+   * @throws RefusedException with {@code TENANT_UNKNOWN} if the tenant doesn't exist
    * @throws JetonException if the request fails or times out
    */
   public Stream<StoredRecord> find(RecordKey indexKey) {
@@ -115,7 +121,7 @@ public final class Records {
    *
    * @param indexKey the record kind and the index key
    * @param next the previous page's {@link Page#next}, or empty for the first page
-   * @return the page, or a refusal
+   * @return the page, or a refusal with {@code TENANT_UNKNOWN}
    * @throws JetonException if the request fails or times out
    */
   public Answer<Page<StoredRecord>> page(RecordKey indexKey, String next) {
@@ -128,7 +134,8 @@ public final class Records {
    *
    * @param key the record's kind and key
    * @param guesser the digest of the requester's session or IP address
-   * @return the record, or a refusal
+   * @return the record, or a refusal with {@code NOT_FOUND} or {@code ATTEMPTS_EXCEEDED}. {@link
+   *     Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<StoredRecord> lookUp(RecordKey key, Digest guesser) {
@@ -140,7 +147,8 @@ public final class Records {
    *
    * @param indexKey the record kind and the index key
    * @param guesser the digest of the requester's session or IP address
-   * @return the record, or a refusal
+   * @return the record, or a refusal with {@code NOT_FOUND} or {@code ATTEMPTS_EXCEEDED}. {@link
+   *     Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<StoredRecord> lookUpByIndex(RecordKey indexKey, Digest guesser) {
@@ -156,7 +164,8 @@ public final class Records {
    * Deletes a record. The cluster still remembers whether it was consumed.
    *
    * @param key the record's kind and key
-   * @return whether the record existed, or a refusal
+   * @return whether the record existed, or a refusal with {@code TENANT_UNKNOWN}, {@code
+   *     NAME_REUSED} or {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out
    */
   public Answer<Boolean> delete(RecordKey key) {
@@ -168,7 +177,8 @@ public final class Records {
    * level 9.
    *
    * @param read the record as it was read
-   * @return whether the record existed, or a refusal
+   * @return whether the record existed, or a refusal with {@code NOT_FOUND} or {@code
+   *     VERSION_MISMATCH}. {@link Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Boolean> delete(StoredRecord read) {
@@ -179,11 +189,12 @@ public final class Records {
    * Reads and deletes a record: exactly one caller gets it, and its key is free again. All nodes
    * must have level 9. See also {@link #consume}, after which the key stays taken.
    *
-   * <p>It refuses a consumed record with {@code ALREADY}, and an expired record that its kind keeps
-   * with {@code EXPIRED}. It ignores preconditions, so redeem codes with {@link #consume}.
+   * <p>It refuses a consumed record with {@code ALREADY}, and an expired record that is still
+   * retained with {@code EXPIRED}. It ignores preconditions, so redeem codes with {@link #consume}.
    *
    * @param key the record's kind and key
-   * @return the deleted record, or a refusal
+   * @return the deleted record, or a refusal with {@code NOT_FOUND}, {@code ALREADY} or {@code
+   *     EXPIRED}. {@link Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<StoredRecord> take(RecordKey key) {
@@ -209,7 +220,8 @@ public final class Records {
    * Atomically deletes all records with an index key, however many there are.
    *
    * @param indexKey the record kind and the index key
-   * @return {@link Done#DONE}, or a refusal
+   * @return {@link Done#DONE}, or a refusal with {@code TENANT_UNKNOWN}, {@code NAME_REUSED} or
+   *     {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out
    */
   public Answer<Done> deleteAll(RecordKey indexKey) {
@@ -221,7 +233,8 @@ public final class Records {
    *
    * @param kind the record kind, 1 to 256 bytes
    * @param before only records that expired before this time are deleted
-   * @return the number of deleted records, or a refusal
+   * @return the number of deleted records, or a refusal with {@code TENANT_UNKNOWN}, {@code
+   *     NAME_REUSED} or {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out
    */
   public Answer<Long> collectExpired(String kind, Instant before) {
@@ -233,7 +246,9 @@ public final class Records {
    * Consumes a record, such as an authorization code. Exactly one caller succeeds.
    *
    * @param consumption the record's key and preconditions
-   * @return the record, or a refusal
+   * @return the record, or a refusal with {@code NOT_FOUND}, {@code ALREADY}, {@code EXPIRED},
+   *     {@code REVOKED}, {@code PRECONDITION_FAILED} or {@code ATTEMPTS_EXCEEDED}. {@link Answer}
+   *     lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<ConsumedRecord> consume(Consumption consumption) {
@@ -247,7 +262,8 @@ public final class Records {
    * @param id the kind of proof, and its id ({@code jti})
    * @param issuer the proof's issuer ({@code iss})
    * @param expiresAt when the proof expires ({@code exp})
-   * @return {@link Done#DONE}, or a refusal
+   * @return {@link Done#DONE}, or a refusal with {@code REPLAY} or {@code EXPIRED}. {@link Answer}
+   *     lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Done> seenOnce(RecordKey id, String issuer, Instant expiresAt) {
@@ -262,7 +278,8 @@ public final class Records {
    * @param issuer the proof's issuer ({@code iss})
    * @param expiresAt the absolute expiry time
    * @param issuedAt the time of issue ({@code iat})
-   * @return {@link Done#DONE}, or a refusal
+   * @return {@link Done#DONE}, or a refusal with {@code REPLAY} or {@code EXPIRED}. {@link Answer}
+   *     lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Done> seenOnce(RecordKey id, String issuer, Instant expiresAt, Instant issuedAt) {

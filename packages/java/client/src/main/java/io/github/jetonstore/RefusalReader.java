@@ -11,7 +11,7 @@ final class RefusalReader {
     Refusal.Code code = json.constant("code", Refusal.Code.class, "CODE_");
     String message = json.text("message");
     return switch (code) {
-      case REVOKED, SUSPENDED, SESSION_DEAD -> revoked(code, message, json.object("revoked"));
+      case REVOKED, SUSPENDED, SESSION_DEAD -> decodeRevoked(code, message, json.object("revoked"));
       case EXPIRED, CODE_EXPIRED -> {
         JsonObject expired = json.object("expired");
         yield new Refusal.Expired(
@@ -20,7 +20,7 @@ final class RefusalReader {
             expired.optionalInstant("absoluteUnixMs"),
             expired.optionalInstant("idleUnixMs"));
       }
-      case REUSED -> reused(code, message, json.object("reused"));
+      case REUSED -> decodeReused(code, message, json.object("reused"));
       case VERSION_MISMATCH ->
           new Refusal.VersionMismatch(code, message, json.number("currentVersion"));
       case SPENT, INTEGRITY -> new Refusal.NotNewest(code, message, json.number("headGeneration"));
@@ -41,7 +41,7 @@ final class RefusalReader {
     };
   }
 
-  private static Refusal revoked(Refusal.Code code, String message, JsonObject revoked) {
+  private static Refusal decodeRevoked(Refusal.Code code, String message, JsonObject revoked) {
     return new Refusal.Revoked(
         code,
         message,
@@ -51,7 +51,7 @@ final class RefusalReader {
         revoked.text("reason"));
   }
 
-  private static Refusal reused(Refusal.Code code, String message, JsonObject reused) {
+  private static Refusal decodeReused(Refusal.Code code, String message, JsonObject reused) {
     return new Refusal.Reused(
         code,
         message,

@@ -62,7 +62,7 @@ final class Retry {
     String reason = failure.body().text("reason");
     String detail = failure.body().text("detail");
     boolean notExecuted = failure.body().flag("notExecuted");
-    // A node responds with 504 shortly before the attempt's own timeout.
+    // Status 504 counts as a timeout, because nodes send it just before the attempt's deadline.
     boolean isTimeout = failure.status() == 504;
     timeouts += isTimeout || MonotonicClock.now() >= attemptDeadline ? 1 : 0;
     hasReachedNode |= !reason.equals(Reply.UNREACHABLE) || !notExecuted;
@@ -91,7 +91,7 @@ final class Retry {
   JetonException cancellationError(String reason, String detail) {
     // An attempt without a reply may have reached a node.
     isOutcomeUnknown |= isInFlight && !isRead;
-    return new JetonException(reason, detail + hint(), false, !isOutcomeUnknown);
+    return new JetonException(reason, detail + unknownOutcomeHint(), false, !isOutcomeUnknown);
   }
 
   private long jitteredBackoffMs() {
@@ -113,10 +113,11 @@ final class Retry {
   }
 
   private JetonException error(Reply last, String reason, String detail, boolean retriable) {
-    return new JetonException(reason, detail + hint(), retriable, !isOutcomeUnknown, last.body());
+    return new JetonException(
+        reason, detail + unknownOutcomeHint(), retriable, !isOutcomeUnknown, last.body());
   }
 
-  private String hint() {
+  private String unknownOutcomeHint() {
     String hint = "; whether it had an effect is unknown: repeat it with the same request id";
     return isOutcomeUnknown ? hint : "";
   }

@@ -43,7 +43,7 @@ final class RevocationFeed implements AutoCloseable {
   /**
    * A snapshot, a single notice or a heartbeat.
    *
-   * @param notices the notices, which a heartbeat lacks
+   * @param notices the notices, or an empty list for a heartbeat
    * @param position the position up to which all revocations have arrived
    * @param at the cluster's time at that position. A revocation's time may be ahead after a clock
    *     jump
@@ -58,17 +58,18 @@ final class RevocationFeed implements AutoCloseable {
       Heartbeat heartbeat) {}
 
   /**
-   * A heartbeat, which reports the limits of the feed's coverage.
+   * A heartbeat, which reports how far back the feed's revocations reach.
    *
-   * @param horizonUnixMs the feed may lack the revocations of tokens that were issued earlier
-   * @param horizonPosition the horizon for tokens without a time of issue
-   * @param formedUnixMs when the cluster was formed. An older token's position may belong to a lost
-   *     cluster
-   * @param isIncomplete whether a sweep has yet to write the events of a revocation
+   * @param horizonUnixMs the feed may lack the revocations of tokens that were issued before this
+   *     time
+   * @param horizonPosition the same limit as a log position, for tokens without a time of issue
+   * @param formedUnixMs when the cluster was formed. The position in an older token may refer to
+   *     the log of a previous cluster
+   * @param isIncomplete whether a background sweep is still writing the events of a revocation
    */
   record Heartbeat(
       long horizonUnixMs, long horizonPosition, long formedUnixMs, boolean isIncomplete) {
-    boolean isBehindHorizon(AccessClaims claims) {
+    boolean isTokenTooOldToCheck(AccessClaims claims) {
       if (claims.issuedAt().isPresent()) {
         long limitMs = Math.max(horizonUnixMs, claims.position().isPresent() ? formedUnixMs : 0);
         return limitMs > 0 && claims.issuedAt().get().isBefore(Instant.ofEpochMilli(limitMs));

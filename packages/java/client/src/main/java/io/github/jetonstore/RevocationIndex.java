@@ -20,8 +20,8 @@ import java.util.stream.Stream;
  */
 final class RevocationIndex {
   /**
-   * The allowed clock skew. A cutoff also denies a token without a position that was issued up to
-   * this long after it.
+   * The allowed clock skew. A token without a position is denied by a cutoff even if its {@code
+   * iat} is up to this long after the cutoff.
    */
   private static final long CLOCK_SKEW_MS = 5_000;
 
@@ -133,7 +133,7 @@ final class RevocationIndex {
         .map(revocation -> revocation.deny(Basis.IAT));
   }
 
-  /** Returns the first cutoff that matches the claims, and applies. */
+  /** Returns the earliest cutoff that matches the claims and satisfies {@code applies}. */
   private Optional<Revocation> earliestCutoff(AccessClaims claims, Predicate<Revocation> applies) {
     List<Revocation> cutoffs = new ArrayList<>();
     find("reauthentication", claims.subject()).ifPresent(cutoffs::add);

@@ -17,7 +17,10 @@ public final class RevocationView implements AutoCloseable {
   private static final long PRUNE_INTERVAL_MS = 60_000;
   private static final int PROBES_MAX = 32;
 
-  /** The age that an idle view can approach, because heartbeats arrive only once a second. */
+  /**
+   * The age that a healthy view can reach when no revocations occur, because heartbeats arrive only
+   * once a second.
+   */
   private static final long IDLE_AGE_MS = 2_000;
 
   private final Scope scope;
@@ -28,10 +31,11 @@ public final class RevocationView implements AutoCloseable {
   private long confirmedAt = -1;
   private long position;
 
-  /** The latest heartbeat. It is null until the first one, and the view is stale until then. */
+  /** The latest heartbeat, or null if none has arrived. A view without a heartbeat is stale. */
   private volatile RevocationFeed.Heartbeat heartbeat;
 
-  // Only a complete heartbeat proves that nothing is missing: a notice may be the first of a sweep.
+  // The position and arrival time of the latest heartbeat that reported no running sweep. A notice
+  // can't prove that the view is complete, because more notices of the same sweep may follow.
   private long completePosition;
   private long completeAt = Long.MIN_VALUE;
   private JetonException failure;
@@ -53,8 +57,8 @@ public final class RevocationView implements AutoCloseable {
    *
    * @param claims the access token's claims
    * @return {@link Access.Denied} for a known revocation; otherwise {@link Access.Stale} if the
-   *     view is out of date or the token is older than the view's revocations; otherwise {@link
-   *     Access.Active}
+   *     view is out of date or may no longer have the revocations of so old a token; otherwise
+   *     {@link Access.Active}
    * @throws IllegalArgumentException if the claims have an id but no client
    */
   public Access check(AccessClaims claims) {
@@ -71,8 +75,9 @@ public final class RevocationView implements AutoCloseable {
     if (!isFresh(currentIndex, age)) {
       return new Access.Stale(staleness());
     }
-    // Read the horizon after the index, so that it covers every pruned revocation.
-    if (heartbeat.isBehindHorizon(claims)) {
+    // Read the heartbeat after the index. If the token's revocation was just pruned from the index,
+    // this heartbeat then reports the token as too old to check.
+    if (heartbeat.isTokenTooOldToCheck(claims)) {
       Log.warnOnce(
           "horizon",
           "only the cluster can check an access token that is older than the view's revocations:"
@@ -204,7 +209,7 @@ public final class RevocationView implements AutoCloseable {
     if (update.isSnapshot()) {
       // Pending probes may hold another cluster's positions, which this feed never reaches.
       probes.clear();
-      // The snapshot's horizon is unknown until the next heartbeat.
+      // Only the next heartbeat reports how far back the snapshot's revocations reach.
       completeAt = Long.MIN_VALUE;
       confirmedAt = -1;
     }

@@ -26,7 +26,8 @@ public final class Revocations {
    * Revokes everything that matches the criteria, regardless of the number of logins.
    *
    * @param where the criteria to match
-   * @return a summary, or a refusal
+   * @return a summary, or a refusal with {@code TENANT_UNKNOWN}, {@code NAME_REUSED} or {@code
+   *     STALE_REQUEST}
    * @throws IllegalArgumentException if a {@linkplain Tenant#strict strict} tenant rejects the
    *     criteria
    * @throws JetonException if the request fails or times out
@@ -40,7 +41,8 @@ public final class Revocations {
    * Reads the progress of a revocation.
    *
    * @param position the position that {@link #revoke} returned
-   * @return the progress, or a refusal
+   * @return the progress, or a refusal with {@code NOT_FOUND}. {@link Answer} lists the codes
+   *     common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<RevocationProgress> get(long position) {
@@ -52,7 +54,7 @@ public final class Revocations {
    * Counts the items that {@link #revoke} would revoke now.
    *
    * @param where the criteria to match
-   * @return the counts, or a refusal
+   * @return the counts, or a refusal with {@code TENANT_UNKNOWN}
    * @throws IllegalArgumentException if a {@linkplain Tenant#strict strict} tenant rejects the
    *     criteria
    * @throws JetonException if the request fails or times out
@@ -85,7 +87,8 @@ public final class Revocations {
    *
    * @param subject the user's id ({@code sub})
    * @param reason a description that later refusals include, or empty
-   * @return {@link Done#DONE}, or a refusal
+   * @return {@link Done#DONE}, or a refusal with {@code TENANT_UNKNOWN}, {@code NAME_REUSED} or
+   *     {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out
    */
   public Answer<Done> requireReauthentication(String subject, String reason) {
@@ -98,7 +101,8 @@ public final class Revocations {
    *
    * @param what the target of the suspension
    * @param reason a description that later refusals include, or empty
-   * @return true if the target was already suspended, or a refusal
+   * @return true if the target was already suspended, or a refusal with {@code NOT_FOUND}, {@code
+   *     REVOKED} or {@code EXPIRED}. {@link Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Boolean> suspend(Suspendable what, String reason) {
@@ -111,7 +115,8 @@ public final class Revocations {
    * Lifts a suspension.
    *
    * @param what the target of the suspension
-   * @return true if the target was not suspended, or a refusal
+   * @return true if the target was not suspended, or a refusal with {@code NOT_FOUND}, {@code
+   *     REVOKED} or {@code EXPIRED}. {@link Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Boolean> resume(Suspendable what) {
@@ -125,7 +130,8 @@ public final class Revocations {
    * @param subject the user's id ({@code sub})
    * @param event the event type, such as {@code credential-change}
    * @param details the event's fields as JSON
-   * @return {@link Done#DONE}, or a refusal
+   * @return {@link Done#DONE}, or a refusal with {@code TENANT_UNKNOWN}, {@code NAME_REUSED} or
+   *     {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out
    */
   public Answer<Done> sendSignal(String subject, String event, String details) {

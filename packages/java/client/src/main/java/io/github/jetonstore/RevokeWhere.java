@@ -171,7 +171,10 @@ public final class RevokeWhere extends Request<RevokeWhere> {
     return this;
   }
 
-  /** Detects an overwritten criterion. Lists and maps only grow, and the reason may change. */
+  /**
+   * Records a validation error if a criterion is set to a second value. Adding to a list or map,
+   * and changing the reason, are allowed.
+   */
   private void detectOverwrite(String name, Object before, Object after) {
     if (before instanceof String && !before.equals(after) && !name.equals("reason")) {
       validationError = name + " has two values, and only the last counts: make a request for each";

@@ -67,7 +67,8 @@ record Scope(
 
   /** Sends a read that the node may block for up to {@code wait}. */
   JsonObject read(String method, JsonObject request, Duration wait) {
-    // A request can carry only one bound. With two, a linearizable read satisfies both.
+    // A request can carry a minimum position or a maximum age, but not both. If both are set, send
+    // a linearizable read, which satisfies both.
     if (consistency != null && consistency.members().size() == 1) {
       request.put("consistency", consistency);
     }
@@ -99,7 +100,8 @@ record Scope(
     JsonObject refusal = response.object("refusal");
     String code = refusal.text("code").replace("CODE_", "");
     if (APPLICATION_ERRORS.contains(code)) {
-      // A request that is too old to be recognized may have had an effect long ago.
+      // After STALE_REQUEST the outcome is unknown: the cluster no longer remembers whether an
+      // earlier attempt took effect.
       boolean isOutcomeKnown = !code.equals("STALE_REQUEST");
       throwIfStrict(
           "refusal", new JetonException(code, refusal.text("message"), false, isOutcomeKnown));

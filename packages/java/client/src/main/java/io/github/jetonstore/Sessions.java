@@ -15,7 +15,8 @@ public final class Sessions {
    * Starts a session.
    *
    * @param session the session to start
-   * @return its expiry times, or a refusal
+   * @return its expiry times, or a refusal with {@code ALREADY_EXISTS}, {@code REVOKED} or {@code
+   *     SUSPENDED}. {@link Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<SessionEnds> create(NewSession session) {
@@ -26,7 +27,8 @@ public final class Sessions {
    * Reads a session, even if it has {@linkplain Session#ended ended}.
    *
    * @param session the session's id ({@code sid})
-   * @return the session, or a refusal
+   * @return the session, or a refusal with {@code NOT_FOUND}. {@link Answer} lists the codes common
+   *     to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Session> get(String session) {
@@ -40,7 +42,8 @@ public final class Sessions {
    * Resets a session's idle timeout.
    *
    * @param session the session's id ({@code sid})
-   * @return the session's version, or a refusal
+   * @return the session's version, or a refusal with {@code NOT_FOUND}, {@code REVOKED} (also
+   *     during a suspension) or {@code EXPIRED}. {@link Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Long> touch(String session) {
@@ -51,7 +54,9 @@ public final class Sessions {
    * Updates a session, and resets its idle timeout.
    *
    * @param change the update to apply
-   * @return the new version, or a refusal
+   * @return the new version, or a refusal with {@code NOT_FOUND}, {@code REVOKED} (also during a
+   *     suspension), {@code EXPIRED}, {@code VERSION_MISMATCH} or {@code LIMIT_REACHED}. {@link
+   *     Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Long> touch(SessionChange change) {
@@ -63,7 +68,8 @@ public final class Sessions {
    *
    * @param session the session's id ({@code sid})
    * @param reason a description that later refusals include, or empty
-   * @return the result with the clients to notify, or a refusal
+   * @return the result with the clients to notify, or a refusal with {@code TENANT_UNKNOWN}, {@code
+   *     NAME_REUSED} or {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out
    */
   public Answer<SessionEnd> end(String session, String reason) {
@@ -74,7 +80,8 @@ public final class Sessions {
    * Ends a session and everything bound to it, without recording a reason.
    *
    * @param session the session's id ({@code sid})
-   * @return the result with the clients to notify, or a refusal
+   * @return the result with the clients to notify, or a refusal with {@code TENANT_UNKNOWN}, {@code
+   *     NAME_REUSED} or {@code STALE_REQUEST}
    * @throws JetonException if the request fails or times out
    */
   public Answer<SessionEnd> end(String session) {
@@ -85,6 +92,7 @@ public final class Sessions {
    * {@return all active sessions of a user}
    *
    * @param subject the user's id ({@code sub})
+   * @throws RefusedException with {@code TENANT_UNKNOWN} if the tenant doesn't exist
    * @throws JetonException if the request fails or times out
    */
   public Stream<Session> list(String subject) {
@@ -96,7 +104,7 @@ public final class Sessions {
    *
    * @param subject the user's id ({@code sub})
    * @param next the previous page's {@link Page#next}, or empty for the first page
-   * @return the page, or a refusal
+   * @return the page, or a refusal with {@code TENANT_UNKNOWN}
    * @throws JetonException if the request fails or times out
    */
   public Answer<Page<Session>> page(String subject, String next) {
@@ -109,6 +117,8 @@ public final class Sessions {
    * ends.
    *
    * @param session the session's id ({@code sid})
+   * @throws RefusedException with {@code NOT_FOUND} if the session is unknown, or {@code
+   *     TENANT_UNKNOWN}
    * @throws JetonException if the request fails or times out
    */
   public Stream<String> clients(String session) {
@@ -120,7 +130,8 @@ public final class Sessions {
    *
    * @param session the session's id ({@code sid})
    * @param next {@link Page#next}, {@link SessionEnd#next}, or empty for the first page
-   * @return the page, or a refusal
+   * @return the page, or a refusal with {@code NOT_FOUND}. {@link Answer} lists the codes common to
+   *     all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Page<String>> clients(String session, String next) {

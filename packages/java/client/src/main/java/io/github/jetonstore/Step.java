@@ -124,7 +124,7 @@ public final class Step<T> {
    */
   public static Step<Done> touch(Token token) {
     JsonObject request = new JsonObject().put("token", token.toWireFormat());
-    return simple("TokenService/Touch", request, response -> Done.DONE);
+    return withFixedRequest("TokenService/Touch", request, response -> Done.DONE);
   }
 
   /**
@@ -133,7 +133,8 @@ public final class Step<T> {
    * @param change the update to apply
    */
   public static Step<Long> updateFamily(FamilyChange change) {
-    return simple("TokenService/UpdateFamily", change.json(), json -> json.number("version"));
+    return withFixedRequest(
+        "TokenService/UpdateFamily", change.json(), json -> json.number("version"));
   }
 
   /**
@@ -144,7 +145,7 @@ public final class Step<T> {
    */
   public static Step<RevocationResult> revokeFamily(String familyId, String reason) {
     JsonObject request = new JsonObject().putHex("familyId", familyId).put("reason", reason);
-    return simple("RevocationService/RevokeFamily", request, RevocationResult::of);
+    return withFixedRequest("RevocationService/RevokeFamily", request, RevocationResult::of);
   }
 
   /**
@@ -153,7 +154,8 @@ public final class Step<T> {
    * @param record the record to store
    */
   public static Step<Long> putRecord(NewRecord record) {
-    return simple("RecordService/PutRecord", record.json().copy(), json -> json.number("version"));
+    return withFixedRequest(
+        "RecordService/PutRecord", record.json().copy(), json -> json.number("version"));
   }
 
   /**
@@ -162,7 +164,8 @@ public final class Step<T> {
    * @param change the update to apply
    */
   public static Step<Long> updateRecord(RecordChange change) {
-    return simple("RecordService/UpdateRecord", change.json(), json -> json.number("version"));
+    return withFixedRequest(
+        "RecordService/UpdateRecord", change.json(), json -> json.number("version"));
   }
 
   /**
@@ -171,7 +174,8 @@ public final class Step<T> {
    * @param key the record's kind and key
    */
   public static Step<Boolean> deleteRecord(RecordKey key) {
-    return simple("RecordService/DeleteRecord", key.json("key"), json -> json.flag("existed"));
+    return withFixedRequest(
+        "RecordService/DeleteRecord", key.json("key"), json -> json.flag("existed"));
   }
 
   /**
@@ -186,7 +190,7 @@ public final class Step<T> {
             .json("key")
             .put("version", read.version())
             .put("createdPosition", read.createdPosition());
-    return simple("RecordService/DeleteRecord", request, json -> json.flag("existed"));
+    return withFixedRequest("RecordService/DeleteRecord", request, json -> json.flag("existed"));
   }
 
   /**
@@ -196,7 +200,8 @@ public final class Step<T> {
    * @param indexKey the record kind and the index key
    */
   public static Step<Done> deleteRecords(RecordKey indexKey) {
-    return simple("RecordService/DeleteRecords", indexKey.json("indexKey"), json -> Done.DONE);
+    return withFixedRequest(
+        "RecordService/DeleteRecords", indexKey.json("indexKey"), json -> Done.DONE);
   }
 
   /**
@@ -207,7 +212,7 @@ public final class Step<T> {
    */
   public static Step<ConsumedRecord> consume(Consumption consumption) {
     JsonObject request = new JsonObject().put("record", consumption.json().copy());
-    return simple(
+    return withFixedRequest(
         "RecordService/Consume", request, json -> ConsumedRecord.of(outcome(json, "first")));
   }
 
@@ -220,7 +225,7 @@ public final class Step<T> {
    */
   public static Step<Done> seenOnce(RecordKey id, String issuer, Instant expiresAt) {
     JsonObject request = id.json("key").put("issuer", issuer).put("expiresAtUnixMs", expiresAt);
-    return simple("RecordService/SeenOnce", request, json -> Done.DONE);
+    return withFixedRequest("RecordService/SeenOnce", request, json -> Done.DONE);
   }
 
   /**
@@ -236,7 +241,7 @@ public final class Step<T> {
       RecordKey id, String issuer, Instant expiresAt, Instant issuedAt) {
     JsonObject request = id.json("key").put("issuer", issuer).put("expiresAtUnixMs", expiresAt);
     request.put("issuedAtUnixMs", issuedAt);
-    return simple("RecordService/SeenOnce", request, json -> Done.DONE);
+    return withFixedRequest("RecordService/SeenOnce", request, json -> Done.DONE);
   }
 
   /**
@@ -245,7 +250,7 @@ public final class Step<T> {
    * @param session the session to start
    */
   public static Step<SessionEnds> createSession(NewSession session) {
-    return simple("SessionService/CreateSession", session.json(), SessionEnds::of);
+    return withFixedRequest("SessionService/CreateSession", session.json(), SessionEnds::of);
   }
 
   /**
@@ -254,7 +259,7 @@ public final class Step<T> {
    * @param change the update to apply
    */
   public static Step<Long> touchSession(SessionChange change) {
-    return simple(
+    return withFixedRequest(
         "SessionService/TouchSession",
         change.json(),
         json -> outcome(json, "touched").number("version"));
@@ -268,7 +273,7 @@ public final class Step<T> {
    */
   public static Step<SessionEnd> endSession(String session, String reason) {
     JsonObject request = new JsonObject().put("session", session).put("reason", reason);
-    return simple(
+    return withFixedRequest(
         "SessionService/EndSession", request, json -> SessionEnd.of(outcome(json, "ended")));
   }
 
@@ -319,7 +324,7 @@ public final class Step<T> {
     return response;
   }
 
-  private static <T> Step<T> simple(
+  private static <T> Step<T> withFixedRequest(
       String method, JsonObject request, Function<JsonObject, T> value) {
     return new Step<>(method, scope -> new Plan<>(request.copy(), value));
   }

@@ -187,7 +187,7 @@ public final class Tenant {
    *
    * @param <T> the type of the step's result
    * @param step the operation to perform
-   * @return the step's result, or a refusal
+   * @return the step's result, or a refusal with the same codes as the corresponding direct call
    * @throws JetonException if the request fails or times out
    */
   public <T> Answer<T> perform(Step<T> step) {
@@ -198,7 +198,9 @@ public final class Tenant {
    * Performs several steps atomically, at one position.
    *
    * @param transaction the conditions and steps
-   * @return the steps' results, or the refusal that stopped the transaction
+   * @return the steps' results, or the refusal that stopped the transaction. Besides a step's own
+   *     refusal, this can be {@code NOT_FOUND} for a forged token, {@code REVOKED} for a retry
+   *     after a revocation, or {@code LIMIT_REACHED} if the results are too large
    * @throws JetonException if the request fails or times out
    */
   public TransactionResult transact(Transaction transaction) {

@@ -71,8 +71,8 @@ public record Tls(Path ca, Path certificate, Path key) {
     try {
       SSLContext context = SSLContext.getInstance("TLS");
       context.init(
-          certificate == null ? null : identity().getKeyManagers(),
-          ca == null ? null : authorities().getTrustManagers(),
+          certificate == null ? null : loadKeyManagers().getKeyManagers(),
+          ca == null ? null : loadTrustManagers().getTrustManagers(),
           null);
       return context;
     } catch (IOException | GeneralSecurityException e) {
@@ -80,7 +80,7 @@ public record Tls(Path ca, Path certificate, Path key) {
     }
   }
 
-  private TrustManagerFactory authorities() throws IOException, GeneralSecurityException {
+  private TrustManagerFactory loadTrustManagers() throws IOException, GeneralSecurityException {
     KeyStore store = emptyStore();
     for (Certificate authority : certificates(ca)) {
       store.setCertificateEntry("authority " + store.size(), authority);
@@ -91,7 +91,7 @@ public record Tls(Path ca, Path certificate, Path key) {
     return trust;
   }
 
-  private KeyManagerFactory identity() throws IOException, GeneralSecurityException {
+  private KeyManagerFactory loadKeyManagers() throws IOException, GeneralSecurityException {
     Certificate[] chain = certificates(certificate).toArray(Certificate[]::new);
     Matcher pem = PRIVATE_KEY.matcher(Files.readString(key, StandardCharsets.US_ASCII));
     if (!pem.find()) {

@@ -14,7 +14,11 @@ public final class Tokens {
    * Creates a family, and issues its first token.
    *
    * @param family the family to create
-   * @return the first token, or a refusal
+   * @return the first token, or a refusal with {@code REVOKED}, {@code SUSPENDED}, {@code
+   *     SESSION_DEAD}, {@code CAP_REACHED}, {@code LIMIT_REACHED}, {@code ALREADY_EXISTS}, {@code
+   *     DIGEST_IN_USE}, {@code ATTEMPTS_EXCEEDED}, {@code CODE_NOT_FOUND}, {@code
+   *     CODE_PRECONDITION_FAILED}, {@code CODE_ALREADY} or {@code CODE_EXPIRED}. {@link Answer}
+   *     lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<IssuedToken<RefreshToken>> issue(NewFamily family) {
@@ -26,7 +30,11 @@ public final class Tokens {
    *
    * @param family the family to create
    * @param first the first token, which your server has generated
-   * @return the first token, or a refusal
+   * @return the first token, or a refusal with {@code REVOKED}, {@code SUSPENDED}, {@code
+   *     SESSION_DEAD}, {@code CAP_REACHED}, {@code LIMIT_REACHED}, {@code ALREADY_EXISTS}, {@code
+   *     DIGEST_IN_USE}, {@code ATTEMPTS_EXCEEDED}, {@code CODE_NOT_FOUND}, {@code
+   *     CODE_PRECONDITION_FAILED}, {@code CODE_ALREADY} or {@code CODE_EXPIRED}. {@link Answer}
+   *     lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<IssuedToken<OpaqueToken>> issue(NewFamily family, OpaqueToken first) {
@@ -39,7 +47,9 @@ public final class Tokens {
    *
    * @param token the refresh token that the client presented
    * @param context the requesting client and its proof of possession
-   * @return the rotation, or a refusal
+   * @return the rotation, or a refusal with {@code NOT_FOUND}, {@code REVOKED} (also during a
+   *     suspension), {@code EXPIRED}, {@code CLIENT_MISMATCH}, {@code BINDING_MISMATCH}, {@code
+   *     INTEGRITY} or {@code REUSED}. {@link Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Rotation<RefreshToken>> refresh(String token, RefreshContext context) {
@@ -53,7 +63,9 @@ public final class Tokens {
    *
    * @param token the refresh token that the client presented
    * @param client the OAuth client's id
-   * @return the rotation, or a refusal
+   * @return the rotation, or a refusal with {@code NOT_FOUND}, {@code REVOKED} (also during a
+   *     suspension), {@code EXPIRED}, {@code CLIENT_MISMATCH}, {@code BINDING_MISMATCH}, {@code
+   *     INTEGRITY} or {@code REUSED}. {@link Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Rotation<RefreshToken>> refresh(String token, String client) {
@@ -66,7 +78,9 @@ public final class Tokens {
    *
    * @param token the refresh token that the client presented
    * @param context the requesting client and its proof of possession
-   * @return the rotation, or a refusal
+   * @return the rotation, or a refusal with {@code NOT_FOUND}, {@code REVOKED} (also during a
+   *     suspension), {@code EXPIRED}, {@code CLIENT_MISMATCH}, {@code BINDING_MISMATCH}, {@code
+   *     INTEGRITY} or {@code REUSED}. {@link Answer} lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Rotation<RefreshToken>> refresh(RefreshToken token, RefreshContext context) {
@@ -79,7 +93,10 @@ public final class Tokens {
    * @param token the refresh token that the client presented
    * @param successor the next token, which your server has generated
    * @param context the requesting client and its proof of possession
-   * @return the rotation, or a refusal
+   * @return the rotation, or a refusal with {@code NOT_FOUND}, {@code REVOKED} (also during a
+   *     suspension), {@code EXPIRED}, {@code CLIENT_MISMATCH}, {@code BINDING_MISMATCH}, {@code
+   *     INTEGRITY}, {@code REUSED} or {@code DIGEST_IN_USE}. {@link Answer} lists the codes common
+   *     to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Rotation<OpaqueToken>> refresh(
@@ -92,7 +109,9 @@ public final class Tokens {
    * detection.
    *
    * @param token the refresh token that the client presented
-   * @return the family, or a refusal
+   * @return the family, or a refusal with {@code NOT_FOUND}, {@code REVOKED} (also during a
+   *     suspension), {@code EXPIRED}, {@code INTEGRITY} or {@code SPENT}. {@link Answer} lists the
+   *     codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Family> validate(String token) {
@@ -104,7 +123,9 @@ public final class Tokens {
    * detection.
    *
    * @param token the refresh token that the client presented
-   * @return the family, or a refusal
+   * @return the family, or a refusal with {@code NOT_FOUND}, {@code REVOKED} (also during a
+   *     suspension), {@code EXPIRED}, {@code INTEGRITY} or {@code SPENT}. {@link Answer} lists the
+   *     codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Family> validate(Token token) {
@@ -117,7 +138,9 @@ public final class Tokens {
    * Confirms that the client has received a token: its predecessor soon loses its grace.
    *
    * @param token the refresh token that the client presented
-   * @return {@link Done#DONE}, or a refusal
+   * @return {@link Done#DONE}, or a refusal with {@code NOT_FOUND}, {@code REVOKED} (also during a
+   *     suspension), {@code EXPIRED}, {@code INTEGRITY} or {@code SPENT}. {@link Answer} lists the
+   *     codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<Done> touch(Token token) {
@@ -129,7 +152,8 @@ public final class Tokens {
    *
    * @param token the refresh token that the client presented
    * @param client the OAuth client's id
-   * @return the result of the revocation, or a refusal
+   * @return the result of the revocation, or a refusal with {@code CLIENT_MISMATCH}. {@link Answer}
+   *     lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<RevocationResult> revoke(String token, String client) {
@@ -143,7 +167,8 @@ public final class Tokens {
    *
    * @param token the refresh token that the client presented
    * @param client the OAuth client's id
-   * @return the result of the revocation, or a refusal
+   * @return the result of the revocation, or a refusal with {@code CLIENT_MISMATCH}. {@link Answer}
+   *     lists the codes common to all calls
    * @throws JetonException if the request fails or times out
    */
   public Answer<RevocationResult> revoke(Token token, String client) {

@@ -41,7 +41,10 @@ final class Transport {
   private final Set<CompletableFuture<?>> inFlight = ConcurrentHashMap.newKeySet();
   private volatile HttpClient http;
 
-  /** The id of the cluster that a node must belong to, or empty for any cluster. */
+  /**
+   * Maps a node to the id of the cluster that it must belong to, or to empty if any cluster is
+   * accepted.
+   */
   volatile Function<URI, Optional<String>> expectedCluster = node -> Optional.empty();
 
   Transport(Credentials credentials, Duration connectTimeout) {
@@ -52,7 +55,7 @@ final class Transport {
 
   /** The response to one attempt: a result with status 200, or else problem details (RFC 9457). */
   record Reply(int status, JsonObject body) {
-    /** The reason if no node has responded. */
+    /** The failure reason for an attempt that received no response. */
     static final String UNREACHABLE = "UNREACHABLE";
 
     /** Represents a missing response as status 503. */
@@ -81,7 +84,8 @@ final class Transport {
       if (e.getCause() instanceof IOException
           && 0 < unsent.available()
           && unsent.available() < body.length) {
-        // The JDK drops a response that comes during the upload. No node executes half a request.
+        // The node probably rejected the request as too large, but the JDK drops a response that
+        // arrives during the upload. A partly sent request has no effect.
         String detail = node + " stopped reading a request of " + body.length + " bytes: send less";
         return new Reply(413, new JsonObject().put("reason", "TOO_LARGE").put("detail", detail));
       }

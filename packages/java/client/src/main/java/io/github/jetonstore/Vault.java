@@ -63,14 +63,16 @@ public final class Vault {
   private final Opener opener;
   private final byte[] flightSecret;
 
-  /** One vault for each of the other secrets. */
+  /**
+   * One vault for each previous or upcoming secret, used to read entries during secret rotation.
+   */
   private final List<Vault> otherVaults;
 
   private final Map<RecordKey, CachedEntry> cache = new ConcurrentHashMap<>();
   private final Map<EntryId, UnsavedEntry> unsaved;
   private final Map<String, CompletableFuture<VaultEntry>> pendingRefreshes =
       new ConcurrentHashMap<>();
-  private final AtomicBoolean hasMarked = new AtomicBoolean();
+  private final AtomicBoolean hasStoredMarker = new AtomicBoolean();
   private final AtomicBoolean hasCheckedSecret = new AtomicBoolean();
 
   /** A cached entry, with the monotonic time at which it was read. */
@@ -135,7 +137,8 @@ public final class Vault {
         return entry.tokens();
       }
       Supplier<VaultEntry> flight = () -> refreshOrWait(name, refresh, refusedAccessToken, entry);
-      // Include the fence, so that a caller that saw the entry revoked can't share an older result.
+      // Callers with the same id share one refresh. The id includes the fence, so that a caller
+      // that found the entry revoked doesn't join a refresh from before the revocation.
       String id = key.digest().hex() + entry.fence() + " " + refusedAccessToken;
       Supplier<CompletableFuture<VaultEntry>> start =
           () -> CompletableFuture.supplyAsync(flight, scope.caller()::run);
@@ -145,7 +148,8 @@ public final class Vault {
       pendingRefresh.whenComplete((update, error) -> pendingRefreshes.remove(id, pendingRefresh));
       VaultEntry update =
           pendingRefresh.get(deadline - MonotonicClock.now(), TimeUnit.MILLISECONDS);
-      // If this caller found no entry, the shared result may have been revoked before its call.
+      // If this caller found no entry, the entry may have been revoked after the shared refresh
+      // stored it. Read it again to find out.
       boolean mayBeOld = entry.fence() == 0 && !update.roots().equals(Roots.NONE);
       boolean isOld = mayBeOld && load(key, scope).fence() != update.fence();
       return isOld ? get(name, refresh, refusedAccessToken) : update.tokens();
@@ -216,8 +220,8 @@ public final class Vault {
   }
 
   /**
-   * Deletes the entry under all secrets, and then runs {@code put}. Overwriting a record would keep
-   * its origin position.
+   * Deletes the entry under all secrets, and then runs {@code put}. An overwritten record would
+   * keep its origin position, so earlier revocations would apply to the new tokens.
    */
   private void replace(String name, Step<?>... put) {
     Transaction transaction = new Transaction().then(Step.deleteRecord(key(name))).then(put);
@@ -294,7 +298,8 @@ public final class Vault {
                 lease -> refreshUnderLock(name, refresh, refusedAccessToken, lease, completion));
       } catch (JetonException e) {
         if (e.reason().equals("LEASE_LOST")) {
-          // The next flight picks up this flight's tokens, whether or not they were saved.
+          // Retry under a new lease. The retry uses any tokens that this attempt obtained, even
+          // unsaved ones.
           continue;
         }
         throw e;
@@ -345,8 +350,8 @@ public final class Vault {
   }
 
   /**
-   * Throws if the entry is suspended. A read can't detect that, but an update that always fails
-   * can.
+   * Throws if the entry is suspended rather than missing. A read reports both cases alike, so this
+   * method sends an update that can't succeed, and inspects the refusal.
    */
   private void requireMissing(String name) {
     valueIfFound(records.update(new RecordChange(key(name)).ifVersion(1L << 62).value("")));
@@ -437,7 +442,7 @@ public final class Vault {
   /** Stores the marker record, with which other vaults detect a possibly wrong secret. */
   private void storeMarker() {
     tryOnce(
-        hasMarked,
+        hasStoredMarker,
         () -> records.put(new NewRecord(key(MARKER_NAME)).indexKey(MARKER_INDEX.digest())));
   }
 
@@ -504,7 +509,8 @@ public final class Vault {
     }
     CachedEntry candidate =
         new CachedEntry(entry.roots().equals(Roots.NONE) ? entry : VaultEntry.NONE, at);
-    // A slow read must not undo a put or a delete that came after it: in doubt, read again.
+    // A slow read must not overwrite the cached result of a later put or delete. If the order is
+    // unclear, the next call reads from the cluster again.
     cache.merge(
         key,
         candidate,

@@ -24,7 +24,7 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
   byte[] write() {
     Map<String, Object> json = new LinkedHashMap<>();
     json.put("accessToken", tokens.accessToken());
-    // Release 0.2.0 reads 0 as "never expires".
+    // Never store an expiry of 0, which release 0.2.0 reads as "never expires".
     json.put(
         "expiresAt", tokens.expiresAt().map(at -> Math.max(1, at.toEpochMilli())).orElse(null));
     json.put("refreshToken", tokens.refreshToken().orElse(null));
@@ -51,7 +51,7 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
     return new JsonObject().put("failed", error.getClass().getSimpleName()).write();
   }
 
-  /** Throws {@code REFRESH_FAILED} if that is the result of a flight. */
+  /** Throws {@code REFRESH_FAILED} if the shared result of a refresh describes a failure. */
   static void throwIfFailed(byte[] result) {
     JsonObject json = JsonObject.read(result);
     if (json.has("failed")) {
@@ -76,7 +76,8 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
     Optional<String> refreshToken = issued.refreshToken().or(tokens::refreshToken);
     if (issued.accessToken().isEmpty()) {
       issued.refreshToken().orElseThrow(() -> new IllegalStateException("the response is empty"));
-      // The old fence lets other callers find this flight's failure.
+      // Keep the old fence. Other callers wait for a result newer than the entry's fence, so they
+      // receive the failure of this refresh.
       Optional<Instant> expired = Optional.of(Instant.EPOCH);
       var spent = new UpstreamTokens(tokens.accessToken(), expired, refreshToken, tokens.rest());
       return new VaultEntry(spent, fence, roots);

@@ -111,7 +111,7 @@ class CallerTest {
   }
 
   @Test
-  void aTransactionKeepsItsSecretsUnderOneRequestId() throws Exception {
+  void retriedTransactionReusesItsTokenSecrets() throws Exception {
     Step<?> refresh =
         Step.refresh(OpaqueToken.random(), OpaqueToken.random(), new RefreshContext("web"));
     Transaction both = new Transaction().then(refresh, Step.issue(new NewFamily("alice", "web")));
@@ -127,7 +127,7 @@ class CallerTest {
   }
 
   @Test
-  void aReadWithBothBoundsIsLinearizable() throws Exception {
+  void readWithMinimumPositionAndMaximumAgeIsLinearizable() throws Exception {
     try (FakeNode node = new FakeNode(request -> DONE);
         JetonClient client = client(node).build()) {
       Tenant bounded = client.tenant("acme").readingFrom(7);

@@ -25,7 +25,8 @@ import java.util.function.Function;
 import java.util.stream.Stream;
 
 /**
- * Lets {@code conformance/run} run its stories with this client. Each instance handles one request.
+ * Runs the scenarios of {@code conformance/run} against this client. Each instance handles one
+ * request.
  */
 final class Driver {
   private static final Duration WAIT_TIMEOUT = Duration.ofSeconds(30);
@@ -37,9 +38,7 @@ final class Driver {
   private final Map<String, Object> response = new HashMap<>();
   private Tenant tenant;
 
-  /**
-   * The arguments of a vault, kept so that a call with its own timeout can open another instance.
-   */
+  /** An open vault, and a function that opens the same vault with a different timeout. */
   private record OpenVault(Vault defaultVault, Function<Duration, Vault> withTimeout) {}
 
   private Driver(Question question) {
@@ -82,13 +81,13 @@ final class Driver {
       return e.refusal().code().name();
     } catch (JetonException e) {
       response.putAll(Map.of("reason", e.reason(), "outcome_known", e.outcomeKnown()));
-      return with("error", "why", e.toString());
+      return outcomeWithField("error", "why", e.toString());
     } catch (IllegalArgumentException e) {
       // This is how the Java client reports what the other clients call INVALID_REQUEST.
       response.putAll(Map.of("reason", "INVALID_REQUEST", "outcome_known", true));
-      return with("error", "why", e.toString());
+      return outcomeWithField("error", "why", e.toString());
     } catch (Exception | Error e) {
-      return with("error", "why", e.toString());
+      return outcomeWithField("error", "why", e.toString());
     }
   }
 
@@ -103,32 +102,33 @@ final class Driver {
         question.withDuration("grace_ms", family::grace);
         question.withDuration("lifetime_ms", family::lifetime);
         question.withNumber("authenticated_at", family::authenticatedAt);
-        yield issued("issued", tokens.issue(family).orElseThrow());
+        yield outcomeWithToken("issued", tokens.issue(family).orElseThrow());
       }
       case "refresh" -> {
         var rotation =
             tokens.refresh(question.text("token"), question.text("client")).orElseThrow();
         yield rotation instanceof Rotation.Next<RefreshToken> next
-            ? issued(next.how().name().toLowerCase(Locale.ROOT), next.issued())
+            ? outcomeWithToken(next.how().name().toLowerCase(Locale.ROOT), next.issued())
             : "superseded";
       }
-      case "validate" -> done("active", tokens.validate(question.text("token")));
+      case "validate" -> outcomeWithPosition("active", tokens.validate(question.text("token")));
       case "touch" ->
-          done("touched", tokens.touch(Token.parse(question.text("token")).orElseThrow()));
+          outcomeWithPosition(
+              "touched", tokens.touch(Token.parse(question.text("token")).orElseThrow()));
       case "family" -> {
         Family family = families.get(question.text("family")).orElseThrow();
         response.putAll(Map.of("generation", family.generation(), "version", family.version()));
-        yield with("found", "subject", family.subject());
+        yield outcomeWithField("found", "subject", family.subject());
       }
       case "update_family" -> {
         FamilyChange change = new FamilyChange(question.text("family"), question.number("version"));
-        yield done(
+        yield outcomeWithPosition(
             "updated", families.update(change.attributes(question.json().map("attributes"))));
       }
       case "list_families" ->
-          found("subjects", families.list(question.filter()).map(Family::subject));
+          outcomeWithItems("subjects", families.list(question.filter()).map(Family::subject));
       case "count_families" ->
-          with("found", "count", families.count(question.filter()).orElseThrow());
+          outcomeWithField("found", "count", families.count(question.filter()).orElseThrow());
       default -> runSessionOperation(verb);
     };
   }
@@ -140,14 +140,16 @@ final class Driver {
       case "create_session" -> {
         NewSession session = new NewSession(id, question.text("subject"));
         question.withText("device", session::device);
-        yield done("created", sessions.create(session));
+        yield outcomeWithPosition("created", sessions.create(session));
       }
-      case "touch_session" -> done("touched", sessions.touch(id));
-      case "get_session" -> with("found", "subject", sessions.get(id).orElseThrow().subject());
+      case "touch_session" -> outcomeWithPosition("touched", sessions.touch(id));
+      case "get_session" ->
+          outcomeWithField("found", "subject", sessions.get(id).orElseThrow().subject());
       case "list_sessions" ->
-          found("sessions", sessions.list(question.text("subject")).map(Session::id));
-      case "list_session_clients" -> found("clients", sessions.clients(id));
-      case "end_session" -> with("ended", "clients", sessions.end(id).orElseThrow().clients());
+          outcomeWithItems("sessions", sessions.list(question.text("subject")).map(Session::id));
+      case "list_session_clients" -> outcomeWithItems("clients", sessions.clients(id));
+      case "end_session" ->
+          outcomeWithField("ended", "clients", sessions.end(id).orElseThrow().clients());
       default -> runRecordOperation(verb);
     };
   }
@@ -157,36 +159,40 @@ final class Driver {
     Records records =
         json.flag("include_suspended") ? tenant.records().includingSuspended() : tenant.records();
     return switch (verb) {
-      case "put" -> done("put", records.put(record(question)));
+      case "put" -> outcomeWithPosition("put", records.put(record(question)));
       case "update" -> {
         RecordChange change = new RecordChange(question.key("key")).value(question.text("value"));
-        yield done("updated", records.update(change));
+        yield outcomeWithPosition("updated", records.update(change));
       }
-      case "get" -> with("found", "value", value(records.get(question.key("key")).orElseThrow()));
+      case "get" ->
+          outcomeWithField("found", "value", value(records.get(question.key("key")).orElseThrow()));
       case "look_up" -> {
         var found = records.lookUp(question.key("key"), Digest.of(question.text("guesser")));
-        yield with("found", "value", value(found.orElseThrow()));
+        yield outcomeWithField("found", "value", value(found.orElseThrow()));
       }
       case "consume" -> {
         Consumption consumption = new Consumption(question.key("key"));
         json.map("preconditions").forEach(consumption::precondition);
         byte[] value = records.consume(consumption).orElseThrow().value();
-        yield with("first", "value", new String(value, UTF_8));
+        yield outcomeWithField("first", "value", new String(value, UTF_8));
       }
       case "seen_once" -> {
         Instant end = json.instant("expires_at_ms");
         if (json.has("issued_at_ms")) {
           Instant issued = json.instant("issued_at_ms");
-          yield done(
+          yield outcomeWithPosition(
               "first", records.seenOnce(question.key("key"), question.text("issuer"), end, issued));
         }
-        yield done("first", records.seenOnce(question.key("key"), question.text("issuer"), end));
+        yield outcomeWithPosition(
+            "first", records.seenOnce(question.key("key"), question.text("issuer"), end));
       }
-      case "find" -> found("values", records.find(question.key("index_key")).map(Driver::value));
-      case "delete" -> done("deleted", records.delete(question.key("key")));
-      case "delete_all" -> done("deleted", records.deleteAll(question.key("index_key")));
+      case "find" ->
+          outcomeWithItems("values", records.find(question.key("index_key")).map(Driver::value));
+      case "delete" -> outcomeWithPosition("deleted", records.delete(question.key("key")));
+      case "delete_all" ->
+          outcomeWithPosition("deleted", records.deleteAll(question.key("index_key")));
       case "collect_expired" ->
-          done(
+          outcomeWithPosition(
               "collected",
               records.collectExpired(question.text("kind"), json.instant("before_ms")));
       case "transact" -> {
@@ -208,15 +214,17 @@ final class Driver {
     String client = question.text("client");
     Instant soon = Instant.now().plusSeconds(300);
     return switch (verb) {
-      case "log_out" -> with("revoked", "position", tenant.logOut(subject));
-      case "log_out_all_users" -> with("revoked", "position", tenant.logOutAllUsers(""));
-      case "revoke" -> done("revoked", tenant.families().revoke(question.text("family")));
+      case "log_out" -> outcomeWithField("revoked", "position", tenant.logOut(subject));
+      case "log_out_all_users" ->
+          outcomeWithField("revoked", "position", tenant.logOutAllUsers(""));
+      case "revoke" ->
+          outcomeWithPosition("revoked", tenant.families().revoke(question.text("family")));
       case "revoke_token" ->
-          done("revoked", tenant.tokens().revoke(question.text("token"), client));
+          outcomeWithPosition("revoked", tenant.tokens().revoke(question.text("token"), client));
       case "revoke_access" -> {
         Instant end =
             question.has("expires_at_ms") ? question.json().instant("expires_at_ms") : soon;
-        yield done("revoked", access.revoke(question.text("jti"), client, end));
+        yield outcomeWithPosition("revoked", access.revoke(question.text("jti"), client, end));
       }
       case "revoke_where" -> {
         RevokeWhere where = new RevokeWhere();
@@ -225,23 +233,28 @@ final class Driver {
         question.withText("device", where::device);
         question.withNumber(
             "created_before_ms", ms -> where.createdBefore(Instant.ofEpochMilli(ms)));
-        yield done("revoked", revocations.revoke(where));
+        yield outcomeWithPosition("revoked", revocations.revoke(where));
       }
-      case "reauthenticate" -> done("revoked", revocations.requireReauthentication(subject, ""));
+      case "reauthenticate" ->
+          outcomeWithPosition("revoked", revocations.requireReauthentication(subject, ""));
       case "suspend" ->
-          done("suspended", revocations.suspend(new Suspendable.Subject(subject), ""));
-      case "resume" -> done("resumed", revocations.resume(new Suspendable.Subject(subject)));
-      case "get_revocation" -> done("found", revocations.get(question.number("position")));
+          outcomeWithPosition(
+              "suspended", revocations.suspend(new Suspendable.Subject(subject), ""));
+      case "resume" ->
+          outcomeWithPosition("resumed", revocations.resume(new Suspendable.Subject(subject)));
+      case "get_revocation" ->
+          outcomeWithPosition("found", revocations.get(question.number("position")));
       case "wait_for_all" ->
           revocations.waitForAll(question.number("position"), WAIT_TIMEOUT).isEmpty()
               ? "applied"
               : "lags";
-      case "position" -> with("found", "position", tenant.position());
-      case "check" -> verdict(access.check(question.claims()).orElseThrow());
+      case "position" -> outcomeWithField("found", "position", tenant.position());
+      case "check" -> accessOutcome(access.check(question.claims()).orElseThrow());
       case "track_access" ->
-          with("tracked", "uri", access.track(question.claims(), soon).orElseThrow().uri());
+          outcomeWithField(
+              "tracked", "uri", access.track(question.claims(), soon).orElseThrow().uri());
       case "send_signal" ->
-          done(
+          outcomeWithPosition(
               "sent",
               revocations.sendSignal(subject, question.text("event"), question.text("details")));
       default -> runLockOperation(verb);
@@ -256,16 +269,18 @@ final class Driver {
         NewLease options = new NewLease(lock);
         question.withDuration("ttl_ms", options::ttl);
         question.withDuration("wait_ms", options::waiting);
-        yield with("granted", "fence", register(locks.acquire(options).orElseThrow()).fence());
+        yield outcomeWithField(
+            "granted", "fence", register(locks.acquire(options).orElseThrow()).fence());
       }
-      case "get_lock" -> with("found", "held", !locks.get(lock).orElseThrow().holder().isEmpty());
-      case "is_held" -> with("found", "held", handle(Lease.class).isHeld());
-      case "release" -> with("released", "held", handle(Lease.class).release());
+      case "get_lock" ->
+          outcomeWithField("found", "held", !locks.get(lock).orElseThrow().holder().isEmpty());
+      case "is_held" -> outcomeWithField("found", "held", handle(Lease.class).isHeld());
+      case "release" -> outcomeWithField("released", "held", handle(Lease.class).release());
       case "single_flight" -> {
         var result =
             locks.singleFlight(new Flight(lock, question.bytes("secret")), lease -> work());
         response.put("shared", result.shared());
-        yield with("landed", "result", new String(result.content(), UTF_8));
+        yield outcomeWithField("landed", "result", new String(result.content(), UTF_8));
       }
       default -> runVaultOperation(verb);
     };
@@ -293,7 +308,7 @@ final class Driver {
         String refused = question.json().flag("refused") ? LAST_TOKENS.get(entry) : "";
         String token = vault().get(name, this::refresh, refused).accessToken();
         LAST_TOKENS.put(entry, token);
-        yield with("token", "access_token", token);
+        yield outcomeWithField("token", "access_token", token);
       }
       case "vault_delete" -> {
         vault().delete(name);
@@ -331,8 +346,8 @@ final class Driver {
         view.awaitFresh(WAIT_TIMEOUT);
         yield "fresh";
       }
-      case "view_check" -> verdict(handle(RevocationView.class).check(question.claims()));
-      case "view_ask" -> verdict(handle(RevocationView.class).checkOrAsk(question.claims()));
+      case "view_check" -> accessOutcome(handle(RevocationView.class).check(question.claims()));
+      case "view_ask" -> accessOutcome(handle(RevocationView.class).checkOrAsk(question.claims()));
       case "watch" -> {
         register(tenant.watch("snapshot"));
         yield "watching";
@@ -344,7 +359,7 @@ final class Driver {
           notice = notices.next();
         }
         boolean isEvent = notice.snapshot() == RevocationNotice.Snapshot.NONE;
-        yield with(isEvent ? "event" : "snapshot", "position", notice.position());
+        yield outcomeWithField(isEvent ? "event" : "snapshot", "position", notice.position());
       }
       default -> "unsupported";
     };
@@ -391,24 +406,24 @@ final class Driver {
     return type.cast(HANDLES.get(question.text("handle")));
   }
 
-  private String with(String outcome, String field, Object value) {
+  private String outcomeWithField(String outcome, String field, Object value) {
     response.put(field, value);
     return outcome;
   }
 
-  private String done(String outcome, Answer<?> answer) {
+  private String outcomeWithPosition(String outcome, Answer<?> answer) {
     answer.orElseThrow();
-    return with(outcome, "position", answer.position());
+    return outcomeWithField(outcome, "position", answer.position());
   }
 
-  private String found(String field, Stream<String> all) {
-    return with("found", field, all.toList());
+  private String outcomeWithItems(String field, Stream<String> all) {
+    return outcomeWithField("found", field, all.toList());
   }
 
-  private String issued(String outcome, IssuedToken<RefreshToken> issued) {
+  private String outcomeWithToken(String outcome, IssuedToken<RefreshToken> issued) {
     response.putAll(Map.of("token", issued.token().expose(), "family", issued.familyId()));
     response.put("expires_at_ms", issued.expiresAt().toEpochMilli());
-    return with(outcome, "position", issued.position());
+    return outcomeWithField(outcome, "position", issued.position());
   }
 
   private static NewRecord record(Question put) {
@@ -423,7 +438,7 @@ final class Driver {
     return new String(record.value(), UTF_8);
   }
 
-  private static String verdict(Access access) {
+  private static String accessOutcome(Access access) {
     return access.isActive() ? "active" : access instanceof Access.Stale ? "stale" : "denied";
   }
 }

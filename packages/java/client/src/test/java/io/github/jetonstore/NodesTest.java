@@ -61,7 +61,7 @@ class NodesTest {
 
   @ParameterizedTest
   @ValueSource(booleans = {false, true})
-  void aFarLeaderIsUsedOnlyOnDemand(boolean prefersLeader) throws Exception {
+  void highLatencyLeaderIsUsedOnlyWithPreferLeader(boolean prefersLeader) throws Exception {
     try (FakeNode near = new FakeNode(request -> new Reply(200, "{\"position\":\"1\"}"));
         FakeNode far = new FakeNode(request -> new Reply(200, "{\"position\":\"2\"}"))) {
       String status =

@@ -342,7 +342,7 @@ class OperationsTest {
   }
 
   @Test
-  void aLeaseFencesTransactions() {
+  void transactionConditionRequiresLeaseToBeHeld() {
     Locks locks = tenant.locks();
     try (Lease lease = locks.acquire("nightly").orElseThrow()) {
       assertEquals(Refusal.Code.HELD, refusalCode(locks.acquire("nightly")));

@@ -18,7 +18,7 @@ record Question(JsonObject json) {
     return json.members().containsKey(field);
   }
 
-  private <T> T typed(String field, Class<T> type) {
+  private <T> T fieldAs(String field, Class<T> type) {
     Object value = json.members().get(field);
     if (value != null && !type.isInstance(value)) {
       throw new Untypable();
@@ -27,14 +27,14 @@ record Question(JsonObject json) {
   }
 
   String text(String field) {
-    return typed(field, String.class);
+    return fieldAs(field, String.class);
   }
 
   long number(String field) {
-    if (typed(field, Long.class) == null) {
+    if (fieldAs(field, Long.class) == null) {
       throw new Untypable();
     }
-    return typed(field, Long.class);
+    return fieldAs(field, Long.class);
   }
 
   byte[] bytes(String field) {
@@ -94,7 +94,7 @@ record Question(JsonObject json) {
     return has(name) ? text(name) : "";
   }
 
-  /** Returns the members of a token endpoint's response. */
+  /** Parses the request's fields as the tokens of an upstream server. */
   UpstreamTokens tokens() {
     Instant end = json.has("expires_in") ? Instant.now().plusSeconds(number("expires_in")) : null;
     return UpstreamTokens.of(text("access_token"), end, text("refresh_token"));

@@ -41,7 +41,7 @@ class RevocationViewTest {
   /** The events that each stream sends first, and the events that it then repeats. */
   private volatile String start = snapshot(1);
 
-  private volatile String repeated = fresh(1);
+  private volatile String repeated = heartbeatEvent(1);
   private volatile long pauseMs = 50;
 
   RevocationViewTest() throws IOException {
@@ -57,7 +57,7 @@ class RevocationViewTest {
   @Test
   void anUnknownEventIsNotSkipped() throws Exception {
     start = snapshot(1) + "event: later\nid: c.2.0\ndata: {}\n\n";
-    repeated = fresh(2);
+    repeated = heartbeatEvent(2);
     position.set(2);
     try (RevocationView view = client.tenant("acme").view()) {
       queries.take();
@@ -103,7 +103,7 @@ class RevocationViewTest {
   @Test
   void anotherClustersPositionDoesNotKeepAViewFresh() throws Exception {
     start = snapshot(40);
-    repeated = fresh(40);
+    repeated = heartbeatEvent(40);
     try (RevocationView view = client.tenant("acme").view()) {
       view.awaitFresh(WAIT_TIMEOUT);
       // The probes get the lower position of a new cluster, and the feed gets nothing.
@@ -118,7 +118,7 @@ class RevocationViewTest {
 
   @Test
   void shortMaxStalenessDoesNotWaitForNextHeartbeat() {
-    start = snapshot(1) + fresh(1);
+    start = snapshot(1) + heartbeatEvent(1);
     repeated = ": silence\n\n";
     try (RevocationView view = client.tenant("acme").view(Duration.ofSeconds(1))) {
       view.awaitFresh(WAIT_TIMEOUT);
@@ -126,12 +126,12 @@ class RevocationViewTest {
   }
 
   @Test
-  void aTokenBehindTheHorizonIsStale() {
+  void viewCannotDecideOnTokenOlderThanItsRetainedRevocations() {
     start = snapshot(1) + logout("bob", 2, 0);
     String limits =
         """
         ,"horizonUnixMs":"4000","horizonPosition":"50","formedUnixMs":"5000"}""";
-    repeated = fresh(2).replace("}", limits);
+    repeated = heartbeatEvent(2).replace("}", limits);
     try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
       view.awaitFresh(WAIT_TIMEOUT);
       AccessClaims before = ALICE.withPosition(49);
@@ -153,13 +153,13 @@ class RevocationViewTest {
 
   @Test
   void aViewDoesNotBecomeFreshDuringASweep() throws Exception {
-    repeated = logout("bob", 2, 0) + fresh(2).replace("}", ",\"incomplete\":true}");
+    repeated = logout("bob", 2, 0) + heartbeatEvent(2).replace("}", ",\"incomplete\":true}");
     try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
       await(() -> isDenied(view, "bob"));
       int before = probes.get();
       await(() -> probes.get() > before + 1);
       assertInstanceOf(Access.Stale.class, view.check(ALICE));
-      repeated = fresh(2);
+      repeated = heartbeatEvent(2);
       view.awaitFresh(WAIT_TIMEOUT);
     }
   }
@@ -190,14 +190,14 @@ class RevocationViewTest {
     repeated = logout("bob", 3, jumpedMs);
     try (RevocationView view = client.tenant("acme").view()) {
       await(() -> isDenied(view, "bob"));
-      // The feed may treat the skipped time as silence, and resume on a new stream.
+      // The clock jump may make the stream time out, so a new stream must send the same events.
       start = repeated;
       advanceClock(Duration.ofSeconds(61));
       repeated = logout("carol", 4, jumpedMs) + logout("dave", 5, jumpedMs);
       await(() -> isDenied(view, "dave"));
       assertTrue(isDenied(view, "alice"), "the cluster has not confirmed that time");
 
-      repeated = fresh(5).replace("c.5.0", "c.5." + jumpedMs);
+      repeated = heartbeatEvent(5).replace("c.5.0", "c.5." + jumpedMs);
       await(() -> !isDenied(view, "alice"));
       assertTrue(isDenied(view, "dave"));
     }
@@ -236,10 +236,10 @@ class RevocationViewTest {
   }
 
   private static String snapshot(long at) {
-    return "event: snapshot\ndata: {}\n\n" + fresh(at).replace("fresh", "complete");
+    return "event: snapshot\ndata: {}\n\n" + heartbeatEvent(at).replace("fresh", "complete");
   }
 
-  private static String fresh(long at) {
+  private static String heartbeatEvent(long at) {
     return "event: fresh\nid: c.%d.0\ndata: {\"position\":\"%d\"}\n\n".formatted(at, at);
   }
 

@@ -50,7 +50,7 @@ class RevokeWhereTest {
 
   @Test
   @SuppressWarnings({"deprecation", "static"})
-  void aStrictTenantRejectsAChainThatHasLostItsCriteria() {
+  void strictTenantRejectsBuilderChainThatDiscardsCriteria() {
     try (JetonClient client = JetonClient.builder("127.0.0.1:1").build()) {
       RevokeWhere all = new RevokeWhere().subject("alice").wholeTenant();
       Revocations revocations = client.tenant("acme").strict().revocations();

@@ -108,7 +108,8 @@ final class AuthenticationTab implements AuthenticationSessionModel {
     if (Objects.equals(userId, data().user)) {
       return;
     }
-    // A service account usually gets its tokens without any call to the cluster.
+    // Don't read the cluster's position for a service account, which can then usually get its
+    // tokens without any call to the cluster.
     boolean isPerson = user != null && user.getServiceAccountClientLink() == null;
     long origin = isPerson ? JetonProviderFactory.store(session).origin() : 0;
     change(

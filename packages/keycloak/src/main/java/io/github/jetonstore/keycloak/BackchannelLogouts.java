@@ -27,7 +27,10 @@ final class BackchannelLogouts {
   private static final Logger LOG = Logger.getLogger(BackchannelLogouts.class);
   private static final String CLAIM_KIND = "keycloak:notified";
 
-  /** The lifetime of a claim, which matches how long Jeton lists an ended family. */
+  /**
+   * How long a server's claim to send a family's logout is stored. Jeton lists an ended family for
+   * the same time.
+   */
   private static final long CLAIM_TTL_S = 24 * 60 * 60;
 
   private final KeycloakSessionFactory keycloak;

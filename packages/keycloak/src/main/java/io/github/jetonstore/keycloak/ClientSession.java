@@ -46,7 +46,8 @@ final class ClientSession implements AuthenticatedClientSessionModel {
 
   /** Starts the client session with the given data. */
   ClientSession begin(UserSessionData.Client content) {
-    // An offline session starts after its tokens are issued, so Redemption has already waited.
+    // An offline session need not wait here: it starts after its tokens are issued, and Redemption
+    // has waited before issuing them.
     if (!document.lastValue().offline) {
       login.awaitSafeRestart();
     }

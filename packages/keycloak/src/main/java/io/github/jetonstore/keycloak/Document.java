@@ -43,7 +43,7 @@ final class Document<T extends Entity> {
   private Companion<T> companion;
   private boolean isRemoved;
   private boolean isUnique;
-  private boolean isForced;
+  private boolean isWriteForced;
   private boolean isReadOnly;
   private StoredRecord stored;
   private T before;
@@ -155,7 +155,7 @@ final class Document<T extends Entity> {
 
   /** Marks the entity to be stored even if it is unchanged. */
   void force() {
-    isForced = true;
+    isWriteForced = true;
   }
 
   /** Makes further changes fail, because they would not be stored. */
@@ -179,7 +179,8 @@ final class Document<T extends Entity> {
     if (value == null) {
       return stored != null || isRemoved && !isUnique;
     }
-    return isForced || !changes.isEmpty() && !Arrays.equals(Json.write(before), Json.write(value));
+    return isWriteForced
+        || !changes.isEmpty() && !Arrays.equals(Json.write(before), Json.write(value));
   }
 
   /** Reloads the entity after a conflict, and replays all changes. */
@@ -209,11 +210,11 @@ final class Document<T extends Entity> {
     }
     T after = copy(value);
     return companion == null
-        ? ownSteps(after)
-        : companion.steps(before, after, () -> ownSteps(after));
+        ? recordWriteSteps(after)
+        : companion.steps(before, after, () -> recordWriteSteps(after));
   }
 
-  private List<Step<?>> ownSteps(T after) {
+  private List<Step<?>> recordWriteSteps(T after) {
     if (after == null) {
       return List.of(isRemoved ? Step.deleteRecord(key) : Step.deleteRecord(stored));
     }
@@ -225,7 +226,8 @@ final class Document<T extends Entity> {
     if (stored == null) {
       return List.of(Step.putRecord(record.ifAbsent()));
     }
-    // Overwriting a record keeps its origin, so a newer origin needs a deletion first.
+    // Overwriting a record keeps its origin position. To store a later origin position, delete the
+    // record and create it again.
     return after.hasOriginAfter(stored.originPosition())
         ? List.of(Step.deleteRecord(stored), Step.putRecord(record))
         : List.of(

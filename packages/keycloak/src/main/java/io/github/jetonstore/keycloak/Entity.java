@@ -27,7 +27,10 @@ abstract class Entity {
   /** Sets the roots whose revocation ends the entity's record. */
   void bind(NewRecord record) {}
 
-  /** Returns whether a request that wanted to create {@code other} can use this one instead. */
+  /**
+   * Returns whether a request that tried to create {@code other} can use this existing entity
+   * instead.
+   */
   boolean canSubstituteFor(Entity other) {
     return realm.equals(other.realm);
   }

@@ -48,9 +48,10 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
 
   private final List<Function<Tenant, Answer<?>>> removals = new ArrayList<>();
 
-  // Each of these positions is 0 until it is known.
+  // The log positions of this request's first read, its latest read, and the user's approval of a
+  // login. Each is 0 until it is known.
   private long origin;
-  private long newestRead;
+  private long newestReadPosition;
   private long approval;
 
   JetonStore(SealedRecords records) {
@@ -77,8 +78,8 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   }
 
   /**
-   * Returns the position of this request's first read. Later revocations end the logins that it
-   * makes.
+   * Returns the position of this request's first read. Revocations after that position apply to the
+   * logins that the request creates.
    */
   long origin() {
     if (origin == 0) {
@@ -94,7 +95,10 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     approval = record.originPosition();
   }
 
-  /** Backdates a new login's origin to the user's approval, if the request has read one. */
+  /**
+   * If the request has read a user's approval (CIBA), makes all revocations since that approval
+   * apply to the new login.
+   */
   void beginLogin() {
     if (approval > 0) {
       origin = Math.min(origin(), approval);
@@ -107,7 +111,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
    */
   Tenant monotonicReader() {
     origin();
-    return records.tenant().readingFrom(newestRead);
+    return records.tenant().readingFrom(newestReadPosition);
   }
 
   private <T> Answer<T> trackRead(Answer<T> read) {
@@ -117,7 +121,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
 
   private void trackPosition(long position) {
     origin = origin == 0 ? position : origin;
-    newestRead = Math.max(newestRead, position);
+    newestReadPosition = Math.max(newestReadPosition, position);
   }
 
   /** Reads an entity of the realm, or returns null. */
@@ -130,7 +134,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
    * for entities that were stored together.
    */
   <T extends Entity> Document<T> findMonotonic(Kind<T> kind, RealmModel realm, String id) {
-    return find(newestRead == 0 ? records.tenant() : monotonicReader(), kind, realm, id);
+    return find(newestReadPosition == 0 ? records.tenant() : monotonicReader(), kind, realm, id);
   }
 
   private <T extends Entity> Document<T> find(
@@ -139,7 +143,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     if (!documents.containsKey(key)) {
       SealedRecords.valueIfFound(trackRead(reader(tenant).get(key)))
           .map(stored -> new Document<>(records, key, kind, realm, stored))
-          .filter(document -> belongs(document, realm))
+          .filter(document -> existsInRealm(document, realm))
           .ifPresent(document -> documents.put(key, document));
     }
     return cached(kind, realm, id);
@@ -148,10 +152,10 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   /** Returns an entity that this request has read or created, or null. */
   <T extends Entity> Document<T> cached(Kind<T> kind, RealmModel realm, String id) {
     Document<T> document = cast(kind, documents.get(records.key(kind.name(), id)));
-    return document != null && belongs(document, realm) ? document : null;
+    return document != null && existsInRealm(document, realm) ? document : null;
   }
 
-  private static boolean belongs(Document<?> document, RealmModel realm) {
+  private static boolean existsInRealm(Document<?> document, RealmModel realm) {
     return document.value() != null && document.value().realm.equals(realm.getId());
   }
 
@@ -160,7 +164,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
    */
   <T extends Entity> List<Document<T>> findAll(Kind<T> kind, RealmModel realm, String index) {
     stream(kind, realm, index).forEach(found -> documents.putIfAbsent(found.key(), found));
-    return indexed(kind, index).toList();
+    return cachedWithIndexKey(kind, index).toList();
   }
 
   /** Streams the entities with an index key, page by page. Changes to them are not stored. */
@@ -195,7 +199,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   void removeAll(Kind<?> kind, String index) {
     RecordKey key = records.key(kind.name(), index);
     removeAtCommit(tenant -> tenant.records().deleteAll(key));
-    indexed(kind, index).forEach(Document::forget);
+    cachedWithIndexKey(kind, index).forEach(Document::forget);
   }
 
   /** Schedules a removal that runs first at the commit. A rollback discards it. */
@@ -203,7 +207,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     removals.add(removal);
   }
 
-  private <T extends Entity> Stream<Document<T>> indexed(Kind<T> kind, String index) {
+  private <T extends Entity> Stream<Document<T>> cachedWithIndexKey(Kind<T> kind, String index) {
     return List.copyOf(documents.values()).stream()
         .filter(document -> document.kind().equals(kind) && document.value() != null)
         .filter(document -> document.value().indexKeys().contains(index))
@@ -269,8 +273,8 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
       steps.addAll(documentSteps);
     }
     List<Document<?>> batch = changed.subList(0, count);
-    // Don't retry for a new login page: it is cheap to lose, and in an outage such retries would
-    // occupy all threads.
+    // Don't retry a write that only stores a new login page. The user can reload the page, and
+    // during an outage such retries would occupy all threads.
     boolean shouldRetry = !batch.stream().allMatch(Document::isUnique);
     for (int from = 0; from < steps.size(); from += STEPS_MAX) {
       Transaction transaction = new Transaction();

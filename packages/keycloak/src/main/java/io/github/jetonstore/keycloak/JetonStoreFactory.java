@@ -133,8 +133,8 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
         new RevocationWatcher(
             keycloak, records, new BackchannelLogouts(keycloak, records, background));
     repeat("The check of Jeton", POLL_INTERVAL, () -> check.run(keycloak));
-    repeat("The sweep of sessions", TimeoutSweep.SWEEP_INTERVAL, whileReady(sweep));
-    repeat("The watch of revocations", POLL_INTERVAL, whileReady(watcher::watch));
+    repeat("The sweep of sessions", TimeoutSweep.SWEEP_INTERVAL, skipUnlessReady(sweep));
+    repeat("The watch of revocations", POLL_INTERVAL, skipUnlessReady(watcher::watch));
     if (check.problem() == null) {
       firstSweep.completeOnTimeout(null, START_DELAY_MAX_S, TimeUnit.SECONDS).join();
     }
@@ -147,7 +147,7 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
     }
   }
 
-  private Runnable whileReady(Runnable task) {
+  private Runnable skipUnlessReady(Runnable task) {
     return () -> {
       if (check.problem() == null) {
         task.run();

@@ -21,7 +21,10 @@ import org.keycloak.models.RealmModel;
 final class Login {
   private static final int CLAIMS_MAX = 256;
 
-  /** How long to rely on CheckAccess alone. It remembers a family's revocation for 24 hours. */
+  /**
+   * For how many seconds CheckAccess alone is trusted to detect a revoked family. The cluster
+   * remembers the revocation for 24 hours.
+   */
   private static final long REVOCATION_RETENTION_S = 12 * 60 * 60;
 
   private final JetonStore store;
@@ -51,7 +54,10 @@ final class Login {
     return mirrors;
   }
 
-  /** Returns the origin for new client sessions, or 0 for a transient login. */
+  /**
+   * Returns the position after which revocations apply to new client sessions, or 0 for a transient
+   * login.
+   */
   long requestOrigin() {
     return document.key() == null ? 0 : store.origin();
   }
@@ -78,8 +84,8 @@ final class Login {
   }
 
   /**
-   * Waits until a new client session can't revive an ended session's tokens. Call it before tokens
-   * are issued.
+   * Waits until a new client session can start without making the tokens of an ended client session
+   * valid again. Call it before tokens are issued.
    */
   void awaitSafeRestart() {
     long ms =

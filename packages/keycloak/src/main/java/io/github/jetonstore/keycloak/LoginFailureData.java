@@ -17,7 +17,7 @@ final class LoginFailureData extends Entity {
     if (realm.isPermanentLockout()) {
       return Long.MAX_VALUE / 2;
     }
-    // A lockout that has begun outlasts a change of the settings.
+    // Keep the record at least until a running lockout ends, even if the realm's settings change.
     return Math.max(now(), notBefore)
         + (long) Math.max(realm.getMaxDeltaTimeSeconds(), realm.getMaxFailureWaitSeconds());
   }

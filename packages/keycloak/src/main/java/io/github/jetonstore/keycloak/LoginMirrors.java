@@ -42,7 +42,10 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   /** The reason when Keycloak ends a session because of a revocation in Jeton. */
   static final String REVOKED = "its session or client was revoked";
 
-  /** Low enough that one more family fits in the transaction. The rest wait for the next write. */
+  /**
+   * The number of transaction steps above which further families are deferred to the next write. It
+   * leaves room for the steps of one more family.
+   */
   private static final int STEPS_MAX = 26;
 
   private static final int IP_BYTES_MAX = 64;
@@ -52,7 +55,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   private final Map<String, ClientModel> clients;
   private final Map<String, String> reasons = new HashMap<>();
   private String reason = "logout";
-  private boolean endsSid;
+  private boolean isLastLoginWithSid;
   private Step<?> creation;
   private boolean isSidTaken;
   private boolean isSuspended;
@@ -67,9 +70,9 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   }
 
   /** Records why the login ends, and whether it is the last login with its sid. */
-  void setEndReason(String reason, boolean endsSid) {
+  void setEndReason(String reason, boolean isLastLoginWithSid) {
     this.reason = reason;
-    this.endsSid = endsSid;
+    this.isLastLoginWithSid = isLastLoginWithSid;
   }
 
   /** Records why a client session ends. */
@@ -107,7 +110,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     steps.addAll(record.get());
     steps.addAll(later);
     if (before != null) {
-      endUnused(before, after, steps);
+      endUnusedMirrors(before, after, steps);
     }
     return steps;
   }
@@ -127,9 +130,9 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     if (lacksFamily || after.state == State.LOGGING_OUT || after.state == State.LOGGED_OUT) {
       String kind = Logins.kind(before.offline).name();
       steps.add(Step.deleteRecord(store.records().key(kind, before.id)));
-      endUnused(before, null, steps);
+      endUnusedMirrors(before, null, steps);
     } else {
-      endUnused(before, after, steps);
+      endUnusedMirrors(before, after, steps);
     }
     return steps;
   }
@@ -146,8 +149,9 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
       return false;
     }
     if (login.mirror != null) {
-      // Advance the origin: an earlier revocation may have exempted only the old session id, and
-      // the login has been verified since.
+      // Move the login's origin position forward. Otherwise an earlier revocation that exempted
+      // only the old session id would end the new session. The login has been checked against that
+      // revocation.
       login.clients.values().forEach(clientData -> clientData.origin = clientData.origin(login));
       login.origin = Math.max(login.origin, store.origin());
     }
@@ -225,8 +229,9 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     return store.monotonicReader().access().check(claims).orElseThrow().isActive();
   }
 
-  private void endUnused(UserSessionData before, UserSessionData after, List<Step<?>> steps) {
-    if (after == null && endsSid) {
+  private void endUnusedMirrors(
+      UserSessionData before, UserSessionData after, List<Step<?>> steps) {
+    if (after == null && isLastLoginWithSid) {
       steps.add(Step.endSession(before.id, KEYCLOAK_REASON_PREFIX + reason));
     }
     if (after == null && before.mirror != null && !before.mirror.id.equals(before.id)) {

@@ -31,7 +31,7 @@ final class Logins {
 
   /** Returns an active login, or null. */
   Login find(RealmModel realm, String id, boolean offline) {
-    return active(realm, document(realm, id, offline));
+    return loginIfActive(realm, document(realm, id, offline));
   }
 
   private Document<UserSessionData> document(RealmModel realm, String id, boolean offline) {
@@ -51,13 +51,13 @@ final class Logins {
   /** Returns the active logins under a per-user index key. */
   Stream<Login> findAll(RealmModel realm, String index, boolean offline) {
     return store.findAll(kind(offline), realm, index).stream()
-        .map(document -> active(realm, document))
+        .map(document -> loginIfActive(realm, document))
         .filter(Objects::nonNull)
         .toList()
         .stream();
   }
 
-  private Login active(RealmModel realm, Document<UserSessionData> document) {
+  private Login loginIfActive(RealmModel realm, Document<UserSessionData> document) {
     if (document == null || verified.containsKey(document)) {
       return verified.get(document);
     }
@@ -66,7 +66,8 @@ final class Logins {
       boolean isTimedOut = document.lastValue().end(realm) <= Entity.now();
       login
           .mirrors()
-          .setEndReason(isTimedOut ? "timed out" : LoginMirrors.REVOKED, isLast(realm, document));
+          .setEndReason(
+              isTimedOut ? "timed out" : LoginMirrors.REVOKED, isLastLoginWithSid(realm, document));
       return null;
     }
     verified.put(document, login);
@@ -77,7 +78,7 @@ final class Logins {
    * Returns whether no other login uses this sid. An online and an offline session share a sid, and
    * ending it revokes the tokens of both.
    */
-  private boolean isLast(RealmModel realm, Document<UserSessionData> document) {
+  private boolean isLastLoginWithSid(RealmModel realm, Document<UserSessionData> document) {
     UserSessionData data = document.lastValue();
     if (document.origin() == 0) {
       return false;
@@ -121,9 +122,10 @@ final class Logins {
   void remove(RealmModel realm, String id, boolean offline) {
     Login login = find(realm, id, offline);
     if (login != null) {
-      boolean isLast = isLast(realm, login.document());
-      String reason = isLast || offline ? "logout" : "only its offline session continues";
-      login.mirrors().setEndReason(reason, isLast);
+      boolean isLastLoginWithSid = isLastLoginWithSid(realm, login.document());
+      String reason =
+          isLastLoginWithSid || offline ? "logout" : "only its offline session continues";
+      login.mirrors().setEndReason(reason, isLastLoginWithSid);
       login.document().remove();
     }
   }

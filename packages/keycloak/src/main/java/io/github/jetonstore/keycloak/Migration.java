@@ -108,7 +108,8 @@ final class Migration {
       AuthenticatedClientSessionModel clientSession = clientSessions.get(index);
       UserSessionData.Client copy = UserSessionData.Client.of(clientSession);
       if (answers.get(index + 1) instanceof Access.Denied) {
-        // A suspension may mask a revocation. Use the oldest origin, so all revocations apply.
+        // The cluster may report a suspension for a session that is also revoked. Use the lowest
+        // origin position, so that all revocations apply to the migrated session.
         copy.origin = 1;
       }
       data.clients.put(clientSession.getClient().getId(), copy);
@@ -118,7 +119,7 @@ final class Migration {
         store.documentFor(Logins.kind(data.offline), realm, data.id);
     new Login(store, realm, document.create(data)).verify();
     try {
-      mark(store, realm, name);
+      storeWithMarker(store, realm, name);
       return true;
     } catch (RefusedException e) {
       return e.refusal().code() == Refusal.Code.REVOKED;
@@ -132,7 +133,7 @@ final class Migration {
   }
 
   /** Stores the session with its marker, unless another server has already migrated it. */
-  private static void mark(JetonStore store, RealmModel realm, String name) {
+  private static void storeWithMarker(JetonStore store, RealmModel realm, String name) {
     Mark mark = new Mark();
     mark.realm = realm.getId();
     store.documentFor(MARKER_KIND, realm, name).create(mark);

@@ -57,7 +57,8 @@ final class PresentedToken {
   }
 
   RefreshChain.TokenStatus status() {
-    // The token is older than any record can be, so nothing proves that it is unspent.
+    // If the token is older than the maximum record lifetime, the record of its use may have
+    // expired. The token can't be assumed to be unspent.
     if (token.getIat() + SealedRecords.LIFETIME_MAX.toSeconds() < Entity.now()) {
       return RefreshChain.TokenStatus.SUPERSEDED;
     }

@@ -19,7 +19,10 @@ final class RefreshChain extends Entity {
   /** The newest generation that was presented. */
   public long spent = -1;
 
-  /** How often that generation was accepted after its grace, under "Refresh token max reuse". */
+  /**
+   * How often a token of the generation {@link #spent} was accepted after its grace period, as
+   * "Refresh token max reuse" allows.
+   */
   public int reuses;
 
   /** The start of each recent generation's grace period, in Unix milliseconds. */

@@ -62,8 +62,8 @@ final class RevocationWatcher {
   }
 
   /**
-   * Reads the logins of a revoked sid, which ends them. The cluster can't end an offline or renamed
-   * session itself, because it doesn't know that session's sid.
+   * Reads the logins with a revoked sid, because reading a revoked login removes it. The cluster
+   * can't end an offline or renamed session itself, because it doesn't know that session's sid.
    */
   private void verify(Tenant tenant, String sid) {
     for (boolean offline : List.of(false, true)) {

@@ -112,7 +112,7 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
       return null;
     }
     if (isRevoked(tab.value(), client)) {
-      // Keycloak then begins the login again.
+      // Without the tab, Keycloak restarts the login.
       removeTab(tabId);
       return null;
     }
@@ -125,7 +125,8 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
       return false;
     }
     AccessClaims user = AccessClaims.of(tab.user, ClientNames.of(client)).withPosition(tab.origin);
-    // Also check without the sid: a session that ended before this login would mask other causes.
+    // Also check the claims without the sid. The cluster reports only one cause, so an ended
+    // earlier session with this sid would hide a revocation of the user.
     for (Access access :
         Login.check(store.monotonicReader(), List.of(user, user.withSession(getId())))) {
       if (access instanceof Access.Denied denial && denial.cause() == RevocationCause.SUSPENSION) {

@@ -30,7 +30,8 @@ final class Route {
 
   /** Returns whether the rest of the request can only end logins. */
   boolean onlyEndsLogins() {
-    // Until Keycloak has accepted an administrator's token, it reads that administrator's login.
+    // An admin request qualifies only after Keycloak has accepted its bearer token. Before that,
+    // Keycloak reads the administrator's own login to grant access.
     return revokesToken()
         || matches(LOGOUT)
         || matches(ADMIN_DELETION) && session.getContext().getBearerToken() != null;

@@ -28,7 +28,7 @@ final class StoreCheck {
   private final Settings settings;
   private final Keyring keyring;
   private volatile String problem = "the cluster has not answered yet";
-  private volatile boolean hasLevel;
+  private volatile boolean isFeatureLevelVerified;
 
   StoreCheck(JetonClient client, Tenant tenant, Settings settings, Keyring keyring) {
     this.client = client;
@@ -45,9 +45,9 @@ final class StoreCheck {
   /** Runs the check. Returns false if it finds a permanent problem. */
   boolean run(KeycloakSessionFactory keycloak) {
     try {
-      if (!hasLevel) {
+      if (!isFeatureLevelVerified) {
         checkLevel();
-        hasLevel = true;
+        isFeatureLevelVerified = true;
       }
       keyring.load(() -> oldestSecret(keycloak));
       report(null);
@@ -90,7 +90,8 @@ final class StoreCheck {
         return secret;
       }
     }
-    // One record may be the keyring of a server that starts at the same time.
+    // Check for the keyring after counting, because the counted record may be the keyring that
+    // another server has just stored.
     if (!settings.sharesTenant()
         && tenant.revocations().count(Revocations.wholeTenant()).orElseThrow().records() > 0
         && !keyring.isStored()) {

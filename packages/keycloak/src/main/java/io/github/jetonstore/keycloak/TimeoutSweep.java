@@ -18,7 +18,8 @@ import org.keycloak.models.utils.RealmExpiration;
  */
 final class TimeoutSweep {
   /**
-   * Shorter than the expiry margin, so that a raised timeout is applied before a record expires.
+   * The interval between sweeps. It is shorter than the expiry margin, so that a raised timeout is
+   * applied before a record expires.
    */
   static final Duration SWEEP_INTERVAL = Duration.ofSeconds(Entity.EXPIRY_MARGIN_S / 3);
 

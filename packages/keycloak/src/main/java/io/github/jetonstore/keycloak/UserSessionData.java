@@ -123,8 +123,9 @@ final class UserSessionData extends Entity {
   }
 
   /**
-   * Returns the time until which a new client session would revive ended tokens. Keycloak accepts
-   * tokens that are one second older than their session.
+   * Returns the time after which a new client session can start without making the tokens of an
+   * ended one valid again. Keycloak accepts tokens that are up to a second older than their
+   * session.
    */
   long safeRestartTime() {
     return endedTokensAt + 2L;

@@ -307,15 +307,15 @@ public final class UserSessions implements UserSessionProvider {
 
   @Override
   public Stream<UserSessionModel> readOnlyStreamUserSessions(RealmModel realm) {
-    return all(realm, false);
+    return streamRealmSessions(realm, false);
   }
 
   @Override
   public Stream<UserSessionModel> readOnlyStreamOfflineUserSessions(RealmModel realm) {
-    return all(realm, true);
+    return streamRealmSessions(realm, true);
   }
 
-  private Stream<UserSessionModel> all(RealmModel realm, boolean offline) {
+  private Stream<UserSessionModel> streamRealmSessions(RealmModel realm, boolean offline) {
     String index = Entity.ofRealm(realm.getId());
     return models(realm, logins.readOnly(realm, store.stream(Logins.kind(offline), realm, index)));
   }

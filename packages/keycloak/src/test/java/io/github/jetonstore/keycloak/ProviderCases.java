@@ -49,7 +49,7 @@ final class ProviderCases {
     return known == null ? session.users().addUser(shop(session), name) : known;
   }
 
-  /** Logs a user in, at these clients. Returns the session's id. */
+  /** Logs a user in to the given OAuth clients, and returns the session's id. */
   private static String login(KeycloakSession session, String name, String... clients) {
     UserModel user = user(session, name);
     RealmModel realm = shop(session);

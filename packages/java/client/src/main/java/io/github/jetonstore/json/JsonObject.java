@@ -115,7 +115,7 @@ public final class JsonObject {
     return value;
   }
 
-  /** Returns whether the member is there and not null. */
+  /** Returns whether the field is present and not null. */
   public boolean has(String name) {
     return members.get(name) != null;
   }

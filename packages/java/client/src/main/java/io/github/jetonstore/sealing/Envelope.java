@@ -28,7 +28,7 @@ public final class Envelope {
   private static final int KEY_BYTES = 32;
   private static final int WRAP_BYTES = NONCE_BYTES + KEY_BYTES + TAG_BYTES;
 
-  /** One opener for the primary key, and one for each index key. */
+  /** The maximum number of openers: one for the primary key, and one for each index key. */
   private static final int OPENERS_MAX = 9;
 
   private final byte[] context;

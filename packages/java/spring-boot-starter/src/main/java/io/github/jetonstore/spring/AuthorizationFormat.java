@@ -45,7 +45,7 @@ final class AuthorizationFormat {
           OAuth2ParameterNames.DEVICE_CODE, OAuth2DeviceCode.class,
           OAuth2ParameterNames.USER_CODE, OAuth2UserCode.class);
 
-  private static final String REMEDY =
+  private static final String MAPPER_CONFIGURATION_HINT =
       ". Give your class @JsonTypeInfo(use = Id.CLASS), and a constructor or setters for Jackson."
           + " Or define a JetonJsonMapper bean that can read it, the same in all instances";
 
@@ -59,7 +59,7 @@ final class AuthorizationFormat {
     try {
       byte[] text = mapper.writeValueAsBytes(toMap(authorization));
       OAuth2Authorization copy = parse(text, id -> client);
-      // Jackson silently skips a property that it can't set.
+      // Verify the round trip, because Jackson silently skips a property that it can't set.
       Assert.state(
           Objects.equals(userName(authorization), userName(copy)), "the principal loses its name");
       return text;
@@ -67,7 +67,7 @@ final class AuthorizationFormat {
       throw new UnreadableAuthorizationException(
           "the authorization was not saved, because it can't be read back: "
               + e.getMessage()
-              + REMEDY,
+              + MAPPER_CONFIGURATION_HINT,
           e);
     }
   }
@@ -129,7 +129,7 @@ final class AuthorizationFormat {
       return parse(text, clients);
     } catch (JacksonException | ClassCastException e) {
       throw new UnreadableAuthorizationException(
-          "a stored authorization can't be read: " + e.getMessage() + REMEDY, e);
+          "a stored authorization can't be read: " + e.getMessage() + MAPPER_CONFIGURATION_HINT, e);
     }
   }
 

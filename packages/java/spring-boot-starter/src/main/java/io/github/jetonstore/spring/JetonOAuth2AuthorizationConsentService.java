@@ -62,13 +62,13 @@ public final class JetonOAuth2AuthorizationConsentService
             .collect(Collectors.joining("\n"));
     List<RecordKey> keys = keys(consent);
     Step<Long> put = Step.putRecord(new NewRecord(keys.get(0)).value(authorities));
-    tenant.transact(removal(keys.subList(1, keys.size())).then(put)).orElseThrow();
+    tenant.transact(deletionTransaction(keys.subList(1, keys.size())).then(put)).orElseThrow();
   }
 
   @Override
   public void remove(OAuth2AuthorizationConsent consent) {
     Assert.notNull(consent, "authorizationConsent cannot be null");
-    tenant.transact(removal(keys(consent))).orElseThrow();
+    tenant.transact(deletionTransaction(keys(consent))).orElseThrow();
   }
 
   @Override
@@ -97,7 +97,7 @@ public final class JetonOAuth2AuthorizationConsentService
         .build();
   }
 
-  private static Transaction removal(List<RecordKey> keys) {
+  private static Transaction deletionTransaction(List<RecordKey> keys) {
     return new Transaction().then(keys.stream().map(Step::deleteRecord).toArray(Step<?>[]::new));
   }
 

@@ -76,7 +76,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   private static final String KIND = "spring:authorization";
   private static final String ACCESS_KIND = "spring:access-token";
 
-  /** Just below the limit of 400 days for records with roots. */
+  /** The maximum lifetime of a stored record, just below the cluster's limit of 400 days. */
   private static final Duration LIFETIME_MAX = Duration.ofDays(399);
 
   /** The lifetime of an authorization without tokens, whose user is still on the consent page. */
@@ -88,7 +88,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   /** How long a request waits for the outcome of a write that the cluster may have stored. */
   private static final Duration WRITE_RETRY_TIMEOUT = Duration.ofSeconds(60);
 
-  private static final String WRONG_SECRET =
+  private static final String WRONG_SECRET_MESSAGE =
       "the authorizations were stored with another secret: give all instances the same one. "
           + "To replace it, give [old, new] everywhere, and then [new, old]";
 
@@ -192,7 +192,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     boolean isUnread = readMark == null && code == Code.ALREADY_EXISTS;
     if (isUnread || code == Code.VERSION_MISMATCH && hasOnlyCode(authorization)) {
       OAuth2Authorization known = findById(authorization.getId());
-      // After a double click on the consent page, the browser follows the later response.
+      // A double click on the consent page saves two codes. The later code must be valid, because
+      // the browser follows the later response.
       if (known != null
           && (isUnread
               || hasOnlyCode(known)
@@ -261,12 +262,13 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       if (access.isInvalidated()) {
         revokeAccessToken(access, client);
       } else if (rotation == null && readMark.hasAccessToken) {
-        // Only the token's own record stores its revocation, so this save must preserve that.
+        // An access token's revocation is stored only in the token's own record. Read that record,
+        // so that this save doesn't undo the revocation.
         stored = find(ACCESS_KIND, value, By.ACCESS_TOKEN);
       }
       boolean wasRevoked = stored != null && stored.getAccessToken().isInvalidated();
       byte[] text = wasRevoked ? format.write(ReadMark.without(stored), registered) : serialized;
-      NewRecord record = record(accessKey, text, roots, end(access.getToken()));
+      NewRecord record = record(accessKey, text, roots, recordExpiry(access.getToken()));
       // Skip the version check for an older release's record, whose key may change with the secret.
       if (stored != null && !isLegacy) {
         record.ifVersion(ReadMark.of(stored).version);
@@ -282,7 +284,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     if (rotation != null
         && performed.answer(rotation) instanceof Rotation.Next<OpaqueToken> next
         && next.how() == Rotation.How.REPLAYED) {
-      // More than a hundred callers had this token. The client can retry.
+      // The cluster didn't adopt this request's new refresh token, because more than a hundred
+      // requests presented the old token at once. The client can retry.
       String description = "too many requests have used this refresh token at once";
       throw new OAuth2AuthenticationException(
           new OAuth2Error(OAuth2ErrorCodes.TEMPORARILY_UNAVAILABLE, description, null));
@@ -323,8 +326,10 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     if (id.isInvalidated()) {
       return new Step<?>[] {Step.deleteRecords(new RecordKey(LogoutHint.KIND, token))};
     }
-    Instant afterToken = capped(end(id.getToken()).plus(LogoutHint.RETENTION_AFTER_TOKEN));
-    Instant afterLogin = capped(expiresAt(authorization).plus(LogoutHint.RETENTION_AFTER_LOGIN));
+    Instant afterToken =
+        capAtMaxLifetime(recordExpiry(id.getToken()).plus(LogoutHint.RETENTION_AFTER_TOKEN));
+    Instant afterLogin =
+        capAtMaxLifetime(expiresAt(authorization).plus(LogoutHint.RETENTION_AFTER_LOGIN));
     return new Step<?>[] {
       LogoutHint.put(tenant.records(), authorization, key, token, afterToken),
       LogoutHint.put(tenant.records(), authorization, key, key.digest(), afterLogin)
@@ -363,7 +368,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     RecordKey key = key(family);
     ReadMark readMark = ReadMark.of(authorization);
     if (readMark != null && readMark.by == By.LOGOUT_HINT) {
-      // The hint's login may still be active, and its other tokens must be removed too.
+      // The authorization was rebuilt from a logout hint. Its login may still be active, so the
+      // login's other tokens must be removed too.
       Answer<StoredRecord> login = tenant.records().includingSuspended().get(key);
       Optional.ofNullable(read(login, By.ID, null)).ifPresent(this::remove);
     }
@@ -413,7 +419,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
 
   /** Finds an authorization by the primary key of a record, or returns null. */
   private OAuth2Authorization find(String kind, String key, By by) {
-    return first(
+    return firstNonNull(
         keys(kind, key, null).map(candidate -> read(tenant.records().get(candidate), by, null)));
   }
 
@@ -427,16 +433,19 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return valueIfActive(isSpent ? tenant.families().get(Token.parse(token).orElseThrow()) : newest)
         .filter(family -> family.ended().isEmpty())
         .map(family -> read(tenant.records().get(key(family.id())), By.REFRESH_TOKEN, token))
-        .filter(found -> !isSpent || isRevoking() || (isRefreshing && rotates(found)))
+        .filter(
+            found ->
+                !isSpent || isRevoking() || (isRefreshing && clientRotatesRefreshTokens(found)))
         .orElse(null);
   }
 
-  private boolean rotates(OAuth2Authorization authorization) {
+  private boolean clientRotatesRefreshTokens(OAuth2Authorization authorization) {
     return !client(authorization.getRegisteredClientId()).getTokenSettings().isReuseRefreshTokens();
   }
 
   private Optional<OAuth2Authorization> findHint(String idToken) {
-    // A hint grants nothing, and a suspended user must be able to log out.
+    // Include suspended records, so that a suspended user can log out. A logout hint grants no
+    // access.
     RecordKey key = RecordKey.of(LogoutHint.KIND, idToken);
     return valueIfActive(tenant.records().includingSuspended().newest(key))
         .flatMap(record -> LogoutHint.open(tenant.records(), record, idToken))
@@ -445,13 +454,13 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
 
   private OAuth2Authorization findByIndexKey(String value, String type) {
     OAuth2Authorization found =
-        first(
+        firstNonNull(
             keys(KIND, value, type)
                 .map(candidate -> read(tenant.records().newest(candidate), By.ID, null)));
     return found != null && (type == null || value.equals(valueOf(found, type))) ? found : null;
   }
 
-  private static OAuth2Authorization first(Stream<OAuth2Authorization> found) {
+  private static OAuth2Authorization firstNonNull(Stream<OAuth2Authorization> found) {
     return found.filter(Objects::nonNull).findFirst().orElse(null);
   }
 
@@ -464,7 +473,10 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
         : Stream.concat(Stream.of(RecordKey.of(kind, value)), peppered);
   }
 
-  /** Hashes a value. Only user codes are guessable, but older releases peppered all values. */
+  /**
+   * Hashes a value, with the secret if {@code isPeppered} is set. Only user codes need the secret,
+   * because they are guessable, but older releases used it for all values.
+   */
   private Digest digest(String value, boolean isPeppered) {
     return isPeppered ? secrets.get(0).digest(value) : Digest.of(value);
   }
@@ -479,7 +491,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
             .map(secret -> tenant.records().open(record.key(), record.value(), secret.opener(KIND)))
             .flatMap(Optional::stream)
             .findFirst()
-            .orElseThrow(() -> new UnreadableAuthorizationException(WRONG_SECRET, null));
+            .orElseThrow(() -> new UnreadableAuthorizationException(WRONG_SECRET_MESSAGE, null));
     OAuth2Authorization authorization = format.read(text, this::client);
     OAuth2Authorization.Builder result = OAuth2Authorization.from(authorization);
     OAuth2Authorization.Token<OAuth2RefreshToken> newest = authorization.getRefreshToken();
@@ -512,7 +524,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     String caller = SecurityContextHolder.getContext().getAuthentication().getName();
     Records records = tenant.records().includingSuspended();
     OAuth2Authorization byAccessToken =
-        first(
+        firstNonNull(
             keys(ACCESS_KIND, token, null)
                 .map(key -> read(records.get(key), By.ACCESS_TOKEN, null)));
     if (byAccessToken != null) {
@@ -520,7 +532,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       revokeAccessToken(byAccessToken.getAccessToken(), caller);
     }
     OAuth2Authorization byCode =
-        first(keys(KIND, token, null).map(key -> read(records.newest(key), By.ID, null)));
+        firstNonNull(keys(KIND, token, null).map(key -> read(records.newest(key), By.ID, null)));
     if (byCode != null && byCode.getAccessToken() == null) {
       requireOwner(byCode, caller);
       remove(byCode);
@@ -552,7 +564,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   private NewFamily family(OAuth2Authorization authorization, String client) {
-    // Access tokens end with the family, and the last one may be issued as its refresh token ends.
+    // Access tokens end with their family. So the family must outlast an access token that is
+    // issued just before the refresh token expires.
     Duration idle =
         Stream.of(authorization.getRefreshToken(), authorization.getAccessToken())
             .filter(Objects::nonNull)
@@ -578,10 +591,10 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return new NewRecord(key)
         .value(tenant.records().seal(key, text, secrets.get(0).opener(KIND)))
         .roots(roots)
-        .expiresAt(capped(expiresAt));
+        .expiresAt(capAtMaxLifetime(expiresAt));
   }
 
-  private static Instant capped(Instant expiresAt) {
+  private static Instant capAtMaxLifetime(Instant expiresAt) {
     Instant latest = Instant.now().plus(LIFETIME_MAX);
     return expiresAt.isBefore(latest) ? expiresAt : latest;
   }
@@ -590,12 +603,12 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return AuthorizationFormat.TOKENS.values().stream()
         .map(authorization::getToken)
         .filter(Objects::nonNull)
-        .map(token -> end(token.getToken()))
+        .map(token -> recordExpiry(token.getToken()))
         .max(Instant::compareTo)
         .orElseGet(() -> Instant.now().plus(PENDING_CONSENT_LIFETIME));
   }
 
-  private static Instant end(OAuth2Token token) {
+  private static Instant recordExpiry(OAuth2Token token) {
     Instant now = Instant.now();
     Instant end = token.getExpiresAt() == null ? now.plus(LIFETIME_MAX) : token.getExpiresAt();
     return (end.isAfter(now) ? end : now).plus(EXPIRED_RETENTION);

@@ -42,7 +42,10 @@ record LogoutHint(
   /** How long a login's newest ID token is kept after all its tokens have expired. */
   static final Duration RETENTION_AFTER_LOGIN = Duration.ofDays(30);
 
-  /** How long any ID token is kept after its expiry. It is short, as each refresh adds one. */
+  /**
+   * How long the logout hint for an ID token is kept after the token expires. The period is short,
+   * because every refresh stores another hint.
+   */
   static final Duration RETENTION_AFTER_TOKEN = Duration.ofDays(1);
 
   /** Stores the hint for an authorization's ID token. {@code login} is the authorization's key. */

@@ -28,7 +28,8 @@ final class RevocationCheckInstaller implements BeanPostProcessor, SmartInitiali
   @Override
   public Object postProcessAfterInitialization(Object bean, String name) {
     if (bean instanceof JwtAuthenticationProvider) {
-      // The class is final, and has no accessor. If the field is renamed, the start fails.
+      // Use reflection, because Spring's class is final and has no accessor. If Spring renames the
+      // field, the application fails at startup.
       DirectFieldAccessor fields = new DirectFieldAccessor(bean);
       JwtDecoder decoder = (JwtDecoder) fields.getPropertyValue("jwtDecoder");
       fields.setPropertyValue("jwtDecoder", RevocationValidator.after(decoder, validator));

@@ -25,17 +25,21 @@ import org.springframework.security.oauth2.jwt.JwtValidationException;
  */
 public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
   /**
-   * How far {@code iat} may be in the future. A later time would escape all revocations until then.
+   * How many seconds {@code iat} may be in the future. Without this limit, a postdated token would
+   * escape every revocation made before its {@code iat}.
    */
   private static final long ISSUED_AHEAD_S_MAX = 5;
 
-  /** How long the cluster remembers a revoked token after its expiry. Spring tolerates a minute. */
+  /**
+   * How many seconds after its expiry a token is still accepted. Spring would allow a minute, but
+   * the cluster forgets the token's revocation after this time.
+   */
   private static final long EXPIRED_S_MAX = 5;
 
   private static final List<Class<?>> INVALID_CLAIM_TYPES =
       List.of(Collection.class, Map.class, Boolean.class, Double.class);
 
-  private static final Pattern DOUBLE = Pattern.compile("-?\\d+\\.\\d+(E-?\\d+)?");
+  private static final Pattern FLOATING_POINT_PATTERN = Pattern.compile("-?\\d+\\.\\d+(E-?\\d+)?");
 
   /** Whether a validator has accepted the token that this thread is decoding. */
   private static final ThreadLocal<Boolean> IS_ACCEPTED = new ThreadLocal<>();
@@ -51,7 +55,10 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
     this.view = Objects.requireNonNull(view, "view");
   }
 
-  /** Validates the tokens of a decoder, unless the decoder does that itself, as Boot's does. */
+  /**
+   * Wraps a decoder to reject revoked tokens. The wrapper skips its check if the decoder has
+   * already run the validator, as Spring Boot's default decoder does.
+   */
   static JwtDecoder after(JwtDecoder decoder, ObjectProvider<RevocationValidator> validator) {
     return text -> {
       IS_ACCEPTED.set(false);
@@ -86,7 +93,8 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
     String client = text(token, text(token, "client_id").isEmpty() ? "azp" : "client_id");
     AccessClaims claims =
         AccessClaims.of(text(token, "sub"), client)
-            // A jti is revoked together with its client, and the cluster refuses one without it.
+            // Omit the jti if the client is unknown, because the cluster accepts a jti only
+            // together with its client.
             .withId(client.isEmpty() ? "" : text(token, "jti"))
             .withSession(text(token, "sid"))
             .withFamily(text(token, "jeton_family"))
@@ -125,7 +133,7 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
    */
   private static boolean wasDouble(Jwt token, String claim, String value) {
     try {
-      return DOUBLE.matcher(value).matches()
+      return FLOATING_POINT_PATTERN.matcher(value).matches()
           && JWSObject.parse(token.getTokenValue()).getPayload().toJSONObject().get(claim)
               instanceof Double;
     } catch (ParseException e) {

@@ -75,7 +75,7 @@ class AuthorizationFormatTest {
   }
 
   @Test
-  void aUserThatWouldLoseItsNameIsNotWritten() {
+  void writeFailsIfUserNameDoesNotSurviveRoundTrip() {
     WithoutSetter user = new WithoutSetter();
     user.login = "alice";
     assertThatIllegalStateException()

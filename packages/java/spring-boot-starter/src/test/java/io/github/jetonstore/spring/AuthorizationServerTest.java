@@ -139,7 +139,7 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void anErasureRemovesTheHintsOfEndedLogins() throws Exception {
+  void erasingUserRemovesLogoutHintsOfEndedLogins() throws Exception {
     Login login = new Login(server, "erin", "web");
     Login.Response tokens = login.tokens();
     login.revoke(tokens, "refresh_token");

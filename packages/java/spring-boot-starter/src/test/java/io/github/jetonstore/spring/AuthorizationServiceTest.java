@@ -125,7 +125,7 @@ class AuthorizationServiceTest {
 
   @Test
   @Tag("slow")
-  void aLostRefreshCanBeRepeatedAfterAnOutageThatOutlastsTheGrace() throws Exception {
+  void refreshCanBeRetriedAfterOutageLongerThanGracePeriod() throws Exception {
     var clients = new InMemoryRegisteredClientRepository(CLIENT);
     var brief =
         new JetonOAuth2AuthorizationService(tenant, clients, SECRET, Duration.ofSeconds(10));
@@ -143,7 +143,7 @@ class AuthorizationServiceTest {
 
   @Test
   @Tag("slow")
-  void aRefreshOutlastsAnOutageThatBeginsBeforeItsWrite() throws Exception {
+  void refreshSucceedsIfOutageBeginsBeforeItsWrite() throws Exception {
     String first = random();
     String second = random();
     service.save(authorization().token(new OAuth2RefreshToken(first, now, later)).build());
@@ -205,11 +205,11 @@ class AuthorizationServiceTest {
     service.save(third);
     service.save(OAuth2Authorization.from(third).attribute("step", "4").build());
     assertEquals("4", service.findById(first.getId()).getAttribute("step"));
-    assertThrows(OAuth2AuthenticationException.class, () -> service.save(stale(read)));
+    assertThrows(OAuth2AuthenticationException.class, () -> service.save(asConcurrentlyRead(read)));
   }
 
   /** Returns the authorization as a concurrent request would have read it. */
-  private static OAuth2Authorization stale(OAuth2Authorization read) {
+  private static OAuth2Authorization asConcurrentlyRead(OAuth2Authorization read) {
     ReadMark mark = new ReadMark(ReadMark.By.ID, 0, 1, null, service.familyId(read));
     return mark.addTo(OAuth2Authorization.from(read)).build();
   }
@@ -255,10 +255,11 @@ class AuthorizationServiceTest {
     String second = random();
     saveWithTokens(authorization(), first);
     saveWithTokens(OAuth2Authorization.from(service.findByToken(first, null)), second);
-    // This OAuth client reuses its tokens, so no rotation would refuse the spent one.
+    // This OAuth client doesn't rotate refresh tokens, so the lookup itself must reject the spent
+    // token.
     assertNull(service.findByToken(first, OAuth2TokenType.REFRESH_TOKEN));
-    assertEquals(List.of(1L), daysOfHints(first + "id"));
-    assertEquals(List.of(1L, 30L), daysOfHints(second + "id"));
+    assertEquals(List.of(1L), logoutHintLifetimesInDays(first + "id"));
+    assertEquals(List.of(1L, 30L), logoutHintLifetimesInDays(second + "id"));
     OAuth2TokenType idToken = new OAuth2TokenType("id_token");
     OAuth2Authorization hint = service.findByToken(first + "id", idToken);
     assertFalse(hint.getToken(OidcIdToken.class).isActive());
@@ -272,7 +273,7 @@ class AuthorizationServiceTest {
     assertNull(service.findByToken(second + "id", idToken));
   }
 
-  private List<Long> daysOfHints(String idToken) {
+  private List<Long> logoutHintLifetimesInDays(String idToken) {
     return tenant
         .records()
         .find(RecordKey.of(LogoutHint.KIND, idToken))
@@ -396,7 +397,7 @@ class AuthorizationServiceTest {
     assertNull(consents.get(1).findById("registration", "carol"));
   }
 
-  /** Before secrets could be replaced, all keys and the family's id were made with the secret. */
+  /** Older releases derived all record keys and the family id from the secret. */
   @Test
   void authorizationsOfOlderReleasesStayUsable() {
     String[] value = {random(), random(), random(), random(), random()};

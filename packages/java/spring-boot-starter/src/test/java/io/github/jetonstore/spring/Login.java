@@ -39,7 +39,7 @@ final class Login {
   private final HttpClient browser =
       HttpClient.newBuilder().cookieHandler(new CookieManager()).build();
 
-  /** Makes a DPoP proof for each request to the token endpoint, unless it is null. */
+  /** Creates a DPoP proof for each request to the token endpoint. Null disables DPoP. */
   Callable<String> proofs;
 
   /** Signs the user in at the server. */

@@ -37,7 +37,10 @@ class StoryServer {
   /** The lifetime of all tokens of the OAuth client "hasty". */
   static final Duration SHORT_LIFETIME = Duration.ofSeconds(10);
 
-  /** The number of requests with the parameter "race" that all read before any of them saves. */
+  /**
+   * The number of concurrent requests in a race scenario. The server lets all of them read the
+   * authorization before any of them saves it.
+   */
   static final int RACERS = 20;
 
   record Member(String username, Long number, Set<String> teams) implements UserDetails {

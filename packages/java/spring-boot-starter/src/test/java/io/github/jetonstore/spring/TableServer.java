@@ -15,7 +15,10 @@ import org.springframework.security.core.authority.FactorGrantedAuthority;
 import org.springframework.security.core.context.SecurityContextImpl;
 import org.springframework.security.web.context.HttpSessionSecurityContextRepository;
 
-/** The server of conformance/adapters/providers, whose README names the variables. */
+/**
+ * The authorization server that conformance/adapters/providers tests. The README there lists its
+ * environment variables.
+ */
 class TableServer {
   public static void main(String[] arguments) {
     Map<String, Object> settings = new HashMap<>();

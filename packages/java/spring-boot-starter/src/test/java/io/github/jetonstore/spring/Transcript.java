@@ -22,7 +22,10 @@ final class Transcript {
 
   private static final String PORT = "(?<=127.0.0.1):\\d+";
 
-  /** Claims that only one situation compares, so that their differences are reported once. */
+  /**
+   * The claims that only the starter adds. Only one scenario compares them, so that the difference
+   * is reported once.
+   */
   static final Set<String> STARTERS_CLAIMS = Set.of("jeton_family", "jpos");
 
   private final Map<String, String> results = new TreeMap<>();
