@@ -89,12 +89,16 @@ func (t *Tenant) RevokeAccessToken(ctx context.Context, id, client string, expir
 // StatusPlace is an access token's entry in a status list. Its JSON form is the value of the claim
 // `status.status_list`.
 type StatusPlace struct {
-	URI      string `json:"uri"`
-	Index    uint32 `json:"idx"`
+	// URI is the address of the status list.
+	URI string `json:"uri"`
+	// Index is the token's index in the status list.
+	Index uint32 `json:"idx"`
+	// Position is the position of the write in the cluster's log.
 	Position uint64 `json:"-"`
 }
 
 // TrackAccessToken allocates a status list entry for an access token that is being issued, and returns the entry.
+// Refusals include [ErrTenantUnknown], [ErrNameReused] and [ErrStaleRequest].
 func (t *Tenant) TrackAccessToken(ctx context.Context, claims Claims, expiresAt time.Time) (StatusPlace, error) {
 	request := &pb.TrackAccessTokenRequest{Claims: claims.toProto(), ExpiresAtUnixMs: unixMs(expiresAt)}
 	response, err := call[*pb.TrackAccessTokenResponse](ctx, t, request)

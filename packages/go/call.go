@@ -35,7 +35,8 @@ func invalidStep[A any](violation Violation) step[A] {
 	}
 }
 
-// rejectedIf returns a step that fails on a strict tenant if its arguments are invalid. Other tenants log a warning.
+// rejectedIf wraps the step so that it fails on a strict tenant if isInvalid is true. On other tenants, the step logs
+// a warning and runs.
 func (s step[A]) rejectedIf(isInvalid bool, warned *sync.Once, mistake Violation) step[A] {
 	return func(t *Tenant) (proto.Message, func(proto.Message) (A, error), error) {
 		if isInvalid && t.rejectOrWarn(warned, invalidRequest(mistake)) {
@@ -141,8 +142,8 @@ func (t *Tenant) send(ctx context.Context, request proto.Message, attemptTimeout
 	if err == nil {
 		err = refusalIn(response)
 		if isReused := errors.Is(err, ErrNameReused); isReused && id.hasResponse.Load() {
-			// The context is being reused for another write, which needs its own id. Only the cluster can distinguish
-			// that from a retry.
+			// The caller has reused the context, and its request id, for a different write. Only the cluster can distinguish
+			// that from a retry, and it has refused the id. Send the write again with a random id.
 			return t.send(withoutRequestID(ctx), request, attemptTimeout)
 		} else if !isReused && o.name != nil && !errors.Is(err, ErrMalformedResponse) {
 			id.hasResponse.Store(true)

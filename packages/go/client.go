@@ -68,7 +68,9 @@ func (c *Client) beginRefresh() bool {
 // Tenant provides the operations of one tenant. It is safe for concurrent use.
 //
 // Methods that call the cluster return a [*Refusal] if the cluster refuses the operation, and an [*Error] if the
-// arguments are invalid or no usable response arrives. Iterators yield the error and then stop.
+// arguments are invalid or no usable response arrives. If the tenant doesn't exist, the code is [ErrTenantUnknown].
+// Writes may also return [ErrNameReused] or [ErrStaleRequest]; see [WithRequestID]. Iterators yield the error and then
+// stop.
 type Tenant struct {
 	hidden
 	client *Client

@@ -34,7 +34,7 @@ func monotonic() time.Duration {
 	return running + clock.suspended
 }
 
-// sleep pauses, and returns false if the context has ended first.
+// sleep waits for the given duration. It returns false if the context is done before the wait is over.
 func sleep(ctx context.Context, pause time.Duration) bool {
 	select {
 	case <-time.After(pause):

@@ -18,7 +18,7 @@ import (
 const (
 	// callTimeoutMax is the longest time for which a request may be retried with the same id.
 	callTimeoutMax = 10 * time.Minute
-	// endpointsMax limits the addresses that a client keeps, including those that it learned.
+	// endpointsMax limits the number of node addresses that a client keeps, both configured and discovered.
 	endpointsMax = 64
 )
 

@@ -66,7 +66,7 @@ const (
 	ErrPreconditionFailed Code = "PRECONDITION_FAILED"
 	// ErrAlready means that the record was consumed before.
 	ErrAlready Code = "ALREADY"
-	// ErrAttemptsExceeded means that too many lookups have missed.
+	// ErrAttemptsExceeded means that too many lookups have presented a key that doesn't exist, which suggests guessing.
 	ErrAttemptsExceeded Code = "ATTEMPTS_EXCEEDED"
 	// ErrReplay means that the proof was presented before.
 	ErrReplay Code = "REPLAY"
@@ -115,7 +115,9 @@ const (
 // Refusal is the error for a call that the cluster has evaluated and refused. Retrying doesn't help. Fields that don't
 // apply to the code are zero.
 type Refusal struct {
-	Code    Code
+	// Code is the machine-readable cause.
+	Code Code
+	// Message describes the cause for a human reader.
 	Message string
 	// Position is the position at which the write was refused or the read was served.
 	Position uint64
@@ -159,7 +161,8 @@ type Revocation struct {
 	Cause string
 	// Position is the position of the revocation, or 0 if a session or family has expired.
 	Position uint64
-	At       time.Time
+	// At is the time of the revocation.
+	At time.Time
 	// Reason is the text supplied with the revocation.
 	Reason string
 }
@@ -178,7 +181,9 @@ type Reuse struct {
 
 // Error is the error for a call that was invalid or received no usable response.
 type Error struct {
-	Code    Code
+	// Code is the machine-readable cause.
+	Code Code
+	// Message describes the cause for a human reader.
 	Message string
 	// Retriable reports whether the same call may succeed later.
 	Retriable bool

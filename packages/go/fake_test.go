@@ -22,7 +22,7 @@ type fakeNode struct {
 	status status
 	// mux lets tests register additional procedures.
 	mux *http.ServeMux
-	// isSweeping makes the node mark its echoes as incomplete.
+	// isSweeping makes the node report in its probe responses that some revocation events are not written yet.
 	isSweeping atomic.Bool
 
 	mu         sync.Mutex

@@ -12,25 +12,38 @@ import (
 
 // Family is the chain of refresh tokens of one authorization.
 type Family struct {
-	ID                       FamilyID
-	Subject, Client, Device  string
-	Session, Grant           string
-	Binding                  Binding
-	IP                       string
-	Attributes               map[string]string
-	Payload                  []byte // Omitted from listings.
-	Version                  uint64 // Pass it to [Tenant.UpdateFamily].
-	Generation               uint64 // Generation of the newest token.
-	CreatedPosition          uint64
-	CreatedAt                time.Time
-	OriginPosition           uint64 // Revocations after this position apply.
-	AuthenticatedAt          uint64 // Position at which the user's credentials were checked, if known.
-	RotatedAt                time.Time
+	// ID identifies the family.
+	ID FamilyID
+	// Subject, Client and Device identify the user, the OAuth client and the device that the tokens were issued to.
+	Subject, Client, Device string
+	// Session and Grant identify the session and the grant that the family belongs to, if any.
+	Session, Grant string
+	// Binding identifies the keys that the family's tokens are bound to.
+	Binding Binding
+	// IP is the IP address that was last seen.
+	IP string
+	// Attributes holds the application-defined attributes.
+	Attributes map[string]string
+	Payload    []byte // Omitted from listings.
+	Version    uint64 // Pass it to [Tenant.UpdateFamily].
+	Generation uint64 // Generation of the newest token.
+	// CreatedPosition is the position of the write that created the family.
+	CreatedPosition uint64
+	// CreatedAt is when the family was created.
+	CreatedAt       time.Time
+	OriginPosition  uint64 // Revocations after this position apply.
+	AuthenticatedAt uint64 // Position at which the user's credentials were checked, if known.
+	// RotatedAt is when the newest token was issued.
+	RotatedAt time.Time
+	// ExpiresAt and IdleExpiresAt are when the family's absolute and idle lifetimes end.
 	ExpiresAt, IdleExpiresAt time.Time
-	Grace                    time.Duration
-	GraceUntilUsed           bool
-	Opaque                   bool // True if your server generates the tokens.
-	Parent                   FamilyID
+	// Grace is how long a spent token can still be exchanged for its successor.
+	Grace time.Duration
+	// GraceUntilUsed is true if the grace period also lasts until the successor is first used.
+	GraceUntilUsed bool
+	Opaque         bool // True if your server generates the tokens.
+	// Parent is the family whose token was exchanged for this family (RFC 8693), if any.
+	Parent FamilyID
 	// Dead is the reason why the family is not active, or nil if it is active.
 	Dead *Refusal
 }
@@ -64,8 +77,9 @@ func decodeFamily(family *pb.Family) Family {
 	}
 }
 
-// Validate returns the family of a token if the token is the newest of an active family, and a [*Refusal] otherwise. It
-// never triggers reuse detection. An empty client matches any client.
+// Validate returns the family of a token if the token is the newest of an active family, and a [*Refusal] otherwise.
+// It never triggers reuse detection. An empty client matches any client. Refusals include [ErrNotFound], [ErrRevoked],
+// [ErrExpired], [ErrClientMismatch], [ErrBindingMismatch], [ErrIntegrity] and [ErrSpent].
 func (t *Tenant) Validate(ctx context.Context, token Token, client string, options ...ReadOption) (Family, error) {
 	presented, err := encodePresentedToken(token)
 	if err != nil {
@@ -77,7 +91,8 @@ func (t *Tenant) Validate(ctx context.Context, token Token, client string, optio
 }
 
 // Touch confirms that the OAuth client has received the newest token, which ends the predecessor's grace period soon
-// afterwards. An unknown token is refused with [ErrNotFound].
+// afterwards. An unknown token is refused with [ErrNotFound]. Other refusals include [ErrRevoked], [ErrExpired],
+// [ErrIntegrity] and [ErrSpent].
 func (t *Tenant) Touch(ctx context.Context, token Token) error {
 	_, err := execute(ctx, t, touch(token))
 	return err
@@ -113,6 +128,7 @@ func (t *Tenant) getFamily(ctx context.Context, request *pb.GetFamilyRequest) (F
 // FamilyFilter selects the families that match all of its criteria. At least one of Subject, Client, Device, Session
 // and Grant is required.
 type FamilyFilter struct {
+	// Subject, Client, Device, Session and Grant each select the families with that value. Empty fields are ignored.
 	Subject, Client, Device, Session, Grant string
 	// Attributes selects families that have each of these attributes with the given value.
 	Attributes map[string]string
@@ -158,6 +174,7 @@ func mapSlice[A, B any](list []A, transform func(A) B) []B {
 }
 
 // CountFamilies returns how many families match. If there are more than 10,000, counting stops, and `exact` is false.
+// Refusals include [ErrTenantUnknown].
 func (t *Tenant) CountFamilies(
 	ctx context.Context, filter FamilyFilter, options ...ReadOption,
 ) (count int, exact bool, err error) {
@@ -173,11 +190,14 @@ func (t *Tenant) CountFamilies(
 // FamilyChange describes an update to a family. Version must be the family's current version. Nil fields are left
 // unchanged.
 type FamilyChange struct {
+	// Version must equal the family's current version.
 	Version uint64
 	// Attributes replaces all existing attributes.
 	Attributes map[string]string
-	Payload    []byte
-	Grace      *time.Duration
+	// Payload replaces the application-defined data: at most 64 KiB.
+	Payload []byte
+	// Grace is how long a spent token can still be exchanged for its successor.
+	Grace *time.Duration
 	// GraceUntilUsed enables [NewFamily.GraceUntilUsed] if true. False disables it only if Grace is also set.
 	GraceUntilUsed bool
 }
@@ -185,12 +205,13 @@ type FamilyChange struct {
 // StoredVersion is the result of a write that creates a new version of an object.
 type StoredVersion struct {
 	// Version is the new version. Pass it to the next conditional write.
-	Version  uint64
+	Version uint64
+	// Position is the position of the write in the cluster's log.
 	Position uint64
 }
 
-// UpdateFamily updates a family, and returns its new version. It is refused with [ErrVersionMismatch] if the family has
-// changed since it was read.
+// UpdateFamily updates a family, and returns its new version. It is refused with [ErrVersionMismatch] if the family
+// has changed since it was read. Other refusals include [ErrNotFound], [ErrRevoked] and [ErrExpired].
 func (t *Tenant) UpdateFamily(ctx context.Context, id FamilyID, update FamilyChange) (StoredVersion, error) {
 	return execute(ctx, t, updateFamily(id, update))
 }

@@ -31,12 +31,14 @@ type Flight struct {
 	TTL time.Duration
 	// ResultTTL is how long the result remains available to later callers. The default is 30 s, and the maximum is 1 h.
 	ResultTTL time.Duration
-	// After excludes results whose [FlightResult.Fence] is at most this value.
+	// After makes the call ignore published results whose [FlightResult.Fence] is at most this value. Set it to the fence
+	// of a result that turned out to be stale.
 	After uint64
 }
 
 // FlightResult is the result of shared work.
 type FlightResult struct {
+	// Result holds the bytes that the work returned.
 	Result []byte
 	// Fence is the fencing token of the lease under which the work ran.
 	Fence uint64
@@ -118,7 +120,8 @@ func (t *Tenant) runFlight(
 	go func() { published <- t.publish(ctx, lease, request) }()
 	select {
 	case err := <-published:
-		// Other errors don't invalidate the result. They only make the waiting callers repeat the work.
+		// Fail only if the result itself is invalid. After any other publishing error, this caller can still use the result,
+		// and the waiting callers repeat the work.
 		if errors.Is(err, ErrInvalidRequest) {
 			return FlightResult{}, err
 		}

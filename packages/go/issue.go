@@ -69,7 +69,8 @@ type NewFamily struct {
 	// AuthenticatedAt is the result of [Tenant.Position] from before the user's credentials were checked. Revocations
 	// after that position apply.
 	AuthenticatedAt uint64
-	Cap             *FamilyCap
+	// Cap limits the number of the subject's active families, unless it is nil.
+	Cap *FamilyCap
 	// Code is a record, such as an authorization code, that is consumed atomically with the creation of the family.
 	Code *Consumption
 	// Parent is the family whose token was exchanged for the new family (RFC 8693). Ending the parent also ends the new
@@ -84,7 +85,8 @@ type NewFamily struct {
 // IssuedToken is a newly issued refresh token with its metadata.
 type IssuedToken struct {
 	// Token is the refresh token to send to the OAuth client. The cluster doesn't store its plaintext.
-	Token  Token
+	Token Token
+	// Family is the id of the token's family.
 	Family FamilyID
 	// Generation is the token's number in its family: 0 for the first.
 	Generation uint64
@@ -104,9 +106,10 @@ type IssuedToken struct {
 	OverSoftQuota bool
 }
 
-// CreateFamily creates a family, and returns its first token. Refusals include [ErrCapReached], [ErrSessionDead],
-// [ErrSuspended] and [ErrCodeAlready]. Each call generates a new token, so use [Tenant.PrepareFamily] if you retry
-// after an unknown outcome.
+// CreateFamily creates a family, and returns its first token. Each call generates a new token, so use
+// [Tenant.PrepareFamily] if you retry after an unknown outcome. Refusals include [ErrRevoked], [ErrSuspended],
+// [ErrSessionDead], [ErrCapReached], [ErrLimitReached], [ErrAlreadyExists], [ErrDigestInUse], [ErrAttemptsExceeded],
+// [ErrCodeNotFound], [ErrCodePreconditionFailed], [ErrCodeAlready] and [ErrCodeExpired].
 func (t *Tenant) CreateFamily(ctx context.Context, family NewFamily) (IssuedToken, error) {
 	return execute(ctx, t, createFamily(family))
 }
@@ -235,8 +238,9 @@ type Presenter struct {
 // Refresh exchanges a refresh token for its successor. If several callers present the same token, in any processes, it
 // is rotated once and all of them receive the same successor.
 //
-// Refusals include [ErrRevoked], [ErrExpired], [ErrReused], [ErrSuperseded], and [ErrNotFound] for an unknown or
-// malformed token. If a strict tenant returns a [*Refusal], respond to the OAuth client with invalid_grant.
+// Refusals include [ErrClientMismatch], [ErrBindingMismatch], [ErrIntegrity], [ErrDigestInUse], [ErrRevoked],
+// [ErrExpired], [ErrReused], [ErrSuperseded], and [ErrNotFound] for an unknown or malformed token. If a strict tenant
+// returns a [*Refusal], respond to the OAuth client with invalid_grant.
 func (t *Tenant) Refresh(ctx context.Context, token Token, presenter Presenter) (IssuedToken, error) {
 	return execute(ctx, t, refresh(token, presenter))
 }
@@ -264,8 +268,7 @@ func refreshWith(token Token, presenter Presenter, secret [secretBytes]byte, non
 		if isNative {
 			scope = seal.Native(t.name, native.Family[:], native.Generation, presenter.Client, native.Secret[:])
 		} else if presenter.Successor == "" {
-			// Any caller of a token endpoint can send such a string, so this is a refusal rather than a programming
-			// error.
+			// The malformed token comes from an OAuth client, not from a bug in the calling server, so report it as a refusal.
 			return nil, nil, &Refusal{Code: ErrNotFound, Message: "the token is not native, and no Successor is given"}
 		} else {
 			successor, err := encodePresentedToken(presenter.Successor)

@@ -33,8 +33,9 @@ type LockOptions struct {
 // Lock acquires a lock, and returns its lease. Waiting callers are served in order of arrival. If the lock is still
 // held after [LockOptions.Wait], the error is [ErrHeld].
 //
-// The client renews the lease until you release it. A paused holder may act after its lease has expired, so the guarded
-// resource should reject any [Lease.Fence] below the highest that it has seen.
+// The client renews the lease until you release it. A paused holder may act after its lease has expired, so the
+// guarded resource should reject any [Lease.Fence] below the highest that it has seen. Other refusals include
+// [ErrLimitReached] and [ErrLost].
 func (t *Tenant) Lock(ctx context.Context, lock string, options LockOptions) (*Lease, error) {
 	ctx, cancel := t.client.withDeadline(withoutRequestID(ctx), options.Wait)
 	defer cancel()
@@ -47,7 +48,8 @@ func (t *Tenant) Lock(ctx context.Context, lock string, options LockOptions) (*L
 		if err == nil {
 			lease.Fence = granted.Fence
 			lease.TTL = durationFromMs(granted.TtlMs)
-			// After a wait, the remaining lease time is unknown. Renew the lease to get a known start.
+			// After a long wait, the client can't know when the cluster started the lease. Renew the lease, and count its TTL
+			// from the renewal request.
 			if granted.Waited || monotonic()-sentAt > lease.TTL/10 {
 				sentAt = monotonic()
 				err = lease.renew(ctx)
@@ -89,6 +91,7 @@ func (t *Tenant) sendCleanup(request proto.Message) {
 
 // Lease represents a held lock. The client renews it until it is released or lost.
 type Lease struct {
+	// Lock and Holder are the names of the lock and of its holder.
 	Lock, Holder string
 	// Fence is the fencing token. It is greater than the fence of every earlier lease of this lock.
 	Fence uint64
@@ -112,7 +115,8 @@ func (l *Lease) Held() bool {
 func (l *Lease) Context(parent context.Context) context.Context {
 	ctx, cancel := context.WithCancelCause(parent)
 	stop := context.AfterFunc(l.ctx, func() { cancel(context.Cause(l.ctx)) })
-	// A lease may last for months, so it must not retain finished contexts.
+	// Unregister from the lease when the context is done. A lease may last for months, and would otherwise accumulate
+	// finished contexts.
 	context.AfterFunc(ctx, func() { stop() })
 	return ctx
 }
@@ -186,16 +190,19 @@ func (l *Lease) keepAlive(sentAt time.Duration) {
 // LockState is the state of a lock.
 type LockState struct {
 	// Held is false if the lock is free.
-	Held   bool
+	Held bool
+	// Holder is the name of the current holder.
 	Holder string
-	Fence  uint64
+	// Fence is the fencing token of the current lease.
+	Fence uint64
 	// Remaining is the time until the lease ends, unless it is renewed.
 	Remaining time.Duration
 	// Waiters is the number of callers waiting for the lock.
 	Waiters int
 }
 
-// GetLock returns the holder of a lock and the number of waiters. A free lock is not an error.
+// GetLock returns the holder of a lock and the number of waiters. A free lock is not an error. Refusals include
+// [ErrTenantUnknown].
 func (t *Tenant) GetLock(ctx context.Context, lock string, options ...ReadOption) (LockState, error) {
 	response, err := call[*pb.GetLockResponse](ctx, t, &pb.GetLockRequest{Lock: lock, Consistency: consistency(options)})
 	held := response.GetLock().GetHeld()

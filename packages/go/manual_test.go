@@ -45,11 +45,12 @@ func reindex(context.Context, uint64) error                      { return nil }
 func askTokenEndpoint(context.Context, string) (*jeton.Grant, error) { return nil, nil }
 `
 
-// TestManualExamplesCompile checks each example of the client's page but the first, which try-outside runs.
+// TestManualExamplesCompile compiles the examples in the Go client's manual page. It skips the first example, which
+// the script try-outside runs.
 func TestManualExamplesCompile(t *testing.T) {
 	program := strings.Builder{}
 	program.WriteString(prelude)
-	for number, example := range examplesOf(t, "clients/go.md", 10)[1:] {
+	for number, example := range readManualExamples(t, "clients/go.md", 10)[1:] {
 		_, _ = fmt.Fprintf(&program, "\nfunc example%d() error {\n%s\nreturn nil\n}\n", number, example)
 	}
 	for line := range strings.Lines(compilerErrors(t, program.String())) {
@@ -61,13 +62,13 @@ func TestManualExamplesCompile(t *testing.T) {
 
 // TestProviderExampleCompiles checks the page about zitadel/oidc, whose examples are the files of one program.
 func TestProviderExampleCompiles(t *testing.T) {
-	if output := compilerErrors(t, examplesOf(t, "frameworks/zitadel.md", 3)...); output != "" {
+	if output := compilerErrors(t, readManualExamples(t, "frameworks/zitadel.md", 3)...); output != "" {
 		t.Error(output)
 	}
 }
 
-// examplesOf returns the Go code on a page of the manual.
-func examplesOf(t *testing.T, page string, atLeast int) []string {
+// readManualExamples returns the Go code on a page of the manual.
+func readManualExamples(t *testing.T, page string, atLeast int) []string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("../../docs", page))
 	if err != nil {

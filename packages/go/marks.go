@@ -49,8 +49,8 @@ func (m *revocationIndex) apply(event *pb.RevocationEvent) {
 			continue
 		}
 		// Skip the all-zero family id. No claims can refer to it, and its key would collide with the tenant-wide key.
-		isOfFamily := entry.GetFamilyRevoked() != nil || cmp.Or(entry.GetSuspended(), entry.GetResumed()).GetFamilyId() != nil
-		if isOfFamily && change.Family == (FamilyID{}) {
+		targetsFamily := entry.GetFamilyRevoked() != nil || cmp.Or(entry.GetSuspended(), entry.GetResumed()).GetFamilyId() != nil
+		if targetsFamily && change.Family == (FamilyID{}) {
 			continue
 		}
 		value := revocationEntry{
@@ -69,8 +69,8 @@ func (m *revocationIndex) apply(event *pb.RevocationEvent) {
 		case "SUSPENDED", "RESUMED":
 			value.Cause = "SUSPENSION"
 			value.isLifted = change.Kind == "RESUMED"
-			// A suspension lasts until it is lifted. Only a family's entry can expire, because a suspended family gets
-			// no new tokens.
+			// Keep a suspension in the index until it is lifted. The exception is a suspended family: it gets no new access
+			// tokens, so its entry can expire with the existing tokens.
 			if change.Kind == "SUSPENDED" && change.Family == (FamilyID{}) {
 				value.expiresAt = time.Time{}
 			}
@@ -94,7 +94,8 @@ func (m *revocationIndex) prune(now time.Time) {
 
 // check returns why an access token must not be accepted, or nil.
 func (m *revocationIndex) check(claims Claims) *AccessDenied {
-	// A missing claim yields a key that either matches nothing or is the key of the tenant-wide suspension.
+	// Empty claims need no special case: their keys either match no entry, or equal the key of a tenant-wide suspension,
+	// which applies to every token anyway.
 	suspended := []revocationKey{
 		{kind: "SUSPENDED"}, {kind: "SUSPENDED", subject: claims.Subject}, {kind: "SUSPENDED", client: claims.Client},
 	}

@@ -19,7 +19,8 @@ type node struct {
 	transport *http.Transport
 	// authorization is the Authorization header that the connection was opened with.
 	authorization string
-	// cluster is the id that a node at a learned address must have. It is empty for a configured address.
+	// cluster is the id of the cluster that the node must belong to, if its address was discovered. It is empty for a
+	// configured endpoint.
 	cluster string
 	// pipe is nil on connections that serve only watches or status requests.
 	pipe *pipe

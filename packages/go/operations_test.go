@@ -48,7 +48,7 @@ func requireRefusal(t testing.TB, err error, code jeton.Code) *jeton.Refusal {
 
 var web = jeton.Presenter{Client: "web"}
 
-func TestOperations(t *testing.T) {
+func TestOperationsWorkAgainstRealNode(t *testing.T) {
 	address := jetontest.Dev(t)
 	tenant := connect(t, address).Tenant("default").Strict()
 	for name, test := range map[string]func(*testing.T, *jeton.Tenant){
@@ -61,13 +61,13 @@ func TestOperations(t *testing.T) {
 			test(t, tenant)
 		})
 	}
-	t.Run("mistaken revocations", func(t *testing.T) { testInvalidRevocations(t, connect(t, address).Tenant("default")) })
-	t.Run("too large", func(t *testing.T) { testOversizedRequest(t, tenant) })
-	t.Run("other clients", func(t *testing.T) {
+	t.Run("only a strict tenant rejects ineffective revocations", func(t *testing.T) { testInvalidRevocations(t, connect(t, address).Tenant("default")) })
+	t.Run("an oversized request fails", func(t *testing.T) { testOversizedRequest(t, tenant) })
+	t.Run("sealed successors interoperate with other clients", func(t *testing.T) {
 		t.Parallel()
 		testSealInteroperability(t, tenant, address)
 	})
-	t.Run("settings of the tenant", func(t *testing.T) {
+	t.Run("operations honour the tenant configuration", func(t *testing.T) {
 		t.Parallel()
 		testConfiguredOperations(t, tenant, address)
 	})
@@ -276,7 +276,7 @@ func TestStrictTenantRejectsInvalidWrites(t *testing.T) {
 		}
 	}
 
-	// A malformed token stops only its own branch.
+	// A step with a malformed token makes the transaction fail only if the step's branch runs.
 	var tx jeton.Transaction
 	tx.Then.CreateFamily(family)
 	tx.Else.CreateFamily(family)

@@ -20,7 +20,7 @@ const (
 	batchBytesMax = 128 << 10
 )
 
-// operation is a request on the pipeline. Its attempts run sequentially, so each may modify it.
+// operation is a request on the pipeline. Attempts to send it never overlap, so they can modify it without a lock.
 type operation struct {
 	*pb.Operation
 	// name holds the request's id and age. It is nil for reads.

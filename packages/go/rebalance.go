@@ -60,7 +60,8 @@ func (r *router) rebalanceLoop() {
 	}
 }
 
-// chooseEndpoint returns the leader if that is near, else the current node if that is near, else the nearest endpoint.
+// chooseEndpoint returns the endpoint to use. It prefers the leader and then the current node, provided that their
+// latency is within latencyTolerance of the lowest. Otherwise it returns the endpoint with the lowest latency.
 func (r *router) chooseEndpoint(current, leader string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -82,7 +83,7 @@ func (r *router) chooseEndpoint(current, leader string) string {
 	return nearest
 }
 
-// startMeasurements begins all measurements that are due.
+// startMeasurements starts a latency measurement for each endpoint whose measurement interval has elapsed.
 func (r *router) startMeasurements() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -121,7 +122,7 @@ func (r *router) measure(origin string) latency {
 		}
 		times[i] = time.Since(start)
 	}
-	// A coarse clock may measure 0.
+	// Report at least 1 ns: a coarse clock may measure 0, which would mean that the latency is unknown.
 	return latency{roundTrip: max(1, slices.Min(times[:])), dueAt: time.Now().Add(measureInterval)}
 }
 

@@ -17,8 +17,10 @@ import (
 
 // Roots identifies the owners of a record. Once any root is revoked or has ended, reads no longer return the record.
 type Roots struct {
+	// Subject, Client, Session and Device identify the user, OAuth client, session and device that own the record. Each is optional.
 	Subject, Client, Session, Device string
-	Family                           FamilyID
+	// Family is the family that owns the record, if any.
+	Family FamilyID
 	// Grant is an application-defined name for one consent; see [WhereGrant].
 	Grant string
 }
@@ -36,8 +38,10 @@ func (r Roots) toProto() *pb.RecordRoots {
 // NewRecord describes a record to store. Kind and Key are required. It replaces any existing record with the same key,
 // unless that record was consumed.
 type NewRecord struct {
+	// Kind is the record kind. Each kind has its own key space.
 	Kind string
-	Key  Digest
+	// Key is the digest of the record's key.
+	Key Digest
 	// Value has at most 256 KiB.
 	Value []byte
 	// IfAbsent stores the record only if it doesn't exist. It can't be combined with IfVersion.
@@ -55,7 +59,8 @@ type NewRecord struct {
 	Idle time.Duration
 	// IndexKeys lists up to 8 secondary keys by which the record can be found.
 	IndexKeys []Digest
-	Roots     Roots
+	// Roots identifies the owners whose revocation ends the record.
+	Roots Roots
 	// Family is the family that the record refers to.
 	Family FamilyID
 	// Preconditions holds up to 8 values, such as the client id, that a caller must present to consume the record.
@@ -70,14 +75,17 @@ type NewRecord struct {
 
 // RecordKey names a record.
 type RecordKey struct {
+	// Kind is the record kind. Each kind has its own key space.
 	Kind string
-	Key  Digest
+	// Key is the digest of the record's key.
+	Key Digest
 }
 
 func (k RecordKey) toProto() *pb.RecordKey { return &pb.RecordKey{Kind: k.Kind, Key: k.Key[:]} }
 
 // PutRecord creates or replaces a record, and returns its version. An unmet condition is refused with
-// [ErrAlreadyExists], [ErrVersionMismatch] or [ErrNotFound].
+// [ErrAlreadyExists], [ErrVersionMismatch] or [ErrNotFound]. Other refusals include [ErrRevoked], [ErrExpired],
+// [ErrSuspended] and [ErrAlready].
 func (t *Tenant) PutRecord(ctx context.Context, record NewRecord) (StoredVersion, error) {
 	return execute(ctx, t, putRecord(record))
 }
@@ -141,15 +149,17 @@ type RecordChange struct {
 	// IfVersion and IfCreated are conditions, as in [NewRecord].
 	IfVersion, IfCreated uint64
 	// Value is the new value. Give an empty slice to erase it.
-	Value     []byte
-	Lifetime  time.Duration
+	Value []byte
+	// Lifetime is the record's new lifetime, counted from now.
+	Lifetime time.Duration
+	// ExpiresAt is the new expiry time, as an alternative to Lifetime.
 	ExpiresAt time.Time
 	// IndexKeys replaces all existing index keys.
 	IndexKeys []Digest
 }
 
 // UpdateRecord updates the given fields of a record, restarts its idle lifetime, and returns its new version. Refusals
-// include [ErrNotFound] and [ErrVersionMismatch].
+// include [ErrNotFound], [ErrRevoked], [ErrExpired], [ErrSuspended], [ErrAlready] and [ErrVersionMismatch].
 func (t *Tenant) UpdateRecord(ctx context.Context, kind string, key Digest, update RecordChange) (StoredVersion, error) {
 	return execute(ctx, t, updateRecord(kind, key, update))
 }
@@ -169,21 +179,28 @@ func updateRecord(kind string, key Digest, update RecordChange) step[StoredVersi
 
 // Record is a stored record with its metadata.
 type Record struct {
+	// Kind is the record kind. Each kind has its own key space.
 	Kind string
-	Key  Digest
+	// Key is the digest of the record's key.
+	Key Digest
 	// Value is empty once the record is consumed, unless [Consumption.KeepValue] was set.
-	Value           []byte
-	Version         uint64 // Pass it to the next conditional write.
+	Value   []byte
+	Version uint64 // Pass it to the next conditional write.
+	// CreatedPosition is the position of the write that created the record.
 	CreatedPosition uint64
-	CreatedAt       time.Time
-	OriginPosition  uint64    // Revocations after this position apply.
-	ExpiresAt       time.Time // Zero if the record never expires.
-	Expired         bool      // Only for kinds that keep expired records.
-	ConsumedAt      time.Time // Zero if the record is not consumed.
-	IndexKeys       []Digest
-	Roots           Roots
-	Family          FamilyID // The family that the record refers to, or that was created from it.
-	Idle            time.Duration
+	// CreatedAt is when the record was created.
+	CreatedAt      time.Time
+	OriginPosition uint64    // Revocations after this position apply.
+	ExpiresAt      time.Time // Zero if the record never expires.
+	Expired        bool      // Only for kinds that keep expired records.
+	ConsumedAt     time.Time // Zero if the record is not consumed.
+	// IndexKeys holds the digests of the record's secondary keys.
+	IndexKeys []Digest
+	// Roots identifies the owners whose revocation ends the record.
+	Roots  Roots
+	Family FamilyID // The family that the record refers to, or that was created from it.
+	// Idle is how long the record lasts without being read or updated, or 0 if there is no such limit.
+	Idle time.Duration
 	// Position is the position at which the read was served. It is 0 in listings.
 	Position uint64
 }
@@ -221,8 +238,8 @@ func (t *Tenant) GetRecord(ctx context.Context, kind string, key Digest, options
 	return t.getRecord(ctx, &pb.GetRecordRequest{Kind: kind, Key: key[:], Consistency: consistency(options)})
 }
 
-// NewestRecord returns the newest record with an index key, or [ErrNotFound]. At most 1,000 records may share the index
-// key.
+// NewestRecord returns the newest record with an index key, or [ErrNotFound]. At most 1,000 records may share the
+// index key. Other refusals include [ErrLimitReached].
 func (t *Tenant) NewestRecord(ctx context.Context, kind string, indexKey Digest, options ...ReadOption) (Record, error) {
 	return t.getRecord(ctx, &pb.GetRecordRequest{Kind: kind, IndexKey: indexKey[:], Consistency: consistency(options)})
 }
@@ -234,7 +251,8 @@ func (t *Tenant) getRecord(ctx context.Context, request *pb.GetRecordRequest) (R
 	return record, err
 }
 
-// FindRecords iterates over the records with an index key, in the order of their keys.
+// FindRecords iterates over the records with an index key, in the order of their keys. If a page can't be read, it
+// yields the error, such as [ErrTenantUnknown], and stops.
 func (t *Tenant) FindRecords(ctx context.Context, kind string, indexKey Digest, options ...ReadOption) iter.Seq2[Record, error] {
 	return t.findRecords(ctx, &pb.FindRecordsRequest{Kind: kind, IndexKey: indexKey[:], Consistency: consistency(options)})
 }
@@ -260,7 +278,8 @@ func (r LogoutReader) GetRecord(ctx context.Context, kind string, key Digest) (R
 	return r.tenant.getRecord(ctx, &pb.GetRecordRequest{Kind: kind, Key: key[:], IncludeSuspended: true})
 }
 
-// FindRecords iterates over the records with an index key, including the suspended ones.
+// FindRecords iterates over the records with an index key, including the suspended ones. It fails like
+// [Tenant.FindRecords].
 func (r LogoutReader) FindRecords(ctx context.Context, kind string, indexKey Digest) iter.Seq2[Record, error] {
 	return r.tenant.findRecords(ctx, &pb.FindRecordsRequest{Kind: kind, IndexKey: indexKey[:], IncludeSuspended: true})
 }
@@ -289,7 +308,8 @@ func (t *Tenant) lookUp(ctx context.Context, request *pb.LookUpRecordRequest) (R
 // Deletion is the result of a deletion.
 type Deletion struct {
 	// Existed reports whether there was a record.
-	Existed  bool
+	Existed bool
+	// Position is the position of the write in the cluster's log.
 	Position uint64
 }
 
@@ -302,7 +322,8 @@ type RecordCondition struct {
 }
 
 // DeleteRecord deletes a record, and reports whether it existed. The cluster still remembers whether the record was
-// consumed. A record at another version than the condition's is refused with [ErrVersionMismatch].
+// consumed. A record at another version than the condition's is refused with [ErrVersionMismatch]. Other refusals
+// include [ErrNotFound].
 func (t *Tenant) DeleteRecord(ctx context.Context, kind string, key Digest, condition RecordCondition) (Deletion, error) {
 	return execute(ctx, t, deleteRecord(kind, key, condition))
 }
@@ -314,7 +335,8 @@ func deleteRecord(kind string, key Digest, condition RecordCondition) step[Delet
 	return newStep(request, func(response *pb.DeleteRecordResponse) Deletion { return Deletion{response.Existed, response.Position} })
 }
 
-// DeleteRecords atomically deletes all records with an index key, and returns the position of the write.
+// DeleteRecords atomically deletes all records with an index key, and returns the position of the write. Refusals
+// include [ErrTenantUnknown], [ErrNameReused] and [ErrStaleRequest].
 func (t *Tenant) DeleteRecords(ctx context.Context, kind string, indexKey Digest) (uint64, error) {
 	return execute(ctx, t, deleteRecords(kind, indexKey))
 }
@@ -340,8 +362,10 @@ func (t *Tenant) CollectExpired(ctx context.Context, kind string, before time.Ti
 
 // Consumption identifies a record to consume, with the values that the caller presents.
 type Consumption struct {
+	// Kind is the record kind. Each kind has its own key space.
 	Kind string
-	Key  Digest
+	// Key is the digest of the record's key.
+	Key Digest
 	// Preconditions must equal the record's preconditions.
 	Preconditions map[string]Digest
 	// Guesser identifies the end user in kinds that limit failed lookups. It is the digest of a session or address.
@@ -371,16 +395,23 @@ func (c *Consumption) toProto() *pb.Consumption {
 
 // ConsumedRecord is the content of a record, as returned to the one caller that consumed it.
 type ConsumedRecord struct {
-	Value           []byte
-	CreatedAt       time.Time
-	OriginPosition  uint64
+	// Value is the value that the record had when it was consumed.
+	Value []byte
+	// CreatedAt is when the record was created.
+	CreatedAt time.Time
+	// OriginPosition is the position after which revocations apply to the record.
+	OriginPosition uint64
+	// AuthenticatedAt is the position at which the user's credentials were checked, if known.
 	AuthenticatedAt uint64
-	ExpiresAt       time.Time
-	Position        uint64
+	// ExpiresAt is the record's expiry, or the zero time if it has none.
+	ExpiresAt time.Time
+	// Position is the position of the write in the cluster's log.
+	Position uint64
 }
 
 // Consume marks a record as used, and returns its value to exactly one caller. Later callers are refused with
-// [ErrAlready]. Other refusals include [ErrNotFound] and [ErrPreconditionFailed].
+// [ErrAlready]. Other refusals include [ErrNotFound], [ErrRevoked], [ErrExpired], [ErrPreconditionFailed] and
+// [ErrAttemptsExceeded].
 func (t *Tenant) Consume(ctx context.Context, record Consumption) (ConsumedRecord, error) {
 	return execute(ctx, t, consume(record))
 }
@@ -402,6 +433,7 @@ func consume(record Consumption) step[ConsumedRecord] {
 
 // Proof is a single-use credential, such as a client assertion or a DPoP proof.
 type Proof struct {
+	// Kind is the record kind. Each kind has its own key space.
 	Kind string
 	// Issuer is the party that chose the proof's id (`iss`).
 	Issuer string
@@ -412,7 +444,7 @@ type Proof struct {
 }
 
 // SeenOnce marks a proof as used, and returns the position of the write. A proof that was already used is refused with
-// [ErrReplay]. If the proof has an `iat`, prefer [Tenant.SeenOnceIssuedAt].
+// [ErrReplay]. If the proof has an `iat`, prefer [Tenant.SeenOnceIssuedAt]. Other refusals include [ErrExpired].
 func (t *Tenant) SeenOnce(ctx context.Context, proof Proof) (uint64, error) {
 	return execute(ctx, t, seenOnce(proof, time.Time{}))
 }

@@ -17,8 +17,8 @@ const (
 	redirectsMax   = 3
 	initialBackoff = 10 * time.Millisecond
 	backoffMax     = 200 * time.Millisecond
-	// attemptTimeMin is the least time worth another attempt after a node has reported a reason. With less time left,
-	// returning that reason is more useful than a timeout.
+	// attemptTimeMin is the minimum remaining time for a retry after a node has reported a failure. A shorter attempt
+	// would probably time out, and the timeout would hide the node's more useful error.
 	attemptTimeMin = 50 * time.Millisecond
 )
 
@@ -125,8 +125,8 @@ func (c *Client) withRetries(ctx context.Context, isRead bool, attemptTimeout ti
 		case errors.Is(ctx.Err(), context.Canceled):
 			return r.abortError(ErrAborted, "the context was cancelled", errors.Join(ctx.Err(), context.Cause(ctx)))
 		}
-		// Double the timeout only after timeouts. After fast failures, an unresponsive node would otherwise use up the
-		// deadline.
+		// Double the attempt timeout only after an attempt has timed out. If immediate failures doubled it too, a single
+		// attempt on an unresponsive node could use up the call's remaining time.
 		attemptCtx, cancel := context.WithTimeout(ctx, attemptTimeout<<min(r.timeouts, 10))
 		r.attempts++
 		n, attemptErr := c.router.pickNode(attemptCtx, leader)
@@ -159,7 +159,7 @@ func (c *Client) withRetries(ctx context.Context, isRead bool, attemptTimeout ti
 				err = nil
 			}
 		}
-		// Leave the node even after the last attempt, so that the next call doesn't wait for it again.
+		// Fail over even after the last attempt, so that the next call doesn't wait for the same failed node.
 		if n != nil && attemptErr.isTransient() {
 			c.router.failOver(n, attemptErr)
 		}

@@ -96,7 +96,7 @@ func TestRedirectsAreFollowedOnlyToKnownAddresses(t *testing.T) {
 	}
 }
 
-func TestConnectingOutlastsShortDeadlines(t *testing.T) {
+func TestConnectionAttemptContinuesAfterCallDeadline(t *testing.T) {
 	silent := listen(t)
 	slow := listen(t)
 	healthy := newFakeNode(t)
@@ -217,7 +217,7 @@ func TestTLSConfigIsNotModified(t *testing.T) {
 	}
 }
 
-func TestAllExpiredRecordsAreCollectedUnderARequestID(t *testing.T) {
+func TestCollectExpiredDeletesAllBatchesWhenContextHasRequestID(t *testing.T) {
 	node := newFakeNode(t)
 	known := map[string]*pb.CollectExpiredResponse{}
 	node.setHandler(func(o *pb.Operation) (*pb.OperationResult, error) {

@@ -16,6 +16,7 @@ import (
 // RevocationResult is the result of revoking a single token, family or session. The revocation is in force on every
 // node from Position on.
 type RevocationResult struct {
+	// Position is the position of the write in the cluster's log.
 	Position uint64
 	// Result is REVOKED, ALREADY (it was revoked or had ended before) or UNKNOWN (there was nothing to revoke).
 	Result string
@@ -158,14 +159,17 @@ type MatchCount struct {
 	// Position identifies the revocation for [Tenant.GetRevocation]. All matching objects created before this position
 	// are revoked.
 	Position uint64
+	// Families is the number of matching families.
 	Families int
+	// Sessions is the number of matching sessions.
 	Sessions int
 	// Exact reports whether Families and Sessions are exact. If it is false, Families is an estimate and Sessions a
 	// lower bound, or counting timed out.
 	Exact bool
 	// Records and RedisKeys are lower bounds, unless OthersExact is true.
-	Records     int
-	RedisKeys   int
+	Records   int
+	RedisKeys int
+	// OthersExact reports whether the counts Records and RedisKeys are exact.
 	OthersExact bool
 	// KeptFamilies and KeptSessions are the exceptions that stay active.
 	KeptFamilies []FamilyID
@@ -184,7 +188,8 @@ func (t *Tenant) LogOut(ctx context.Context, subject, reason string) (MatchCount
 func (t *Tenant) LogOutAllUsers(ctx context.Context, reason string) (MatchCount, error) {
 	allUsers := uncheckedCriterion(func(request *pb.RevokeWhereRequest) { request.AllUsers = true })
 	count, err := t.Strict().RevokeWhere(ctx, allUsers, Because(reason))
-	// A node that doesn't know all_users advises whole_tenant, which would destroy the records that the caller wants to keep.
+	// An older node ignores the field all_users, and its error suggests whole_tenant instead. Replace that advice,
+	// because whole_tenant would destroy the records that the caller wants to keep.
 	advisesWholeTenant := func(violation Violation) bool { return violation.Field == "whole_tenant" }
 	if callErr, ok := errors.AsType[*Error](err); ok && slices.ContainsFunc(callErr.Violations, advisesWholeTenant) {
 		advice := invalidRequest(Violation{"all_users", "needs release 0.4.0: upgrade all nodes first"})
@@ -219,7 +224,8 @@ func (t *Tenant) revokeWhere(ctx context.Context, dryRun bool, criteria []Criter
 		if violation := criterion(request); violation != nil {
 			violations = append(violations, *violation)
 		}
-		// A criterion was replaced if writing the earlier values back changes the request. Exceptions and reasons may be repeated.
+		// Detect a criterion that overwrites an earlier criterion's value: merging the earlier request into the new request
+		// then changes the new request. Exceptions and reasons may be repeated, so exclude them from the comparison.
 		before.ExceptFamilyIds = nil
 		before.ExceptSessions = nil
 		before.Reason = ""
@@ -249,7 +255,9 @@ func (t *Tenant) revokeWhere(ctx context.Context, dryRun bool, criteria []Criter
 
 // RevocationState describes a revocation made by [Tenant.RevokeWhere].
 type RevocationState struct {
-	At     time.Time
+	// At is the time of the revocation.
+	At time.Time
+	// Reason is the text supplied with the revocation.
 	Reason string
 	// Swept reports whether the background sweep has marked all matching objects. The revocation is in force either
 	// way.
@@ -267,7 +275,7 @@ func (t *Tenant) GetRevocation(ctx context.Context, position uint64, options ...
 }
 
 // RequireReauthentication revokes everything derived from a user's earlier logins, so that the user must log in again.
-// It returns the position of the write.
+// It returns the position of the write. Refusals include [ErrTenantUnknown], [ErrNameReused] and [ErrStaleRequest].
 func (t *Tenant) RequireReauthentication(ctx context.Context, subject, reason string) (position uint64, err error) {
 	request := &pb.RequireReauthenticationRequest{Subject: subject, Reason: reason}
 	response, err := call[*pb.RequireReauthenticationResponse](ctx, t, request)
@@ -297,22 +305,23 @@ func Everything() Suspendable {
 	return Suspendable{&pb.Suspendable{Root: &pb.Suspendable_WholeTenant{WholeTenant: true}}}
 }
 
-// Suspend blocks the target until [Tenant.Resume] is called, and returns the position of the write.
+// Suspend blocks the target until [Tenant.Resume] is called, and returns the position of the write. Refusals include
+// [ErrNotFound], [ErrRevoked] and [ErrExpired].
 func (t *Tenant) Suspend(ctx context.Context, target Suspendable, reason string) (position uint64, err error) {
 	response, err := call[*pb.SuspendResponse](ctx, t, &pb.SuspendRequest{What: target.target, Reason: reason})
 	return response.GetPosition(), err
 }
 
-// Resume lifts a suspension, and returns the position of the write. Objects that are neither revoked nor expired become
-// active again.
+// Resume lifts a suspension, and returns the position of the write. Objects that are neither revoked nor expired
+// become active again. Refusals include [ErrNotFound], [ErrRevoked] and [ErrExpired].
 func (t *Tenant) Resume(ctx context.Context, target Suspendable) (position uint64, err error) {
 	response, err := call[*pb.ResumeResponse](ctx, t, &pb.ResumeRequest{What: target.target})
 	return response.GetPosition(), err
 }
 
-// SendSignal sends a security event about a user to the receivers of revocation events, and returns the position of the
-// write. The event is the last segment of an OpenID CAEP event URI, such as credential-change. The details are a JSON
-// object with the event's fields.
+// SendSignal sends a security event about a user to the receivers of revocation events, and returns the position of
+// the write. The event is the last segment of an OpenID CAEP event URI, such as credential-change. The details are a
+// JSON object with the event's fields. Refusals include [ErrTenantUnknown], [ErrNameReused] and [ErrStaleRequest].
 func (t *Tenant) SendSignal(ctx context.Context, subject, event, details string) (position uint64, err error) {
 	request := &pb.SendSignalRequest{Subject: subject, Event: event, Details: details}
 	response, err := call[*pb.SendSignalResponse](ctx, t, request)

@@ -137,7 +137,7 @@ func (r *router) currentNode() *node {
 	return r.current
 }
 
-// swapCurrent makes a node current, unless the current one has changed meanwhile.
+// swapCurrent replaces the current node with after, but only if the current node is still before.
 func (r *router) swapCurrent(before, after *node) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -155,7 +155,7 @@ func (r *router) failOver(n *node, reason *failure) {
 	r.swapCurrent(n, nil)
 }
 
-// recordFailure makes a node the last choice, and logs why.
+// recordFailure logs a node's failure, and records it so that all other nodes are tried first.
 func (r *router) recordFailure(origin string, reason *failure) {
 	r.mu.Lock()
 	r.failedAt[origin] = time.Now()

@@ -31,7 +31,8 @@ type NewSession struct {
 	ID string
 	// Subject is the user who signed in (`sub`).
 	Subject string
-	Device  string
+	// Device identifies the device on which the user signed in.
+	Device string
 	// Attributes and Payload hold application-defined data, with the same limits as in [NewFamily].
 	Attributes map[string]string
 	Payload    []byte
@@ -40,17 +41,20 @@ type NewSession struct {
 	// AuthenticatedAt is the result of [Tenant.Position] from before the user's credentials were checked. Revocations
 	// after that position apply.
 	AuthenticatedAt uint64
-	SignIn          *SignIn
+	// SignIn describes how the user authenticated. It is optional.
+	SignIn *SignIn
 }
 
 // CreatedSession is the result of [Tenant.CreateSession].
 type CreatedSession struct {
+	// ExpiresAt and IdleExpiresAt are when the session's absolute and idle lifetimes end.
 	ExpiresAt, IdleExpiresAt time.Time
-	Position                 uint64
+	// Position is the position of the write in the cluster's log.
+	Position uint64
 }
 
 // CreateSession starts a session, and returns its expiry times. An id that is in use is refused with
-// [ErrAlreadyExists].
+// [ErrAlreadyExists]. Other refusals include [ErrRevoked] and [ErrSuspended].
 func (t *Tenant) CreateSession(ctx context.Context, session NewSession) (CreatedSession, error) {
 	return execute(ctx, t, createSession(session))
 }
@@ -76,9 +80,11 @@ func createSession(session NewSession) step[CreatedSession] {
 // SessionChange describes an update to a session. Zero fields are left unchanged.
 type SessionChange struct {
 	// Version must equal the session's current version. It is required to update Attributes or Payload.
-	Version    uint64
+	Version uint64
+	// Attributes replaces all existing attributes.
 	Attributes map[string]string
-	Payload    []byte
+	// Payload replaces the application-defined data: at most 64 KiB.
+	Payload []byte
 	// Client adds an OAuth client to notify at logout. Set it if the user signed in to a client that received no
 	// refresh token.
 	Client string
@@ -86,8 +92,8 @@ type SessionChange struct {
 	SignIn *SignIn
 }
 
-// TouchSession restarts a session's idle lifetime, applies the update, and returns the session's version. It returns a
-// [*Refusal] if the session is not active or the version doesn't match.
+// TouchSession restarts a session's idle lifetime, applies the update, and returns the session's version. Refusals
+// include [ErrNotFound], [ErrRevoked], [ErrExpired], [ErrVersionMismatch] and [ErrLimitReached].
 func (t *Tenant) TouchSession(ctx context.Context, id string, update SessionChange) (StoredVersion, error) {
 	return execute(ctx, t, touchSession(id, update))
 }
@@ -126,15 +132,22 @@ func endSession(id, reason string) step[EndedSession] {
 
 // Session is a user's single sign-on session.
 type Session struct {
-	ID, Subject, Device      string
-	Attributes               map[string]string
-	Payload                  []byte // Omitted from listings.
-	Version                  uint64 // Pass it to [Tenant.TouchSession].
-	Clients                  int
-	CreatedPosition          uint64
-	CreatedAt                time.Time
-	AuthenticatedAt          uint64 // Revocations after this position apply.
-	TouchedAt                time.Time
+	// ID, Subject and Device identify the session (`sid`), its user (`sub`) and the user's device.
+	ID, Subject, Device string
+	// Attributes holds the application-defined attributes.
+	Attributes map[string]string
+	Payload    []byte // Omitted from listings.
+	Version    uint64 // Pass it to [Tenant.TouchSession].
+	// Clients is the number of distinct OAuth clients that joined the session. [Tenant.ListSessionClients] lists them.
+	Clients int
+	// CreatedPosition is the position of the write that created the session.
+	CreatedPosition uint64
+	// CreatedAt is when the session was created.
+	CreatedAt       time.Time
+	AuthenticatedAt uint64 // Revocations after this position apply.
+	// TouchedAt is when the session was last used.
+	TouchedAt time.Time
+	// ExpiresAt and IdleExpiresAt are when the session's absolute and idle lifetimes end.
 	ExpiresAt, IdleExpiresAt time.Time
 	SignIn                   *SignIn // Nil if unknown.
 	// Dead is the reason why the session is not active, or nil if it is active.
@@ -171,7 +184,8 @@ func (t *Tenant) GetSession(ctx context.Context, id string, options ...ReadOptio
 }
 
 // ListSessions iterates over a user's active sessions, without payloads. With includeEnded, it also yields suspended
-// sessions, and sessions that ended in the last 24 hours.
+// sessions, and sessions that ended in the last 24 hours. If a page can't be read, it yields the error, such as
+// [ErrTenantUnknown], and stops.
 func (t *Tenant) ListSessions(
 	ctx context.Context, subject string, includeEnded bool, options ...ReadOption,
 ) iter.Seq2[Session, error] {
@@ -184,7 +198,8 @@ func (t *Tenant) ListSessions(
 	})
 }
 
-// ListSessionClients iterates over the clients that the user signed in to with a session.
+// ListSessionClients iterates over the clients that the user signed in to with a session. For an unknown session, it
+// yields [ErrNotFound] and stops.
 func (t *Tenant) ListSessionClients(ctx context.Context, id string, options ...ReadOption) iter.Seq2[string, error] {
 	return paginate(func(token string) ([]string, string, error) {
 		request := &pb.ListSessionClientsRequest{Session: id, PageToken: token, Consistency: consistency(options)}

@@ -33,8 +33,9 @@ func (t *Transaction) If(conditions ...Condition) {
 // lookups.
 type Condition struct{ comparison *pb.Comparison }
 
-// RecordAtVersion holds if a read returns the record at this version. A record that was created again starts at version 1, and
-// matches too. To exclude it, set [RecordChange.IfCreated] in a step.
+// RecordAtVersion returns a condition that holds if the record is readable and has this version. Versions restart at 1
+// when a record is deleted and recreated, so a recreated record can match too. To prevent that, set
+// [RecordChange.IfCreated] in a step.
 func RecordAtVersion(kind string, key Digest, version uint64) Condition {
 	at := &pb.RecordAtVersion{Kind: kind, Key: key[:], Version: version}
 	return Condition{&pb.Comparison{Holds: &pb.Comparison_RecordVersion{RecordVersion: at}}}

@@ -41,9 +41,11 @@ var refreshTimeout = time.Minute
 // Grant holds the tokens issued by an upstream authorization server. It is redacted when printed or logged.
 type Grant struct {
 	hidden
+	// AccessToken is the token to send to the upstream API.
 	AccessToken string
 	// ExpiresAt is when the access token expires. The zero time means unknown.
-	ExpiresAt    time.Time
+	ExpiresAt time.Time
+	// RefreshToken is the token for the next refresh, if the upstream server issued one.
 	RefreshToken string
 	// Rest holds the other members of the token response. Values that can't be encoded as JSON are dropped.
 	Rest map[string]any
@@ -77,7 +79,7 @@ type Vault struct {
 	mu       sync.Mutex
 	cache    map[string]vaultEntry
 	inFlight map[fetchKey]*pendingFetch
-	// writes counts the calls of Put and Delete, to detect reads that such a call has made stale.
+	// writes counts the calls of Put and Delete. If the count changes during a read, the read's result may be stale.
 	writes uint64
 }
 
@@ -118,8 +120,8 @@ type vaultEntry struct {
 	// version and created identify the record that was read. The version alone is ambiguous, because it restarts when a
 	// record is recreated.
 	version, created uint64
-	// source is a record that predates the entry's first refresh or its migration. Revocations since its creation also
-	// end the entry.
+	// source is the key of a record that existed before the entry was first refreshed or migrated. The entry is stored as
+	// derived from that record, so that a revocation in the meantime also ends the entry.
 	source *RecordKey
 	// cachedAt is the monotonic time at which the entry was cached.
 	cachedAt time.Duration
@@ -168,8 +170,8 @@ func (v *Vault) Get(ctx context.Context, name string, refresh Refresh) (*Grant, 
 	return v.GetNewer(ctx, name, nil, refresh)
 }
 
-// GetNewer is like [Vault.Get], but treats the access token of than as expired. Call it when the upstream server
-// rejects an access token before its expiry.
+// GetNewer is like [Vault.Get], but treats the access token in the grant `than` as expired. Call it when the upstream
+// server rejects an access token before its expiry.
 func (v *Vault) GetNewer(ctx context.Context, name string, than *Grant, refresh Refresh) (*Grant, error) {
 	rejectedToken := cmp.Or(than, &Grant{}).AccessToken
 	v.mu.Lock()
@@ -204,7 +206,8 @@ func (v *Vault) GetNewer(ctx context.Context, name string, than *Grant, refresh 
 			return nil, shared.err
 		}
 		if hasJoined && shared.entry.roots != (Roots{}) {
-			// The shared read may be older than a revocation that came before this call.
+			// This call joined a read that was already in flight, and that read may have missed a recent revocation. Read the
+			// entry again.
 			if stored, err := v.read(ctx, v.namePepper.Key(name)); err != nil {
 				return nil, err
 			} else if stored.Fence != shared.entry.Fence {
@@ -279,7 +282,8 @@ func (v *Vault) replace(ctx context.Context, name string, entry vaultEntry) erro
 	return err
 }
 
-// storeMarker stores the primary key's marker once. Errors are ignored, because the marker only serves a warning.
+// storeMarker stores, once, a record which shows that the primary vault key is in use. Errors are ignored, because
+// only warnOfWrongKey needs the record.
 func (v *Vault) storeMarker(ctx context.Context) {
 	v.state.markerOnce.Do(func() {
 		marker := NewRecord{Kind: vaultKind, Key: v.namePepper.Key(markerName), IndexKeys: []Digest{Key(markerIndex)}}
@@ -287,8 +291,8 @@ func (v *Vault) storeMarker(ctx context.Context) {
 	})
 }
 
-// warnOfWrongKey logs a warning if only other keys have stored grants. This is not an error, because applications may
-// share a tenant.
+// warnOfWrongKey logs a warning if the tenant has grants stored under other vault keys, but none under this vault's
+// keys. This is not an error, because applications with different keys may share a tenant.
 func (v *Vault) warnOfWrongKey(ctx context.Context) {
 	for _, vault := range append([]*Vault{v}, v.fallbacks...) {
 		if _, err := v.tenant.GetRecord(ctx, vaultKind, vault.namePepper.Key(markerName)); !errors.Is(err, ErrNotFound) {
@@ -412,7 +416,7 @@ func (v *Vault) refresh(ctx context.Context, request fetchKey, refresh Refresh, 
 		}
 	}
 	if err == nil && stored.AccessToken == "" {
-		stored.source, err = v.beginEntry(ctx, request.name, lease)
+		stored.source, err = v.prepareFirstRefresh(ctx, request.name, lease)
 	}
 	if err != nil || stored.isUsable(request.rejectedToken) {
 		return stored, err
@@ -438,8 +442,9 @@ func (v *Vault) refresh(ctx context.Context, request fetchKey, refresh Refresh, 
 	return first.entry, first.err
 }
 
-// beginEntry prepares the first refresh of an entry, and returns the entry's source.
-func (v *Vault) beginEntry(ctx context.Context, name string, lease *Lease) (*RecordKey, error) {
+// prepareFirstRefresh prepares the first refresh of an entry that doesn't exist yet. It stores a temporary record and returns
+// its key. The entry is later derived from that record, so that a revocation during the refresh also ends the entry.
+func (v *Vault) prepareFirstRefresh(ctx context.Context, name string, lease *Lease) (*RecordKey, error) {
 	v.state.warningOnce.Do(func() { v.warnOfWrongKey(ctx) })
 	for _, vault := range append([]*Vault{v}, v.fallbacks...) {
 		// This update is always refused. Unlike a read, the refusal distinguishes a suspended entry from a missing
@@ -584,7 +589,8 @@ func newVaultEntry(grant *Grant, fence uint64) vaultEntry {
 	return entry
 }
 
-// expire sets an expired access token, because an entry without an access token counts as empty.
+// expire sets the entry's access token and marks it as expired. This preserves the refresh token: an entry without any
+// access token would be treated as missing.
 func (e *vaultEntry) expire(accessToken string) {
 	e.AccessToken = cmp.Or(accessToken, "none")
 	e.ExpiresAt = new(1.0)

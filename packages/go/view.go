@@ -42,9 +42,10 @@ type View struct {
 
 	mu          sync.Mutex
 	revocations revocationIndex
-	// horizon comes from the latest echo. It is nil until the view has loaded.
-	horizon *horizon
-	cluster string
+	// historyStart is the start of the feed's revocation history, as reported by the latest probe response. It is nil
+	// until the view has loaded.
+	historyStart *historyStart
+	cluster      string
 	// confirmedAt is the monotonic time at which the view was last known to be up to date, or 0.
 	confirmedAt time.Duration
 	// prunedAt is the monotonic time at which expired revocations were last removed.
@@ -57,22 +58,23 @@ type View struct {
 	changed chan struct{}
 }
 
-// horizon is the start of the feed's revocation history. The feed may lack the revocations of older tokens.
-type horizon struct {
+// historyStart is the point from which the feed's revocation history is complete. The feed may lack the revocations of
+// tokens that were issued earlier.
+type historyStart struct {
 	at       time.Time // Zero if there is no limit.
 	position uint64
 	// formedAt is when the cluster was formed. The position in an older token may come from a previous cluster.
 	formedAt time.Time
 }
 
-func (h *horizon) excludes(claims Claims) bool {
+func (h *historyStart) excludes(claims Claims) bool {
 	if !claims.IssuedAt.IsZero() {
 		return claims.IssuedAt.Before(h.at) || claims.Position != 0 && claims.IssuedAt.Before(h.formedAt)
 	}
 	return claims.Position != 0 && claims.Position < h.position
 }
 
-var warnedOfHorizon sync.Once
+var warnedOfOldToken sync.Once
 
 // View returns a view that follows the tenant's revocations in the background. Call [View.Fresh] to wait until it has
 // loaded.
@@ -97,7 +99,7 @@ func (v *View) Check(claims Claims) error {
 		return denied
 	}
 	for _, id := range [...]string{claims.ID, claims.Subject, claims.Client, claims.Device, claims.Session} {
-		// Such an id could never be revoked, so reject it as the cluster does.
+		// No revocation can name an id that is too long or has invalid characters, so reject the id as the cluster does.
 		if len(id) > 256 || !utf8.ValidString(id) || strings.ContainsFunc(id, unicode.IsControl) {
 			return invalidRequest(Violation{"claims", "include an id with a control character, or with more than 256 bytes"})
 		}
@@ -105,11 +107,11 @@ func (v *View) Check(claims Claims) error {
 	if claims.ID != "" && claims.Client == "" {
 		return invalidRequest(Violation{"Client", "is empty: give the client that the token's ID was issued to"})
 	}
-	if v.horizon == nil {
+	if v.historyStart == nil {
 		return ErrStale
 	}
-	if v.horizon.excludes(claims) {
-		warnedOfHorizon.Do(func() {
+	if v.historyStart.excludes(claims) {
+		warnedOfOldToken.Do(func() {
 			slog.Warn("jeton: only the cluster can check an access token that is older than the view's revocations: " +
 				"set the tenant's access_ttl_max to the lifetime of your access tokens")
 		})
@@ -192,14 +194,14 @@ func (v *View) apply(update feedUpdate) {
 		v.revocations = revocationIndex{entries: map[revocationKey]revocationEntry{}}
 		if cluster := string(update.cursor.GetClusterId()); cluster != v.cluster {
 			v.cluster = cluster
-			v.horizon = nil
-			v.confirmedAt = 0 // Another cluster has its own horizon.
+			v.historyStart = nil
+			v.confirmedAt = 0 // A confirmation by the previous cluster does not apply to this cluster.
 		}
 	}
 	for _, event := range update.events {
 		v.revocations.apply(event)
 	}
-	v.horizon = cmp.Or(update.horizon, v.horizon)
+	v.historyStart = cmp.Or(update.historyStart, v.historyStart)
 	if !update.incomplete {
 		v.confirmedAt = max(v.confirmedAt, update.probeSentAt)
 		v.position = update.cursor.GetPosition()

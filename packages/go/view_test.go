@@ -39,7 +39,8 @@ func TestSuspendingZeroFamilyDoesNotSuspendTenant(t *testing.T) {
 	}
 }
 
-// serveFeed makes the node serve an empty snapshot. Each watch receives the messages, followed by echoes of its probes.
+// serveFeed makes the node serve an empty snapshot. Each watch receives the given messages, and then a response to
+// each of its probes.
 func (f *fakeNode) serveFeed(messages ...*pb.WatchResponse) {
 	at := &pb.FeedPosition{Position: 1}
 	const snapshots, watches = "/jeton.v1.WatchService/SnapshotRevocations", "/jeton.v1.WatchService/Watch"
@@ -96,7 +97,7 @@ func TestViewRejectsTokenOlderThanItsHistory(t *testing.T) {
 	}
 }
 
-func TestAnIncompleteEchoLoadsAViewButDoesNotMakeItFresh(t *testing.T) {
+func TestViewLoadsButStaysStaleWhileRevocationEventsArePending(t *testing.T) {
 	node := newFakeNode(t)
 	node.isSweeping.Store(true)
 	node.serveFeed()
@@ -118,13 +119,13 @@ func TestAnIncompleteEchoLoadsAViewButDoesNotMakeItFresh(t *testing.T) {
 	}
 }
 
-func TestAViewAdmitsNothingBeforeItsFirstEcho(t *testing.T) {
+func TestViewAcceptsNoTokenBeforeFirstProbeResponse(t *testing.T) {
 	view := &View{options: ViewOptions{AllowStale: true}}
 	view.apply(feedUpdate{isSnapshot: true})
 	if err := view.Check(Claims{Subject: "alice"}); !errors.Is(err, ErrStale) {
 		t.Errorf("the view decides without a horizon: %v", err)
 	}
-	view.apply(feedUpdate{horizon: &horizon{}})
+	view.apply(feedUpdate{historyStart: &historyStart{}})
 	view.apply(feedUpdate{isSnapshot: true, cursor: &pb.FeedPosition{ClusterId: []byte("another")}})
 	if err := view.Check(Claims{Subject: "alice"}); !errors.Is(err, ErrStale) {
 		t.Errorf("the view decides with another cluster's horizon: %v", err)
@@ -180,7 +181,7 @@ func TestViewPrunesByClusterClock(t *testing.T) {
 	if err := view.Check(Claims{Session: "s1"}); !errors.Is(err, ErrRevoked) {
 		t.Errorf("it has forgotten by its own clock: %v", err)
 	}
-	view.apply(feedUpdate{probeSentAt: 2 * time.Minute, cursor: &pb.FeedPosition{AtUnixMs: 2000}, horizon: &horizon{}})
+	view.apply(feedUpdate{probeSentAt: 2 * time.Minute, cursor: &pb.FeedPosition{AtUnixMs: 2000}, historyStart: &historyStart{}})
 	if err := view.Check(Claims{Session: "s1"}); err != nil {
 		t.Errorf("it never forgets: %v", err)
 	}

@@ -22,7 +22,7 @@ const (
 	snapshotTimeout = time.Minute
 	// watchBackoffMax is the maximum backoff after a failed watch.
 	watchBackoffMax = 5 * time.Second
-	// probesMax limits the number of outstanding probes.
+	// probesMax limits the number of heartbeat probes that are waiting for a response.
 	probesMax = 32
 )
 
@@ -43,9 +43,12 @@ var warnedOfPlace sync.Once
 
 // Notice reports the revocations, suspensions and resumptions of one write.
 type Notice struct {
+	// Position is the position of the write in the cluster's log.
 	Position uint64
-	At       time.Time
-	Changes  []Change
+	// At is the time of the revocation.
+	At time.Time
+	// Changes lists the revocations, suspensions and resumptions.
+	Changes []Change
 	// Place is a cursor for resuming after this notice, in any process, for 24 hours. Until a snapshot is complete, it
 	// is FromSnapshot.
 	Place Place
@@ -59,17 +62,21 @@ type Change struct {
 	// Kind is FAMILY_REVOKED, SESSION_ENDED, CUTOFF (everything older that matches all given fields is revoked),
 	// REAUTHENTICATION, ACCESS_TOKEN_REVOKED, SUSPENDED or RESUMED (without fields: the whole tenant), or UNRECOGNIZED if only a
 	// later release knows it.
-	Kind                             string
+	Kind string
+	// Subject, Client, Device and Session identify the affected user, OAuth client, device and session.
 	Subject, Client, Device, Session string
-	Family                           FamilyID
-	ID                               string // `jti` of an access token.
-	ExceptFamilies                   []FamilyID
-	ExceptSessions                   []string
+	// Family identifies the affected family.
+	Family FamilyID
+	ID     string // `jti` of an access token.
+	// ExceptFamilies lists the families that are exempt from a cutoff.
+	ExceptFamilies []FamilyID
+	// ExceptSessions lists the sessions that are exempt from a cutoff.
+	ExceptSessions []string
 }
 
 // Watch iterates over revocations as they happen. It yields each one once and in order, even across node failures,
-// until ctx is done. It ends with an [*Error] if from is invalid, the tenant is unknown, or the cluster rejects the
-// client's credentials.
+// until ctx is done. It ends with an [*Error] if from is invalid ([ErrInvalidRequest]), the tenant is unknown, or the
+// cluster rejects the client's credentials ([ErrUnauthenticated], [ErrPermissionDenied]).
 func (t *Tenant) Watch(ctx context.Context, from Place) iter.Seq2[Notice, error] {
 	if from == FromNow {
 		from = FromLatest
@@ -150,24 +157,26 @@ func decodeSuspension(kind string, root *pb.SuspendedRoot) Change {
 	return Change{Kind: kind, Subject: root.GetSubject(), Client: root.GetClient(), Family: decodeFamilyID(root.GetFamilyId())}
 }
 
-// feedUpdate is a message of the revocation feed: either events, or the echo of a probe.
+// feedUpdate is a message of the revocation feed: either events, or the node's response to a heartbeat probe.
 type feedUpdate struct {
 	events     []*pb.RevocationEvent
 	isSnapshot bool
-	// probeSentAt is when the echoed probe was sent. All revocations acknowledged before that time have been received.
+	// probeSentAt is when the client sent the probe that this update responds to. All revocations acknowledged before
+	// that time have been received.
 	probeSentAt time.Duration
 	cursor      *pb.FeedPosition
-	// horizon is set in every echo.
-	horizon *horizon
-	// incomplete marks an echo that proves no freshness: a sweep has yet to write the events of a revocation.
+	// historyStart is the start of the feed's revocation history. Every probe response reports it.
+	historyStart *historyStart
+	// incomplete is true if a background sweep has yet to write the events of a revocation. The probe response then
+	// doesn't prove that the view is up to date.
 	incomplete bool
 }
 
 // watcher follows the revocation feed without gaps or duplicates. It loads a snapshot if needed, and then streams
-// events and echoes. If the stream breaks or stalls, it resumes from its cursor on another node.
+// events and sends heartbeat probes. If the stream breaks or stalls, it resumes from its cursor on another node.
 //
-// An echo proves that the node has applied everything committed before the probe was sent. A partitioned node or a
-// paused process therefore never appears up to date.
+// A probe's response proves that the node has applied everything committed before the probe was sent. A partitioned
+// node or a paused process therefore never appears up to date.
 type watcher struct {
 	tenant         *Tenant
 	cursor         *pb.FeedPosition
@@ -278,13 +287,13 @@ func (w *watcher) watchNode(n *node, receive func(feedUpdate) bool) error {
 				if <-probes == got.Echo.Nonce {
 					update = feedUpdate{
 						probeSentAt: time.Duration(got.Echo.Nonce), cursor: got.Echo.At, incomplete: got.Echo.Incomplete,
-						horizon: &horizon{timeFromUnixMs(got.Echo.HorizonUnixMs), got.Echo.HorizonPosition, timeFromUnixMs(got.Echo.FormedUnixMs)},
+						historyStart: &historyStart{timeFromUnixMs(got.Echo.HorizonUnixMs), got.Echo.HorizonPosition, timeFromUnixMs(got.Echo.FormedUnixMs)},
 					}
 				}
 			}
 		}
 		if update.cursor == nil {
-			// The unknown message may be a revocation, so later echoes must not mark the view as fresh.
+			// The unknown message may be a revocation, so later probe responses must not mark the view as fresh.
 			return errors.New("the node sent a message that this release doesn't know")
 		}
 		if w.cursor = update.cursor; !receive(update) {

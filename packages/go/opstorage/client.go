@@ -11,6 +11,7 @@ import (
 
 // ClientConfig describes a client of the provider. ID and LoginPage are required.
 type ClientConfig struct {
+	// ID is the client's `client_id`.
 	ID string
 	// LoginPage is the path of your login page. The request's id is added as the parameter `request`.
 	LoginPage string

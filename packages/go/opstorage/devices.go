@@ -23,7 +23,9 @@ type Device struct {
 	// ExpiresAt is when the authorization request expires.
 	ExpiresAt time.Time
 
-	Login  *Login `json:",omitempty"`
+	// Login is the user who approved the request, or nil if it is not approved.
+	Login *Login `json:",omitempty"`
+	// Denied is true if the user has denied the request.
 	Denied bool
 
 	key     jeton.Digest

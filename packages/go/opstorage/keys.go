@@ -22,8 +22,8 @@ const (
 	keyLifetime = 90 * 24 * time.Hour
 	// retainedKeys is the number of keys retained, including retired keys whose tokens may still be in use.
 	retainedKeys = 3
-	// keyCacheTTL is how long a process caches the keys. A new key is used only after twice that time, when all
-	// processes publish it.
+	// keyCacheTTL is how long a process caches the signing keys. A new key signs tokens only after twice this time, so
+	// that every process already lists the key in its JWKS.
 	keyCacheTTL = 5 * time.Minute
 	// keyRetryInterval is the delay before reloading the keys after a failed read.
 	keyRetryInterval = 5 * time.Second

@@ -196,7 +196,8 @@ func (r *Request) GetID() string { return r.ID }
 // Done reports whether the user has approved the request.
 func (r *Request) Done() bool { return r.Login != nil }
 
-// GetSubject returns the user who has logged in, or the expected one.
+// GetSubject returns the user who has logged in. Before the login, it returns the subject of the id_token_hint, if
+// any.
 func (r *Request) GetSubject() string { return cmp.Or(r.login().Subject, r.Expected) }
 
 // GetACR returns the authentication context class.

@@ -131,7 +131,8 @@ func cryptoKey(secret []byte) [32]byte {
 	return [32]byte(mac.Sum(nil))
 }
 
-// crypto encrypts access tokens with the first secret, and decrypts them with each.
+// crypto returns the cipher for access tokens, which encrypts with the primary secret and tries all secrets to
+// decrypt.
 func (s *Storage) crypto(keyID string) op.Crypto {
 	var decrypters []op.Decrypter
 	for _, secret := range s.secrets() {

@@ -208,7 +208,7 @@ func claimsOf(t *testing.T, token any) (claims map[string]any) {
 	return claims
 }
 
-func TestProviderLoginFlows(t *testing.T) {
+func TestProviderIssuesAndRevokesTokens(t *testing.T) {
 	endpoint := jetontest.Dev(t)
 	one := start(t, endpoint)
 	other := start(t, endpoint)
@@ -428,7 +428,7 @@ func TestResourceServersDenyAnEndedAccessTokenWithoutAFamily(t *testing.T) {
 		t.Errorf("the replay got %d", status)
 	}
 
-	tenant := tenantAt(t, endpoint)
+	tenant := connectTenant(t, endpoint)
 	if _, err := tenant.Suspend(t.Context(), jeton.Subject("anna"), ""); err != nil {
 		t.Fatal(err)
 	}
@@ -447,7 +447,7 @@ func TestResourceServersDenyAnEndedAccessTokenWithoutAFamily(t *testing.T) {
 	}
 }
 
-func tenantAt(t *testing.T, endpoint string) *jeton.Tenant {
+func connectTenant(t *testing.T, endpoint string) *jeton.Tenant {
 	t.Helper()
 	client, err := jeton.New(jeton.Config{Endpoints: []string{endpoint}})
 	if err != nil {
@@ -463,7 +463,7 @@ func isDenied(t *testing.T, endpoint string, token any) bool {
 	claims := claimsOf(t, token)
 	presented := jeton.Claims{ID: claims["jti"].(string), Subject: claims["sub"].(string), Client: claims["client_id"].(string)}
 	presented.Session, _ = claims["sid"].(string)
-	denied, err := tenantAt(t, endpoint).CheckAccess(t.Context(), []jeton.Claims{presented})
+	denied, err := connectTenant(t, endpoint).CheckAccess(t.Context(), []jeton.Claims{presented})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -284,8 +284,8 @@ func (s *Storage) revokeAccess(ctx context.Context, id, subject, client string) 
 	if err == nil {
 		err = s.open(record, &token)
 	}
-	// The provider passes a subject only if it could decode the token. Revoke such a token even without a record, which
-	// nodes before release 0.4.0 hide during a suspension.
+	// The provider passes a subject only if it could decode the token, so the token is genuine. Revoke it even if its
+	// record is not found: nodes before release 0.4.0 hide the record during a suspension.
 	if errors.Is(err, jeton.ErrNotFound) && subject != "" && len(id) == len(rand.Text()) {
 		token = storedAccessToken{}
 	} else if err != nil {

@@ -16,7 +16,7 @@ export const UNIX_MS_MIN = 978_307_200_000;
 const RECORD_FIELDS = `kind key value when created lifetimeMs expiresAt idleMs indexKeys roots familyId preconditions
   authenticatedAt madeFrom guesser revokeOnReplay keepValue`;
 
-/** The options that only some calls read, with the names of those calls. */
+/** The options that apply only to certain calls, each with the names of the calls that accept it. */
 const CALL_SPECIFIC_OPTIONS = Object.entries({
   "pageToken pageSize": "listFamilies listSessions listSessionClients findRecords",
   reason: "revokeFamily revokeWhere endSession suspend requireReauthentication",
@@ -107,7 +107,8 @@ export function validated<T>(input: T, shape: keyof typeof ALLOWED_FIELDS, path 
     throw invalid({ field: shape, problem: "is not a plain object" });
   }
   const known = ALLOWED_FIELDS[shape];
-  // An unknown criterion widens a revocation, even as a getter. Other classes may have further getters.
+  // Ignoring a misspelt criterion would revoke too much, so the getters of criteria are checked, too. Other arguments
+  // may be class instances with unrelated getters.
   const violations = Object.keys(shape === "criteria" ? fieldsOf(input) : input)
     .filter((name) => !known.includes(name))
     .map((name) => ({

@@ -82,7 +82,7 @@ export function invalid(...violations: readonly Violation[]): JetonError {
 }
 
 /** The error for a malformed response. The call's outcome is unknown. */
-export function malformed(what: string): JetonError {
-  const message = `the response violates the protocol: ${what}`;
+export function malformed(description: string): JetonError {
+  const message = `the response violates the protocol: ${description}`;
   return new JetonError("MALFORMED_RESPONSE", message, { outcomeKnown: false });
 }

@@ -1,10 +1,10 @@
 /**
- * Delays the exit of the process while an upstream server has exchanged a refresh token, and only
- * this process will receive the response.
+ * Delays the exit of the process while an upstream token refresh is in flight, because only this process will receive
+ * the new refresh token.
  *
- * Until then, a signal or an uncaught exception ends the process only after the response is stored. A second signal
- * ends it at once. Programs that handle the signal or exception themselves decide when to end; `process.exit()`
- * doesn't wait.
+ * During a refresh, a signal or an uncaught exception ends the process only after the response is stored. A second
+ * signal ends the process at once. Programs that handle the signal or exception themselves decide when to exit;
+ * `process.exit()` doesn't wait.
  */
 
 const SIGNALS = ["SIGTERM", "SIGINT", "SIGHUP"] as const;
@@ -51,7 +51,7 @@ function onSignal(signal: NodeJS.Signals): void {
 
 function onException(error: unknown): void {
   if (process.listenerCount("uncaughtException") === 1) {
-    // Thrown again without a handler: Node.js prints it, and ends the process.
+    // Rethrow the exception once this handler is removed, so that Node.js prints it and exits.
     deferredExit ??= () =>
       setImmediate(() => {
         throw error;

@@ -1,10 +1,13 @@
-/** A pool of random bytes. A small request to the system costs as much as a large one. */
+/**
+ * A pool of random bytes. Fetching a few bytes from the system costs as much as fetching many, so they are fetched in
+ * bulk.
+ */
 
 import { randomFillSync } from "node:crypto";
 
 const POOL_BYTES = 8_192;
 /** Requests above this size bypass the pool. */
-const SMALL_BYTES = 64;
+const POOLED_REQUEST_BYTES_MAX = 64;
 
 const pool = Buffer.alloc(POOL_BYTES);
 let used = POOL_BYTES;
@@ -12,7 +15,7 @@ let used = POOL_BYTES;
 /** Returns `count` random bytes, and keeps no copy. */
 export function randomBytes(count: number): Buffer {
   const bytes = Buffer.alloc(count);
-  if (count > SMALL_BYTES) {
+  if (count > POOLED_REQUEST_BYTES_MAX) {
     return randomFillSync(bytes);
   }
   if (used + count > POOL_BYTES) {

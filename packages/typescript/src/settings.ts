@@ -36,9 +36,10 @@ export interface ConnectOptions {
    */
   readonly reach?: "members" | "configured" | undefined;
   /**
-   * Whether to use the leader. By default, the client uses its nearest endpoint, and the leader if that is an endpoint
-   * and about as near: reads then take two thirds of the time. `true`: the leader, however far it is, and also if
-   * only a status names it. `false`: the leader is an endpoint like any other.
+   * Whether to send calls directly to the leader, where reads take two thirds of the time. By default, the client uses
+   * the leader if it is a configured endpoint with about the lowest latency, and the nearest endpoint otherwise.
+   * `true`: always use the leader, even if it is distant or not a configured endpoint. `false`: give the leader no
+   * preference.
    */
   readonly preferLeader?: boolean | undefined;
   /** Receives each warning as one line, for example at a failover. Default: `console.warn`. */
@@ -60,7 +61,7 @@ export interface Settings extends KeyOptions {
 
 /** The maximum call timeout. The cluster remembers a request id only for this long. */
 export const TIMEOUT_MS_MAX = 600_000;
-/** The longest lifetime of a record. Only records without roots may have none. */
+/** The maximum lifetime of a record. Only a record without roots may be stored without an expiry. */
 export const LIFETIME_MAX_MS = 400 * 86_400_000;
 /** The maximum number of configured endpoints, and of discovered members. */
 export const ENDPOINTS_MAX = 64;

@@ -26,7 +26,13 @@ import { Vault, type VaultOptions } from "./vault.js";
 import { notices, type RevocationNotice, type WatchOptions } from "./watching/notices.js";
 import { RevocationView, type ViewOptions } from "./watching/view.js";
 
-/** The operations of one tenant. Every call has a deadline, and calls may run concurrently. */
+/**
+ * The operations of one tenant. Every call has a deadline, and calls may run concurrently.
+ *
+ * Each method lists its own refusal codes. In addition, any call is refused with `TENANT_UNKNOWN` if the tenant
+ * doesn't exist, and a write may be refused with `NAME_REUSED` or `STALE_REQUEST` if its request id is reused or too
+ * old. See {@link Tenant.strict}.
+ */
 export class Tenant {
   /** The tenant's name. */
   readonly name: string;
@@ -78,7 +84,11 @@ export class Tenant {
   /**
    * Logs a user out everywhere: revokes the subject's families, sessions, records and access tokens.
    *
-   * @throws JetonError if the subject is missing or empty, or if the user was not logged out.
+   * @param subject The user (`sub`).
+   * @param options Call options, and a `reason` that later refusals contain.
+   * @returns The revocation's log position, and the numbers of matching objects in `matched`.
+   * @throws JetonError `INVALID_REQUEST` if the subject is missing or empty, `TENANT_UNKNOWN` if the tenant doesn't
+   * exist, or the reason of a failed call. Refusals are thrown, never returned.
    */
   async logOut(subject: string, options: ReasonOptions = {}): Promise<RevokedWhere> {
     return accepted(await this.strict().revocations.revoke({ where: { subject } }, options));
@@ -87,6 +97,7 @@ export class Tenant {
   /**
    * Ends every login of the tenant. Registered clients, consents and used proofs stay.
    *
+   * @returns The revocation's log position, and the numbers of matching objects in `matched`.
    * @throws JetonError if the users were not logged out, as in a cluster with a node of release 0.3.0 or older.
    */
   async logOutAllUsers(options: ReasonOptions = {}): Promise<RevokedWhere> {
@@ -96,7 +107,8 @@ export class Tenant {
   /**
    * Returns the current log position. Read it before you check a password, and pass it as `authenticatedAt`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async position(options?: ReadOptions): Promise<bigint> {
     return accepted(await this.access.check([{}], options)).position;
@@ -105,7 +117,8 @@ export class Tenant {
   /**
    * Runs several operations atomically. Returns their results, or the refusal that stopped the transaction.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async transact<const S extends Steps, const O extends Steps = []>(
     transaction: Transaction<S, O>,
@@ -117,8 +130,8 @@ export class Tenant {
   /**
    * Streams revocations in order, each exactly once, and resumes after node failures.
    *
-   * @throws JetonError during iteration, if the tenant doesn't exist, or the options or credentials are
-   * rejected.
+   * @throws JetonError during iteration: `TENANT_UNKNOWN` if the tenant doesn't exist, `INVALID_REQUEST` if an option
+   * is invalid, and `UNAUTHENTICATED` or `PERMISSION_DENIED` if the credentials are rejected.
    */
   watch(options: WatchOptions = {}): AsyncGenerator<RevocationNotice, void, undefined> {
     return notices(this.#scope.caller.router, this.name, options);

@@ -172,7 +172,7 @@ interface ClientState {
   readonly unsaved: Map<string, PendingSave>;
   /** The refreshes in flight, by tenant and lock. */
   readonly running: Map<string, Promise<unknown>>;
-  /** The secret markers that this client has written. */
+  /** The marker records that this client has written. Each marker shows that a vault secret is in use. */
   readonly writtenMarkers: Set<string>;
   readonly checkedMarkers: Set<string>;
 }
@@ -182,10 +182,13 @@ const CLIENT_STATES = new WeakMap<Caller, ClientState>();
 /** The name of the marker record, which shows that a secret is in use. */
 const MARKER = "\0marker";
 const MARKER_INDEX_KEY = "jeton/vault/1/marker";
-/** A change that is always refused. Unlike a read, it shows whether an entry is missing or suspended. */
-const PROBE = { version: 1n << 62n, lifetimeMs: 1 };
+/**
+ * An update with an impossible version, which is always refused. Unlike a read, its refusal distinguishes a suspended
+ * entry from a missing entry.
+ */
+const SUSPENSION_PROBE = { version: 1n << 62n, lifetimeMs: 1 };
 /** The expiry of a placeholder access token, which is stored only to preserve a new refresh token. */
-const LONG_AGO = new Date(1);
+const PLACEHOLDER_EXPIRY = new Date(1);
 /** Timeout for saving a new refresh token, including retries. It exceeds a failover. */
 const SAVE_TIMEOUT_MS = 60_000;
 /** The fraction of its timeout that `put` may spend waiting for a running refresh. */
@@ -214,10 +217,10 @@ export class Vault {
   readonly #opener: Opener;
   readonly #flightSecret: Uint8Array;
   /** One vault for each older secret. */
-  readonly #older: readonly Vault[];
+  readonly #fallbackVaults: readonly Vault[];
   readonly #coalescer = new RequestCoalescer<Entry>();
   readonly #cache = new Map<string, { readonly entry: Entry; readonly until: number }>();
-  readonly #shared: ClientState;
+  readonly #clientState: ClientState;
   /** Counts puts and deletions, to detect reads that a write has outdated. */
   #writes = 0;
 
@@ -238,13 +241,13 @@ export class Vault {
     }
     this.#scope = new Scope(scope.caller, scope.tenant, true);
     this.#tenantScope = scope;
-    this.#shared = CLIENT_STATES.get(scope.caller) ?? {
+    this.#clientState = CLIENT_STATES.get(scope.caller) ?? {
       unsaved: new Map(),
       running: new Map(),
       writtenMarkers: new Set(),
       checkedMarkers: new Set(),
     };
-    CLIENT_STATES.set(scope.caller, this.#shared);
+    CLIENT_STATES.set(scope.caller, this.#clientState);
     this.#records = records;
     this.#locks = locks;
     this.#kind = kind;
@@ -254,7 +257,7 @@ export class Vault {
     this.#pepper = new Pepper(deriveSecret(secret, "names"));
     this.#opener = new Opener(deriveSecret(secret, "records"));
     this.#flightSecret = deriveSecret(secret, "flights");
-    this.#older = older.map(
+    this.#fallbackVaults = older.map(
       (secret) => new Vault(scope, records, locks, { ...fieldsOf(options), secret }),
     );
   }
@@ -280,7 +283,7 @@ export class Vault {
     }
     const { signal } = options;
     const current = (deadline: () => number): Promise<Entry> =>
-      this.#current(name, refresh, rejectedToken, () => ({
+      this.#readOrRefresh(name, refresh, rejectedToken, () => ({
         timeoutMs: Math.max(1, deadline() - now()),
       }));
     try {
@@ -290,25 +293,27 @@ export class Vault {
         if (first || answer.roots === undefined) {
           return tokenOf(answer);
         }
-        // The shared read may be older than a revocation that came before this call.
+        // This call joined a read that was already in flight, and that read may have missed a recent revocation. Read
+        // the entry again.
         const remaining = { signal, timeoutMs: Math.max(1, until - now()) };
         if ((await this.#read(this.#key(name), remaining)).entry?.fence === answer.fence) {
           return tokenOf(answer);
         }
       }
     } catch (error) {
-      const unsaved = this.#shared.unsaved.get(this.#entryId(this.#key(name)));
+      const unsaved = this.#clientState.unsaved.get(this.#entryId(this.#key(name)));
       throw unsaved !== undefined && error instanceof JetonError
-        ? new UnsavedError(error, issuedOf(unsaved.newEntry))
+        ? new UnsavedError(error, toUpstreamTokens(unsaved.newEntry))
         : error;
     }
   }
 
   /**
-   * Stores upstream tokens, for example after a user has connected an account. Waits for a running refresh,
-   * and replaces its result.
+   * Stores upstream tokens, for example after a user has connected an account. Waits for a running refresh, and
+   * replaces its result.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async put(name: string, tokens: UpstreamTokens, options: PutOptions = {}): Promise<void> {
     const key = this.#key(name);
@@ -325,7 +330,7 @@ export class Vault {
       const entry = { ...normalizeTokens(tokens), fence: lease.fence, roots };
       const remaining = { signal, timeoutMs: Math.max(1, until - now()) };
       await this.#replace(name, this.#record(key, entry, undefined), remaining);
-      this.#remember(name, entry);
+      this.#cacheEntry(name, entry);
     } finally {
       void lease.release().catch(() => false);
     }
@@ -335,7 +340,8 @@ export class Vault {
   /**
    * Deletes an entry. Other processes may use their cached token for up to a minute.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async delete(name: string, options?: CallOptions): Promise<void> {
     const input = this.#tenantScope.checked<ChangeOptions>(options ?? {}, "vault.delete");
@@ -354,7 +360,7 @@ export class Vault {
       const steps = [...removals.slice(0, 1), ...put, ...removals.slice(1)];
       const done = await transact(this.#scope, { steps }, options);
       accepted(done.outcome === "stopped" ? (done.answer as Refused) : done);
-      this.#shared.unsaved.delete(this.#entryId(this.#key(name)));
+      this.#clientState.unsaved.delete(this.#entryId(this.#key(name)));
     } finally {
       // Invalidate the cache even after an error, because the write may have been applied.
       this.#writes++;
@@ -363,7 +369,7 @@ export class Vault {
   }
 
   /** Returns the stored entry if it is usable, and refreshes it otherwise. */
-  async #current(
+  async #readOrRefresh(
     name: string,
     refresh: Refresh,
     rejectedToken: string | undefined,
@@ -387,7 +393,7 @@ export class Vault {
       entry = await this.#refreshShared(name, entry, refresh, rejectedToken, remaining);
     }
     if (writes === this.#writes) {
-      this.#remember(name, entry);
+      this.#cacheEntry(name, entry);
     }
     return entry;
   }
@@ -414,10 +420,11 @@ export class Vault {
         this.#lock(key),
         flight,
         async (lease) => {
-          // A refresh that has lost its lease has presented the stored refresh token already.
-          await this.#shared.running.get(this.#entryId(key))?.catch(() => undefined);
+          // Wait for any earlier refresh in this process. Even if it has lost its lease, it has already spent the
+          // stored refresh token.
+          await this.#clientState.running.get(this.#entryId(key))?.catch(() => undefined);
           let stored = await this.#read(key, remaining());
-          if (stored.entry === undefined && (await this.#move(name, lease))) {
+          if (stored.entry === undefined && (await this.#migrateEntry(name, lease))) {
             stored = await this.#read(key, remaining());
           }
           if (stored.entry === undefined) {
@@ -427,7 +434,7 @@ export class Vault {
             return textOf(stored.entry);
           }
           try {
-            const unsaved = this.#shared.unsaved.get(this.#entryId(key));
+            const unsaved = this.#clientState.unsaved.get(this.#entryId(key));
             if (unsaved !== undefined) {
               // The stored refresh token is spent, so save its successor first.
               const saved = await this.#trackRefresh(key, this.#save(key, unsaved));
@@ -438,19 +445,21 @@ export class Vault {
             }
             for (const id of stored.entry === undefined ? this.#keys(name) : []) {
               acceptedOr(
-                await this.#records.update(this.#kind, id, PROBE, remaining()),
+                await this.#records.update(this.#kind, id, SUSPENSION_PROBE, remaining()),
                 "NOT_FOUND",
               );
             }
-            // The reads may have outlasted the lease. Then another caller presents this refresh token.
+            // Start the refresh only if the lease is still held after the reads. Otherwise another caller may be
+            // presenting the same refresh token.
             const begin = (): Promise<Entry> =>
               this.#trackRefresh(key, this.#refresh(key, stored, refresh, lease));
             return textOf(await lease.whileHeld(begin));
           } catch (error) {
-            // The refresh may still be running, and a published failure would free its lock.
+            // If the lease was lost, the refresh may still be running. Don't publish a failure then, because
+            // publishing releases the lock.
             lease.signal.throwIfAborted();
             cause = error;
-            return JSON.stringify({ failed: kindOf(error) });
+            return JSON.stringify({ failed: describeErrorType(error) });
           }
         },
       );
@@ -478,15 +487,15 @@ export class Vault {
    * older secret's lock, too, because a process that still writes with that secret may be refreshing the
    * entry.
    */
-  async #move(name: string, { fence }: Lease): Promise<boolean> {
-    for (const older of this.#older) {
+  async #migrateEntry(name: string, { fence }: Lease): Promise<boolean> {
+    for (const older of this.#fallbackVaults) {
       const id = older.#key(name);
       if ((await older.#read(id)).entry === undefined) {
         continue;
       }
       const lease = await this.#acquire(id, { waitMs: this.#refreshTimeoutMs });
       try {
-        const unsaved = this.#shared.unsaved.get(this.#entryId(id));
+        const unsaved = this.#clientState.unsaved.get(this.#entryId(id));
         if (unsaved !== undefined) {
           await older.#save(id, unsaved);
         }
@@ -514,7 +523,7 @@ export class Vault {
   ): Promise<Entry> {
     const when = version ?? "absent";
     const stop = new AbortController();
-    const response = (async () => await refresh(entry && issuedOf(entry), stop.signal))();
+    const response = (async () => await refresh(entry && toUpstreamTokens(entry), stop.signal))();
     // Save even a late response, and even without the lease: no other process has this refresh token.
     const stored = response.then(async (issued) => {
       const isNew = Boolean(issued.refreshToken);
@@ -527,8 +536,9 @@ export class Vault {
         return await this.#save(key, { newEntry, put });
       };
       if (isNew && !hasAccessToken(issued)) {
-        // The refresh fails below, but its refresh token is the only one left.
-        await save({ accessToken: "", ...entry, expiresAt: LONG_AGO });
+        // The response has no access token, so the refresh fails below. Save the new refresh token first, because the
+        // old refresh token is spent.
+        await save({ accessToken: "", ...entry, expiresAt: PLACEHOLDER_EXPIRY });
       }
       return await save(normalizeTokens(issued));
     });
@@ -545,11 +555,11 @@ export class Vault {
   /** Saves new tokens and returns them. If the entry was replaced in the meantime, returns the replacement. */
   async #save(key: Digest, unsaved: PendingSave): Promise<Entry> {
     const id = this.#entryId(key);
-    this.#shared.unsaved.set(id, unsaved);
+    this.#clientState.unsaved.set(id, unsaved);
     const put = await unsaved.put({ timeoutMs: SAVE_TIMEOUT_MS });
     const stored = acceptedOr(put, "VERSION_MISMATCH", "ALREADY_EXISTS", "NOT_FOUND");
-    if (this.#shared.unsaved.get(id) === unsaved) {
-      this.#shared.unsaved.delete(id);
+    if (this.#clientState.unsaved.get(id) === unsaved) {
+      this.#clientState.unsaved.delete(id);
     }
     if (stored !== undefined) {
       await this.#markSecretInUse();
@@ -566,23 +576,26 @@ export class Vault {
   /** Makes the next refresh, closing the client, and ending the process wait for this work. */
   async #trackRefresh(key: Digest, work: Promise<Entry>): Promise<Entry> {
     delayExitUntil(work, this.#scope.caller.unfinished);
-    this.#shared.running.set(this.#entryId(key), work);
-    return await work.finally(() => this.#shared.running.delete(this.#entryId(key)));
+    this.#clientState.running.set(this.#entryId(key), work);
+    return await work.finally(() => this.#clientState.running.delete(this.#entryId(key)));
   }
 
   /** Records once that this secret is in use. */
   async #markSecretInUse(): Promise<void> {
     const key = this.#key(MARKER);
-    if (isFirst(this.#shared.writtenMarkers, this.#entryId(key))) {
+    if (addIfAbsent(this.#clientState.writtenMarkers, this.#entryId(key))) {
       const marker = { kind: this.#kind, key, indexKeys: [MARKER_INDEX_KEY] };
       await this.#records.put(marker, { timeoutMs: REVALIDATE_TIMEOUT_MS }).catch(() => undefined);
     }
   }
 
-  /** Warns once if other secrets have stored entries, and none of this vault's secrets has. */
+  /**
+   * Warns once of a probably wrong secret: the tenant has entries stored under other secrets, but none under this
+   * vault's secrets.
+   */
   async #warnIfSecretUnknown(remaining: () => CallOptions): Promise<void> {
     if (
-      !isFirst(this.#shared.checkedMarkers, this.#entryId(this.#key(MARKER))) ||
+      !addIfAbsent(this.#clientState.checkedMarkers, this.#entryId(this.#key(MARKER))) ||
       (await this.#records.newest(this.#kind, MARKER_INDEX_KEY, remaining())).outcome !== "found"
     ) {
       return;
@@ -634,7 +647,7 @@ export class Vault {
   }
 
   #keys(name: string): Digest[] {
-    return [this, ...this.#older].map((vault) => vault.#key(name));
+    return [this, ...this.#fallbackVaults].map((vault) => vault.#key(name));
   }
 
   #lock(key: Digest): string {
@@ -652,7 +665,7 @@ export class Vault {
   }
 
   /** Caches an entry. An entry with roots can be revoked, so it is never cached. */
-  #remember(name: string, entry: Entry): void {
+  #cacheEntry(name: string, entry: Entry): void {
     this.#cache.delete(name);
     if (entry.roots !== undefined) {
       return;
@@ -682,7 +695,7 @@ export function deriveSecret(
 }
 
 /** Adds a name to a set, and returns whether it is new there. */
-function isFirst(seen: Set<string>, name: string): boolean {
+function addIfAbsent(seen: Set<string>, name: string): boolean {
   return seen.size < seen.add(name).size;
 }
 
@@ -727,7 +740,7 @@ function isJson(member: [string, unknown]): boolean {
 }
 
 /** Returns an entry's tokens without the vault's metadata. */
-function issuedOf({ accessToken, expiresAt, refreshToken, rest }: Entry): UpstreamTokens {
+function toUpstreamTokens({ accessToken, expiresAt, refreshToken, rest }: Entry): UpstreamTokens {
   return { accessToken, expiresAt, refreshToken, rest };
 }
 
@@ -742,7 +755,7 @@ export function textOf({ accessToken, expiresAt, refreshToken, fence, rest }: En
  * Describes an error for other callers by its name and its OAuth or Node.js code. The message could leak a
  * token.
  */
-function kindOf(error: unknown): string {
+function describeErrorType(error: unknown): string {
   if (!(error instanceof Error)) {
     return "a value other than an Error was thrown";
   }

@@ -1,7 +1,7 @@
 /**
- * Lets `conformance/run` of the repository perform its stories with this client.
+ * Runs the test scenarios (stories) of `conformance/run` against this client.
  *
- * It passes each argument on as it came, so that the client's own checks are what the stories test.
+ * The driver doesn't validate arguments, so that the stories exercise the client's own validation.
  */
 
 import process from "node:process";
@@ -51,7 +51,7 @@ type Text =
   | ("result" | "name" | "upstream" | "position" | "before_ms");
 
 type Response = Record<string, unknown> & { readonly outcome: string };
-type Verb = (
+type CommandHandler = (
   tenant: Tenant,
   request: StoryRequest,
   call: { signal: AbortSignal },
@@ -68,7 +68,7 @@ const date = (value: unknown): Date => new Date(number(value) as number);
 const text = (bytes: Uint8Array): string => Buffer.from(bytes).toString();
 
 /** The fields whose names or types differ between the stories and the client. */
-const FIELDS: Record<string, readonly [string, (value: unknown) => unknown]> = {
+const FIELD_CONVERSIONS: Record<string, readonly [string, (value: unknown) => unknown]> = {
   family: ["familyId", (value) => value],
   position: ["position", position],
   version: ["version", position],
@@ -88,7 +88,7 @@ function pick(given: object, ...names: string[]): never {
   const present = Object.entries(given).filter(([name]) => names.includes(name));
   const fields = present.map(([name, value]): [string, unknown] => {
     const camel = name.replace(/_(.)/gu, (_, letter: string) => letter.toUpperCase());
-    const [ours, convert] = FIELDS[name] ?? [camel, number];
+    const [ours, convert] = FIELD_CONVERSIONS[name] ?? [camel, number];
     return [ours, convert(value)];
   });
   return { ...Object.fromEntries(fields), ...(given as Partial<StoryRequest>).misspelt } as never;
@@ -102,7 +102,7 @@ function tokensOf(given: object): UpstreamTokens {
   return pick(given, "access_token", "refresh_token", "expires_in");
 }
 
-function issued({
+function issuedResponse({
   outcome,
   token,
   familyId,
@@ -118,8 +118,11 @@ function issued({
   };
 }
 
-/** The outcome and position of a call, perhaps under the stories' name for that outcome. */
-async function done(
+/**
+ * Returns a call's outcome and position, optionally renaming the outcome to the name that the conformance stories
+ * expect.
+ */
+async function outcomeResponse(
   call: Promise<{ outcome: string; position: bigint }>,
   name?: string,
 ): Promise<Response> {
@@ -127,7 +130,7 @@ async function done(
   return { outcome: name ?? outcome, position };
 }
 
-async function all<T, U>(items: AsyncIterable<T>, convert: (item: T) => U): Promise<U[]> {
+async function collect<T, U>(items: AsyncIterable<T>, convert: (item: T) => U): Promise<U[]> {
   const converted = [];
   for await (const item of items) {
     converted.push(convert(item));
@@ -135,34 +138,37 @@ async function all<T, U>(items: AsyncIterable<T>, convert: (item: T) => U): Prom
   return converted;
 }
 
-const OF_TOKENS: Record<string, Verb> = {
+const TOKEN_HANDLERS: Record<string, CommandHandler> = {
   async issue({ tokens }, request, call) {
     const names = ["subject", "client", "device", "session", "grace_ms", "lifetime_ms"];
-    return issued(accepted(await tokens.issue(pick(request, ...names, "authenticated_at"), call)));
+    return issuedResponse(
+      accepted(await tokens.issue(pick(request, ...names, "authenticated_at"), call)),
+    );
   },
   async refresh({ tokens }, request, call) {
     const value = accepted(await tokens.refresh(request.token, pick(request, "client"), call));
-    return value.outcome === "superseded" ? { outcome: value.outcome } : issued(value);
+    return value.outcome === "superseded" ? { outcome: value.outcome } : issuedResponse(value);
   },
-  validate: ({ tokens }, { token }, call) => done(tokens.validate(token, call)),
-  touch: ({ tokens }, { token }, call) => done(tokens.touch(token, call), "touched"),
+  validate: ({ tokens }, { token }, call) => outcomeResponse(tokens.validate(token, call)),
+  touch: ({ tokens }, { token }, call) => outcomeResponse(tokens.touch(token, call), "touched"),
   async family({ families }, { family }, call) {
     const { generation, subject, version } = accepted(await families.get(family, call)).family;
     return { outcome: "found", generation, subject, version };
   },
   update_family: ({ families }, request, call) =>
-    done(families.update(request.family, pick(request, "version", "attributes"), call)),
+    outcomeResponse(families.update(request.family, pick(request, "version", "attributes"), call)),
   async list_families({ families }, request, call) {
     const found = families.list(pick(request, "subject", "client"), call);
-    return { outcome: "found", subjects: await all(found, (value) => value.subject) };
+    return { outcome: "found", subjects: await collect(found, (value) => value.subject) };
   },
   async count_families({ families }, request, call) {
     const counted = accepted(await families.count(pick(request, "subject", "client"), call));
     return { outcome: "found", count: counted.families };
   },
   create_session: ({ sessions }, request, call) =>
-    done(sessions.create(pick(request, "session", "subject", "device"), call)),
-  touch_session: ({ sessions }, { session }, call) => done(sessions.touch(session, call)),
+    outcomeResponse(sessions.create(pick(request, "session", "subject", "device"), call)),
+  touch_session: ({ sessions }, { session }, call) =>
+    outcomeResponse(sessions.touch(session, call)),
   async end_session({ sessions }, { session }, call) {
     return { outcome: "ended", clients: accepted(await sessions.end(session, call)).clients };
   },
@@ -173,22 +179,22 @@ const OF_TOKENS: Record<string, Verb> = {
   async list_sessions({ sessions }, { subject }, call) {
     return {
       outcome: "found",
-      sessions: await all(sessions.list(subject, call), (value) => value.session),
+      sessions: await collect(sessions.list(subject, call), (value) => value.session),
     };
   },
   async list_session_clients({ sessions }, { session }, call) {
-    return { outcome: "found", clients: await all(sessions.clients(session, call), String) };
+    return { outcome: "found", clients: await collect(sessions.clients(session, call), String) };
   },
 };
 
-const OF_RECORDS: Record<string, Verb> = {
+const RECORD_HANDLERS: Record<string, CommandHandler> = {
   put({ records }, request, call) {
     const names = ["kind", "key", "value", "lifetime_ms", "preconditions", "index_keys", "roots"];
-    return done(records.put(pick(request, ...names), call));
+    return outcomeResponse(records.put(pick(request, ...names), call));
   },
   update: ({ records }, request, call) =>
-    done(records.update(request.kind, request.key, pick(request, "value"), call)),
-  delete: ({ records }, { kind, key }, call) => done(records.delete(kind, key, call)),
+    outcomeResponse(records.update(request.kind, request.key, pick(request, "value"), call)),
+  delete: ({ records }, { kind, key }, call) => outcomeResponse(records.delete(kind, key, call)),
   async get({ records }, { kind, key }, call) {
     const { record } = accepted(await records.get(kind, key, call));
     return { outcome: "found", value: text(record.value) };
@@ -206,16 +212,16 @@ const OF_RECORDS: Record<string, Verb> = {
   seen_once({ records }, request, call) {
     const names = ["kind", "issuer", "id", "expires_at_ms", "issued_at_ms"];
     const proof = pick({ ...request, id: request.key }, ...names);
-    return done(records.seenOnce(proof, call), "first");
+    return outcomeResponse(records.seenOnce(proof, call), "first");
   },
   async find({ records }, { kind, index_key }, call) {
-    const values = await all(records.find(kind, index_key, call), (value) => text(value.value));
+    const values = await collect(records.find(kind, index_key, call), (value) => text(value.value));
     return { outcome: "found", values };
   },
   delete_all: ({ records }, { kind, index_key }, call) =>
-    done(records.deleteAll(kind, index_key, call)),
+    outcomeResponse(records.deleteAll(kind, index_key, call)),
   collect_expired: ({ records }, { kind, before_ms }, call) =>
-    done(records.collectExpired(kind, date(before_ms), call)),
+    outcomeResponse(records.collectExpired(kind, date(before_ms), call)),
   async transact(tenant, { puts, absent }, call) {
     const conditions = absent && [when.recordAbsent(absent.kind, absent.key)];
     const value = await tenant.transact(
@@ -227,24 +233,30 @@ const OF_RECORDS: Record<string, Verb> = {
   },
 };
 
-const OF_REVOCATIONS: Record<string, Verb> = {
-  log_out: (tenant, { subject }, call) => done(tenant.logOut(subject, call)),
-  log_out_all_users: (tenant, _, call) => done(tenant.logOutAllUsers(call)),
+const REVOCATION_HANDLERS: Record<string, CommandHandler> = {
+  log_out: (tenant, { subject }, call) => outcomeResponse(tenant.logOut(subject, call)),
+  log_out_all_users: (tenant, _, call) => outcomeResponse(tenant.logOutAllUsers(call)),
   reauthenticate: ({ revocations }, { subject }, call) =>
-    done(revocations.requireReauthentication(subject, call), "revoked"),
+    outcomeResponse(revocations.requireReauthentication(subject, call), "revoked"),
   revoke_where({ revocations }, request, call) {
     const names = ["subject", "client", "device", "created_before_ms"];
-    return done(revocations.revoke({ where: pick(request, ...names) }, call));
+    return outcomeResponse(revocations.revoke({ where: pick(request, ...names) }, call));
   },
-  revoke: ({ families }, { family }, call) => done(families.revoke(family, call), "revoked"),
+  revoke: ({ families }, { family }, call) =>
+    outcomeResponse(families.revoke(family, call), "revoked"),
   revoke_token: ({ tokens }, { token, client }, call) =>
-    done(tokens.revoke(token, client, call), "revoked"),
+    outcomeResponse(tokens.revoke(token, client, call), "revoked"),
   revoke_access: ({ access }, request, call) =>
-    done(access.revoke(pick(request, "jti", "client", "expires_at_ms"), call), "revoked"),
-  suspend: ({ revocations }, { subject }, call) => done(revocations.suspend({ subject }, call)),
-  resume: ({ revocations }, { subject }, call) => done(revocations.resume({ subject }, call)),
+    outcomeResponse(
+      access.revoke(pick(request, "jti", "client", "expires_at_ms"), call),
+      "revoked",
+    ),
+  suspend: ({ revocations }, { subject }, call) =>
+    outcomeResponse(revocations.suspend({ subject }, call)),
+  resume: ({ revocations }, { subject }, call) =>
+    outcomeResponse(revocations.resume({ subject }, call)),
   get_revocation: ({ revocations }, { position }, call) =>
-    done(revocations.get(BigInt(position), call)),
+    outcomeResponse(revocations.get(BigInt(position), call)),
   async wait_for_all({ revocations }, { position }, call) {
     const { pending } = await revocations.waitForAll(BigInt(position), 10_000, call);
     return { outcome: pending.length === 0 ? "applied" : "lags" };
@@ -261,11 +273,11 @@ const OF_REVOCATIONS: Record<string, Verb> = {
     return { outcome: "tracked", uri: accepted(await access.track(claimsOf(request), call)).uri };
   },
   send_signal: ({ revocations }, { subject, event, details }, call) =>
-    done(revocations.sendSignal(subject, event, JSON.parse(details) as never, call)),
+    outcomeResponse(revocations.sendSignal(subject, event, JSON.parse(details) as never, call)),
 };
 
 /** Stores a call's result under the name given in the request. */
-function keep(request: StoryRequest, created: unknown, outcome: string): Promise<Response> {
+function storeHandle(request: StoryRequest, created: unknown, outcome: string): Promise<Response> {
   handles.set(request.as, created);
   return Promise.resolve({ outcome });
 }
@@ -283,9 +295,13 @@ function refreshAt(url: string): Refresh {
 
 type Watch = ReturnType<Tenant["watch"]>;
 
-const OF_HANDLES: Record<string, Verb> = {
+const STATEFUL_HANDLERS: Record<string, CommandHandler> = {
   connect: (_, request) =>
-    keep(request, new Client(pick(request, "endpoints", "reach", "timeout_ms")), "connected"),
+    storeHandle(
+      request,
+      new Client(pick(request, "endpoints", "reach", "timeout_ms")),
+      "connected",
+    ),
   async close(_, { handle }) {
     const value = handles.get(handle) as Client | RevocationView | Watch | undefined;
     if (value instanceof Client) {
@@ -307,7 +323,7 @@ const OF_HANDLES: Record<string, Verb> = {
     if (value.outcome === "held") {
       return { outcome: "HELD" };
     }
-    return { ...(await keep(request, value.lease, "granted")), fence: value.lease.fence };
+    return { ...(await storeHandle(request, value.lease, "granted")), fence: value.lease.fence };
   },
   async get_lock({ locks }, { lock }, call) {
     return { outcome: "found", held: accepted(await locks.get(lock, call)).held !== undefined };
@@ -350,7 +366,7 @@ const OF_HANDLES: Record<string, Verb> = {
     const view = handles.get(request.handle) as RevocationView;
     return { outcome: (await view.checkOrAsk(claimsOf(request), call)).verdict };
   },
-  watch: (tenant, request) => keep(request, tenant.watch({ from: "snapshot" }), "watching"),
+  watch: (tenant, request) => storeHandle(request, tenant.watch({ from: "snapshot" }), "watching"),
   async next(_, { handle }) {
     const watch = handles.get(handle) as Watch;
     let { value } = await watch.next();
@@ -363,7 +379,7 @@ const OF_HANDLES: Record<string, Verb> = {
     return { outcome: value.snapshot ? "snapshot" : "event", position: value.position };
   },
   vault: (tenant, request) =>
-    keep(
+    storeHandle(
       request,
       tenant.vault({ secret: request.secrets.map((value) => Buffer.from(value)) }),
       "opened",
@@ -387,7 +403,12 @@ const OF_HANDLES: Record<string, Verb> = {
   },
 };
 
-const VERBS = { ...OF_TOKENS, ...OF_RECORDS, ...OF_REVOCATIONS, ...OF_HANDLES };
+const COMMAND_HANDLERS = {
+  ...TOKEN_HANDLERS,
+  ...RECORD_HANDLERS,
+  ...REVOCATION_HANDLERS,
+  ...STATEFUL_HANDLERS,
+};
 
 async function responseTo(request: StoryRequest, signal: AbortSignal): Promise<Response> {
   try {
@@ -395,7 +416,7 @@ async function responseTo(request: StoryRequest, signal: AbortSignal): Promise<R
     const names = ["timeout_ms", "request_id", "include_suspended"];
     const options: object = pick({ ...request, misspelt: {} }, ...names);
     const call = { signal, ...options };
-    const verb = VERBS[request.do];
+    const verb = COMMAND_HANDLERS[request.do];
     return (
       (await verb?.(request.strict === true ? tenant.strict() : tenant, request, call)) ?? {
         outcome: "unsupported",

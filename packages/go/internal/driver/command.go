@@ -7,8 +7,8 @@ import (
 	jeton "github.com/jeton-store/jeton/packages/go"
 )
 
-// command is the union of the fields of all commands. A JSON null becomes the zero value, as in a careless
-// application.
+// command holds the fields of every command that the conformance runner sends. A JSON null becomes the zero value,
+// which simulates an application that forgets to set a field.
 type command struct {
 	ID, Of                      int
 	Do, Tenant, Via, As, Handle string

@@ -1,5 +1,5 @@
-// Command driver runs the stories of conformance/run against the Go client. It doesn't validate arguments, so that the
-// stories exercise the client's own validation.
+// Command driver runs the test scenarios (stories) of conformance/run against the Go client. It doesn't validate
+// arguments, so that the stories exercise the client's own validation.
 package main
 
 import (
@@ -58,7 +58,8 @@ func main() {
 // startCommand parses one input line, and runs its command in a new goroutine.
 func startCommand(ctx context.Context, line []byte) {
 	var cmd command
-	// Arguments that don't fit the field types could not be passed by any Go program.
+	// Some scenarios send misspelt fields or values of the wrong type. The Go compiler would reject such arguments, so
+	// the driver responds without calling the client.
 	if err := json.Unmarshal(line, &cmd); err != nil || cmd.Misspelt != nil {
 		var only struct{ ID int }
 		_ = json.Unmarshal(line, &only)

@@ -53,7 +53,7 @@ func generate(source, target string) error {
 		if slices.Contains(request.FileToGenerate, file.Path()) {
 			return
 		}
-		// The generator requires each file to follow its imports.
+		// The generator requires a file's imports to be listed before the file itself.
 		for i := range file.Imports().Len() {
 			add(file.Imports().Get(i).FileDescriptor)
 		}

@@ -27,8 +27,11 @@ interface Batch {
 
 /** Matches a session token. `better-auth` prefixes all other keys. */
 const SESSION_TOKEN_PATTERN = /^[A-Za-z0-9]{32}$/u;
-/** Before it deletes a user's listed sessions, `better-auth` stores the time here, to deny unlisted ones. */
-const REVOKED_BEFORE = "revoked-sessions-before-";
+/**
+ * The prefix of the key in which `better-auth` stores the time of a user's logout of all sessions. It uses the time to
+ * reject older sessions that are missing from the user's session list.
+ */
+const LOGOUT_TIME_KEY_PREFIX = "revoked-sessions-before-";
 
 /** The `secondaryStorage` of `better-auth`, which keeps its sessions, one-time values and counters in a cluster. */
 export class JetonStorage {
@@ -54,10 +57,11 @@ export class JetonStorage {
   /**
    * Returns the value of a key, or `null` if the key doesn't exist.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   readonly get = async (key: string): Promise<string | null> => {
-    if (key.startsWith(REVOKED_BEFORE)) {
+    if (key.startsWith(LOGOUT_TIME_KEY_PREFIX)) {
       return await this.#readCutoff(key);
     }
     const reading = isSessionList(key) ? trackListRead(key) : undefined;
@@ -73,7 +77,8 @@ export class JetonStorage {
   /**
    * Stores a value for `ttl` seconds, or without expiry if `ttl` is omitted.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   readonly set = async (key: string, value: string, ttl?: number): Promise<void> => {
     if (ttl !== undefined && ttl <= 0) {
@@ -82,7 +87,7 @@ export class JetonStorage {
       await this.#merge(key, value);
     } else if (SESSION_TOKEN_PATTERN.test(key)) {
       await this.#sessions.save(key, value, lifetimeFromTtl(ttl));
-    } else if (key.startsWith(REVOKED_BEFORE)) {
+    } else if (key.startsWith(LOGOUT_TIME_KEY_PREFIX)) {
       await this.#writeCutoff(key, value, ttl);
     } else {
       accepted(await this.#records.put(key, value, lifetimeFromTtl(ttl)));
@@ -93,7 +98,8 @@ export class JetonStorage {
   /**
    * Deletes a key. A deleted session can't be stored again.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   readonly delete = async (key: string): Promise<void> => {
     if (isSessionList(key)) {
@@ -114,7 +120,8 @@ export class JetonStorage {
   /**
    * Atomically reads and deletes a key. One caller gets the value, and all others get `null`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   readonly getAndDelete = async (key: string): Promise<string | null> => {
     for (;;) {
@@ -143,7 +150,7 @@ export class JetonStorage {
   };
 
   async #flushBatch(key: string, ttl: number, batch: Batch): Promise<number> {
-    // Wait at least one turn, so that simultaneous calls join this batch.
+    // Always await, even if no batch is in flight, so that concurrent calls can join this batch.
     await (this.#batchesInFlight.get(key) ?? Promise.resolve()).catch(() => undefined);
     this.#nextBatches.delete(key);
     const counted = this.#add(key, batch.count, ttl);
@@ -163,7 +170,7 @@ export class JetonStorage {
       const found = await this.#records.find(key);
       const before = Number(found?.text ?? 0);
       const text = String(before + count);
-      // The first increment decides when the counter ends.
+      // The first increment sets the counter's expiry, and later increments keep it.
       const endsAt =
         found?.text === undefined ? lifetimeFromTtl(ttl) : { expiresAt: found.record.expiresAt };
       if (await this.#replace(key, text, found, endsAt)) {
@@ -181,8 +188,9 @@ export class JetonStorage {
   }
 
   /**
-   * Stores the time of a logout of all sessions. A suspended tenant refuses the write, but the logout must succeed.
-   * Only the previous storage can have unlisted sessions, so the time is then stored there.
+   * Stores the time at which a user logged out of all sessions. A suspended tenant refuses the write, but the logout
+   * must succeed, so the time then goes to the previous storage. That is enough, because only the previous storage can
+   * hold sessions that are missing from the user's session list.
    */
   async #writeCutoff(key: string, value: string, ttl: number | undefined): Promise<void> {
     const previous: (PreviousStorage & Partial<Pick<JetonStorage, "set">>) | undefined =
@@ -193,7 +201,8 @@ export class JetonStorage {
     } else if (previous?.set !== undefined) {
       await previous.set(key, value, ttl);
     } else if (previous !== undefined) {
-      // Unlisted sessions would survive, so the caller must get the refusal.
+      // Without the logout time, sessions that are missing from the user's list would stay valid, so throw the
+      // refusal.
       accepted(response);
     }
   }
@@ -206,7 +215,8 @@ export class JetonStorage {
   /** Changes the list of a user's sessions, even if other requests do so at the same time. */
   async #merge(key: string, value: string | undefined): Promise<void> {
     for (;;) {
-      // Not `#readList`: no comparison sees a suspended record, so replacing it could be retried for ever.
+      // Don't use `#readList`, which also returns a suspended record. A conditional write treats that record as
+      // missing, so the write would be retried forever.
       const current = await this.#sessions.read(key, false);
       const list = mergeSessionList(key, value, current.text);
       try {

@@ -36,8 +36,11 @@ type Callback = (error?: unknown) => void;
 const DAY_MS = 86_400_000;
 /** The shortest idle lifetime that the cluster accepts. */
 const IDLE_MS_MIN = 1_000;
-/** Marks the empty stand-in for a suspended session. Frameworks copy the field, and JSON leaves a symbol out. */
-const SUSPENDED = { jetonSuspended: Symbol("a suspension hides this session") };
+/**
+ * Marks the empty placeholder that is returned instead of a suspended session. The value is a symbol, so the mark
+ * survives when a framework copies the session, but is never stored as JSON.
+ */
+const SUSPENDED_MARKER = { jetonSuspended: Symbol("a suspension hides this session") };
 
 /** A store for `express-session` and `@fastify/session`, which keeps their sessions sealed in a cluster. */
 export class JetonStore extends Store {
@@ -72,34 +75,40 @@ export class JetonStore extends Store {
 
   /** Stores a session, unless it has ended. The callback receives any error. */
   override set(id: string, session: SessionData, callback: Callback = ignore): void {
-    if (isStandIn(session)) {
+    if (isPlaceholder(session)) {
       callback(null);
       return;
     }
-    report(this.#sessions.save(id, JSON.stringify(session), this.#lifetimeOf(session)), callback);
+    settleCallback(
+      this.#sessions.save(id, JSON.stringify(session), this.#lifetimeOf(session)),
+      callback,
+    );
   }
 
-  /** Migrates a session that is still in the previous store. `get` has already extended sessions in Jeton. */
+  /**
+   * Migrates the session to Jeton if it is still in the previous store. A session in Jeton needs no write, because
+   * reading it with `get` has already reset its idle timeout.
+   */
   override touch(id: string, session: SessionData, callback: Callback = ignore): void {
-    if (this.#previous === undefined || isStandIn(session)) {
+    if (this.#previous === undefined || isPlaceholder(session)) {
       callback(null);
       return;
     }
     const writeOptions = { ...this.#lifetimeOf(session), when: "absent" } as const;
-    report(this.#sessions.save(id, JSON.stringify(session), writeOptions), callback);
+    settleCallback(this.#sessions.save(id, JSON.stringify(session), writeOptions), callback);
   }
 
   /** Ends a session permanently. The callback receives any error. */
   override destroy(id: string, callback: Callback = ignore): void {
     const ending = this.#records.end(id).then(() => this.#previous?.delete(id));
-    report(ending, callback);
+    settleCallback(ending, callback);
   }
 
   async #find(id: string): Promise<Partial<SessionData> | null> {
     const { text, found } = await this.#sessions.read(id);
     const hidden = (text ?? found) ? undefined : await this.#records.findToEnd(id);
     if (hidden?.text !== undefined) {
-      return { cookie: (JSON.parse(hidden.text) as SessionData).cookie, ...SUSPENDED };
+      return { cookie: (JSON.parse(hidden.text) as SessionData).cookie, ...SUSPENDED_MARKER };
     }
     const session = JSON.parse(text ?? "null") as SessionData | null;
     if (session !== null && found !== undefined) {
@@ -109,15 +118,15 @@ export class JetonStore extends Store {
   }
 
   #lifetimeOf({ cookie }: SessionData): Pick<WriteOptions, "idleMs"> {
-    // `cookie.expires = false` also makes this `false`: the cookie ends with the browser.
+    // `originalMaxAge` is `false` if the application set `cookie.expires = false` to get a browser-session cookie.
     const { originalMaxAge } = cookie;
     const wanted = typeof originalMaxAge === "number" ? originalMaxAge : this.#idleMs;
     return { idleMs: Math.min(Math.max(IDLE_MS_MIN, wanted), LIFETIME_MAX_MS) };
   }
 }
 
-/** Whether a session stands in for a suspended one, and the application has put nothing into it. */
-function isStandIn(session: SessionData): boolean {
+/** Returns whether a session is the placeholder for a suspended session, and still has no application data. */
+function isPlaceholder(session: SessionData): boolean {
   return "jetonSuspended" in session && JSON.stringify({ ...session, cookie: undefined }) === "{}";
 }
 
@@ -130,7 +139,7 @@ function storageOf(store: Pick<Store, "get" | "destroy">): PreviousStorage {
   };
 }
 
-function report(work: Promise<unknown>, callback: Callback): void {
+function settleCallback(work: Promise<unknown>, callback: Callback): void {
   work.then(() => {
     callback(null);
   }, callback);

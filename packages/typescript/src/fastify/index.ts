@@ -53,7 +53,8 @@ export function guard(options: GuardOptions): GuardHook {
       if ("denied" in decision) {
         const { status, headers, body } = decision.denied;
         await reply.code(status).headers(headers).send(body);
-        // Before 5.12.9, Fastify runs the route if the caller leaves while an `onSend` hook waits.
+        // Hijack the reply so that the route never runs. Fastify before 5.12.9 would run it if the client disconnected
+        // during an `onSend` hook.
         void reply.hijack();
         return;
       }

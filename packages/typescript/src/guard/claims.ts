@@ -39,7 +39,8 @@ export function accessOf(claims: Claims, options: GuardOptions): AccessClaims {
     subject: text("sub"),
     client,
     device: text(deviceClaim),
-    // A `jti` is revoked together with its client, and the cluster refuses one without it.
+    // Token ids are revoked per client, and the cluster rejects a `jti` without a client, so omit the `jti` in that
+    // case.
     jti: client && text("jti"),
     session: text("sid"),
     familyId: text(familyClaim, /^[\da-f]{32}$/iu),

@@ -15,7 +15,10 @@ export function cookieOf(header: string | undefined, name: string): string | und
 export interface CookieOptions {
   /** Whether browsers send the cookies over TLS only. Default: yes. */
   readonly secure?: boolean | undefined;
-  /** The `Domain` that the login gives its cookies. With another one, the guard's cookies outlast a logout. */
+  /**
+   * The `Domain` attribute of the cookies. Use the same domain as your login does, or a logout won't clear the cookies
+   * that the guard has set.
+   */
   readonly cookieDomain?: string | undefined;
   /** The `Max-Age` of the cookies. Default: until the browser is closed. */
   readonly cookieMaxAgeMs?: number | undefined;

@@ -47,11 +47,14 @@ export interface GuardOptions extends CookieOptions {
   /** The tolerated clock skew. Default 5 s. A larger value still admits no token over 5 s after its `exp`. */
   readonly clockToleranceMs?: number | undefined;
   /**
-   * The claim that names the family of refresh tokens: without it, tokens outlive a family that is revoked
-   * by its region or a cap. Default `jeton_family`.
+   * The claim that holds the id of the refresh token family. An access token without this claim stays valid when its
+   * family is revoked by region or evicted by a cap. Default `jeton_family`.
    */
   readonly familyClaim?: string | undefined;
-  /** The claim that names the device: without it, tokens outlive a revocation by device. Default `jeton_device`. */
+  /**
+   * The claim that holds the device id. An access token without this claim stays valid when its device is revoked.
+   * Default `jeton_device`.
+   */
   readonly deviceClaim?: string | undefined;
   /** The name of the access token cookie, for clients that send no `Authorization` header. */
   readonly cookie?: string | undefined;
@@ -98,7 +101,7 @@ export class Guard {
   readonly #keys: Keys;
   readonly #view: RevocationView;
   /** The claims of authenticated requests, keyed by their headers object. A route's scope check reuses them. */
-  readonly #admitted = new WeakMap<IncomingHttpHeaders, Claims>();
+  readonly #claimsByRequest = new WeakMap<IncomingHttpHeaders, Claims>();
   readonly #refreshing = new RequestCoalescer<TokenResponse | undefined>();
   #loggedAt = -Infinity;
 
@@ -106,11 +109,12 @@ export class Guard {
   constructor(options: GuardOptions) {
     const input = fieldsOf(validated(options, "guard"));
     const { tenant, keys, maxStalenessMs, cookie, refreshCookie, refresh } = input;
-    // JavaScript callers may leave out fields without which every request would be let in.
+    // JavaScript callers may omit required options. That would disable checks of the token, so reject it.
     const violations: Violation[] = (["tenant", "issuer", "audience"] as const)
       .filter((field) => !input[field])
       .map((field) => ({ field, problem: "is missing" }));
-    // Elsewhere `null` counts as left out. Here it would turn a check off, or delete a cookie.
+    // Other options treat `null` as omitted. For these options, `null` would disable a check or delete a cookie, so
+    // reject it.
     const { familyClaim, deviceClaim, secure, cookieMaxAgeMs } = input;
     const checks = { familyClaim, deviceClaim, secure, cookieMaxAgeMs };
     violations.push(...blankFields(checks, (value) => value === null || value === ""));
@@ -144,8 +148,8 @@ export class Guard {
     const cookies: string[] = [];
     try {
       const claims =
-        this.#admitted.get(request.headers) ?? (await this.#identify(request, cookies));
-      this.#admitted.set(request.headers, claims);
+        this.#claimsByRequest.get(request.headers) ?? (await this.#identify(request, cookies));
+      this.#claimsByRequest.set(request.headers, claims);
       const grantedScopes = scopesOf(claims);
       const missing = scopes.filter((scope) => !grantedScopes.includes(scope));
       if (missing.length > 0) {
@@ -191,7 +195,8 @@ export class Guard {
     if (bearer !== undefined && cookieToken !== undefined && cookieToken !== bearer) {
       throw denial(401, "invalid_request", "the header and the cookie have different tokens");
     }
-    // Browsers send cookies whichever site caused the request, and let any site read a WebSocket.
+    // Prevent cross-site request forgery: browsers also send cookies with requests from other sites. A WebSocket
+    // upgrade counts as unsafe, because the other site can read from the socket.
     const isSafe = ["GET", "HEAD", "OPTIONS", undefined].includes(method) && !headers.upgrade;
     if (bearer === undefined && !isSafe && headers["sec-fetch-site"] === "cross-site") {
       throw denial(403, "invalid_request", "cross-site requests can't use cookie authentication");
@@ -285,8 +290,8 @@ export class Guard {
     refresh: NonNullable<GuardOptions["refresh"]>,
   ): Promise<TokenResponse | undefined> {
     const { locks } = this.#options.tenant;
-    // The issuer chooses the length. Padding is safe: an attacker who guesses a short token can already use
-    // it.
+    // The issuer's token may be shorter than a single flight's secret must be. Padding it is safe, because an attacker
+    // who can guess the token can already use it.
     const secret = old.padEnd(SECRET_BYTES_MIN, "\0");
     const options = { secret, timeoutMs: REFRESH_WAIT_TIMEOUT_MS, [MUST_FINISH]: true };
     const refused = new Error("the issuer refused: the next caller asks it again");

@@ -1,6 +1,7 @@
 /**
- * Verifies tokens with an issuer's keys. These are given, or fetched every few minutes and when a token has an
- * unknown key. Unlike the key sets of `jose`, they stay valid while the issuer can't be reached.
+ * Verifies tokens with an issuer's keys. The keys are either configured, or fetched every few minutes and whenever a
+ * token names an unknown key. Unlike the remote key sets of `jose`, the cached keys stay valid while the issuer is
+ * unreachable.
  */
 
 import { verify } from "node:crypto";
@@ -122,7 +123,8 @@ async function verifyWith(
       const check = key.crv === "Ed448" ? verifyEd448 : jwtVerify;
       return { claims: (await check(token, publicPartOf(key), options)).payload };
     } catch (error) {
-      // Claims are only checked after the signature. After any other error, the next key may fit.
+      // `jose` checks the claims after the signature, so a claim error means that this key matched. After any other
+      // error, try the next key.
       if (error instanceof errors.JWTExpired) {
         return "ended";
       }
@@ -149,7 +151,10 @@ function verifyEd448(token: string, key: JWK, options: JWTVerifyOptions): { payl
 /** Caches the public keys, because `jose` caches its imports by object identity. */
 const publicParts = new WeakMap<Jwk, JWK>();
 
-/** An issuer that guards its own API may pass its private keys, which `jose` refuses. */
+/**
+ * Returns a key without its private members. An issuer that guards its own API may pass its private keys, which `jose`
+ * rejects.
+ */
 function publicPartOf(key: Jwk): JWK {
   const { kty, crv, x, y, n, e } = key;
   const part = publicParts.get(key) ?? ({ kty, crv, x, y, n, e } as JWK);

@@ -33,8 +33,8 @@ export class Lease implements AsyncDisposable {
   /** The holder's name. */
   readonly holder: string;
   /**
-   * Larger than the fence of every earlier grant of this lock. Send it to the protected resource, which should
-   * refuse smaller fences than it has seen.
+   * The fencing token, which increases with each acquisition of this lock. Send it to the protected resource, which
+   * should reject any token below the highest that it has seen.
    */
   readonly fence: bigint;
   /** The duration of the lease after each renewal. */
@@ -43,7 +43,7 @@ export class Lease implements AsyncDisposable {
   readonly tenant: string;
   readonly #release: Release;
   readonly #lost = new AbortController();
-  #until: number;
+  #expiresAt: number;
 
   /** @internal */
   constructor(
@@ -59,13 +59,13 @@ export class Lease implements AsyncDisposable {
     this.fence = fence;
     this.ttlMs = ttlMs;
     this.#release = release;
-    this.#until = this.#deadline(sentAt);
-    void this.#watch();
+    this.#expiresAt = this.#deadline(sentAt);
+    void this.#watchExpiry();
   }
 
   /** Whether the lease is still valid. */
   get isHeld(): boolean {
-    return !this.#lost.signal.aborted && now() < this.#until;
+    return !this.#lost.signal.aborted && now() < this.#expiresAt;
   }
 
   /** A signal that aborts when the lease is lost or released. */
@@ -75,17 +75,18 @@ export class Lease implements AsyncDisposable {
 
   /** The remaining time until the lease expires, unless it is renewed. */
   get leftMs(): number {
-    return this.isHeld ? this.#until - now() : 0;
+    return this.isHeld ? this.#expiresAt - now() : 0;
   }
 
   /**
    * Releases the lock. Returns `false` if the lease had already ended.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async release(options: { timeoutMs?: number } = {}): Promise<boolean> {
     const wasHeld = !this.#lost.signal.aborted;
-    // From here on the lease must not be used, however long the release takes.
+    // Invalidate the lease locally first, because the release request may take long.
     this.lose("the lock was released");
     return wasHeld && (await this.#release(this.name, options));
   }
@@ -103,7 +104,7 @@ export class Lease implements AsyncDisposable {
   async whileHeld<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
     const { signal } = this.#lost;
     if (!this.isHeld) {
-      // After a pause, the timer may not have run yet.
+      // If the process was paused, the expiry timer may not have fired yet, so mark the lease as lost now.
       this.lose();
       throw signal.reason as Error;
     }
@@ -121,13 +122,13 @@ export class Lease implements AsyncDisposable {
 
   /** The holder's deadline, on the monotonic clock. @internal */
   get until(): number {
-    return this.#until;
+    return this.#expiresAt;
   }
 
   /** Extends the deadline for a renewal that was sent at `sentAt`. A lost lease stays lost. @internal */
   renewed(sentAt: number): void {
     if (this.isHeld) {
-      this.#until = Math.max(this.#until, this.#deadline(sentAt));
+      this.#expiresAt = Math.max(this.#expiresAt, this.#deadline(sentAt));
     }
   }
 
@@ -143,7 +144,7 @@ export class Lease implements AsyncDisposable {
   }
 
   /** Marks the lease as lost once its current deadline has passed. */
-  async #watch(): Promise<void> {
+  async #watchExpiry(): Promise<void> {
     do {
       await sleep(Math.min(DEADLINE_CHECK_INTERVAL_MS, this.leftMs), {
         signal: this.signal,

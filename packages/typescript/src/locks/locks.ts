@@ -18,7 +18,7 @@ const RESULT_TTL_MS = 30_000;
 /** The minimum secret length. The cluster could guess a shorter secret, and decrypt the result. */
 const SECRET_BYTES_MIN = 16;
 /** If acquiring took longer than this fraction of the TTL, the lease is renewed before use. */
-const SLOW_GRANT_TTL_FRACTION = 0.1;
+const SLOW_ACQUIRE_TTL_FRACTION = 0.1;
 /** The time limit for withdrawing a request that no caller waits for. */
 const WITHDRAW_TIMEOUT_MS = 5_000;
 /** A caller waits at least this long for its result to be published. */
@@ -28,7 +28,7 @@ const PUBLISH_TIMEOUT_MS = 600_000;
 const PUBLISH_RETRY_INTERVAL_MS = 3_000;
 /** How long a closing client waits for work marked `MUST_FINISH`, counted from the start of the work. */
 const CLOSE_WAIT_TIMEOUT_MS = 60_000;
-/** The key of a private option of single flights. @internal */
+/** The key of the internal single-flight option that marks work which must not be abandoned. @internal */
 export const MUST_FINISH = Symbol("lasting");
 
 /** Options for acquiring a lock. */
@@ -100,11 +100,12 @@ export class Locks {
   }
 
   /**
-   * Acquires a lock, waiting in a FIFO queue for up to `waitMs`. The lease is renewed automatically until you
-   * release it with `lease.release()` or `await using`.
+   * Acquires a lock, waiting in a FIFO queue for up to `waitMs`. The lease is renewed automatically until you release
+   * it with `lease.release()` or `await using`. Refusals include `LIMIT_REACHED` and `LOST`.
    *
    * @returns The lease, the current holder if the wait expired, or a refusal.
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async acquire(lock: string, options: AcquireOptions = {}): Promise<Acquired> {
     const {
@@ -133,7 +134,7 @@ export class Locks {
       const { fence, ttlMs: granted, waited } = grant;
       const name = { lock, holder, fence };
       // After a wait, the lease's remaining time is unknown, so renew it first.
-      const isOld = waited || now() - sentAt > Number(granted) * SLOW_GRANT_TTL_FRACTION;
+      const isOld = waited || now() - sentAt > Number(granted) * SLOW_ACQUIRE_TTL_FRACTION;
       const countsFrom = isOld ? await this.#renewBeforeUse(name, deadline, signal) : sentAt;
       if (countsFrom === undefined) {
         if (now() < endsAt) {
@@ -151,9 +152,10 @@ export class Locks {
   }
 
   /**
-   * Returns a lock's holder and the number of waiters, or a refusal.
+   * Returns a lock's holder and the number of waiters, or a refusal. Refusals include `TENANT_UNKNOWN`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async get(lock: string, options: ReadOptions = {}): Promise<LockState | Refused> {
     return await this.#scope.find("getLock", { lock }, options, ({ held, waiters }) => ({
@@ -215,15 +217,16 @@ export class Locks {
           }
           const { landing } = await lease.whileHeld(async () => {
             const working = Promise.resolve(work(lease));
-            // Late work is published, too: the lease may have ended only by this process's clock.
-            const landing = working.then(publish);
-            const settled = landing.catch(() => undefined);
+            // Publish the result even if the lease has expired locally, because the cluster may still consider the
+            // lease valid.
+            const publishedResult = working.then(publish);
+            const settled = publishedResult.catch(() => undefined);
             if (options[MUST_FINISH] === true) {
               this.#delayClose(within(settled, CLOSE_WAIT_TIMEOUT_MS, { background: true }));
             } else {
               await working;
             }
-            return { landing };
+            return { landing: publishedResult };
           });
           return await landing;
         } catch (error) {
@@ -249,7 +252,10 @@ export class Locks {
     }
   }
 
-  /** Makes `close` wait for the work. Signals are not delayed, because a busy token endpoint is never idle. */
+  /**
+   * Makes `close` wait for the work. Termination signals are not delayed: a busy token endpoint always has work in
+   * flight, so its process would never exit.
+   */
   #delayClose(work: Promise<unknown>): void {
     const { unfinished } = this.#scope.caller;
     unfinished.add(work);
@@ -285,7 +291,10 @@ export class Locks {
     }
   }
 
-  /** Renews a grant before its first use. Returns when the renewal was sent, or `undefined` if the lease is lost. */
+  /**
+   * Renews a newly acquired lease before its first use. Returns when the renewal was sent, or `undefined` if the lease
+   * is lost.
+   */
   async #renewBeforeUse(
     name: LeaseName,
     deadline: number,
@@ -344,7 +353,8 @@ export class Locks {
           break;
         }
       }
-      // A pending call keeps the process running. All flights pause together, so that the process can exit.
+      // A pending call prevents the process from exiting. Align the retry delays of all flights, so that there are
+      // periods without any pending call.
       await sleep(PUBLISH_RETRY_INTERVAL_MS - (now() % PUBLISH_RETRY_INTERVAL_MS), {
         background: true,
       });

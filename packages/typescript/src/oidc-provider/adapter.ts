@@ -69,9 +69,9 @@ const REVOCABLE_MODELS = new Set(["AccessToken", "ClientCredentials", "RefreshTo
 const LOGOUT_ROUTES = new Set<unknown>(["end_session", "end_session_confirm"]);
 /** How long an undelivered successor is retained for the client's retry. */
 const UNDELIVERED_SUCCESSOR_TTL_MS = 86_400_000;
-/** The version of a successor's record until its grace starts. */
+/** The version that a successor token's record has until a response delivers the successor and starts the grace period. */
 const UNDELIVERED_VERSION = 1n;
-/** Models that stay when a grant is revoked, though they may name it. */
+/** Models whose records survive the revocation of a grant, even if they contain the grant's id. */
 const MODELS_OUTLIVING_GRANT = new Set(["Grant", "Interaction", "Session"]);
 /** Refusals that mean that a record doesn't exist, or has ended. */
 const GONE_CODES: readonly Refusal["code"][] = ["NOT_FOUND", "REVOKED", "SUSPENDED", "EXPIRED"];
@@ -102,7 +102,8 @@ export class JetonAdapter {
    * Creates or replaces a payload. It expires after `expiresIn` seconds, or never if that is omitted.
    *
    * @throws ProtocolError if the id was already used, or its grant has ended.
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async upsert(id: string, payload: Payload, expiresIn?: number): Promise<undefined> {
     const { model, grants } = this.#config;
@@ -145,7 +146,8 @@ export class JetonAdapter {
   /**
    * Returns the payload of an id, or `undefined`. A consumed payload has a truthy `consumed` field.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async find(id: string): Promise<Payload | undefined> {
     const { model, grants } = this.#config;
@@ -172,7 +174,8 @@ export class JetonAdapter {
       if (model === "Session" && LOGOUT_ROUTES.has(currentRoute())) {
         await this.#endHiddenSession(id);
       } else if (REVOCABLE_MODELS.has(model) && currentRoute() === "revocation") {
-        // Nodes of release 0.3.0 never return a token that a suspension hides, but they delete it.
+        // The token may exist but be suspended. Nodes of release 0.3.0 can't read a suspended record, but can delete
+        // it, so send the deletion anyway.
         await this.#records.delete(id);
       }
       return payload;
@@ -180,7 +183,8 @@ export class JetonAdapter {
     const { accountId, loginTs } = payload;
     Object.assign(session, { origin: found.record.originPosition, accountId, loginTs });
     if (model === "Client" || found.record.expiresAt === undefined) {
-      // A client may outlast the secret that it was stored with.
+      // Registered clients may never expire, so re-encrypt the record with the current secret before the old secret is
+      // retired.
       await this.#records.renew(id, found, this.#writeOptions(payload, undefined));
     }
     if (exchange !== undefined) {
@@ -193,7 +197,8 @@ export class JetonAdapter {
   /**
    * Returns the session with this `uid`, or `undefined`. The `uid` survives changes of the session's id.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async findByUid(uid: string): Promise<Payload | undefined> {
     return await this.#newest(uid, (previous) => previous.findByUid(uid));
@@ -202,7 +207,8 @@ export class JetonAdapter {
   /**
    * Returns the device code that belongs to a user code, or `undefined`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async findByUserCode(userCode: string): Promise<Payload | undefined> {
     return await this.#newest(userCode, (previous) => previous.findByUserCode(userCode));
@@ -240,7 +246,8 @@ export class JetonAdapter {
   /**
    * Deletes a payload. A consumed id stays consumed, and a slow request can't write a session back.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async destroy(id: string): Promise<undefined> {
     await this.#previous?.destroy(id);
@@ -251,7 +258,8 @@ export class JetonAdapter {
   /**
    * Revokes a grant's tokens and codes of all models, including those that are being created.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async revokeByGrantId(grantId: string): Promise<undefined> {
     if (sourceOf(grantId) !== undefined) {
@@ -325,7 +333,8 @@ export class JetonAdapter {
 
   /** Returns the successor of a spent refresh token, unless the token's grace is over. */
   async #successorOf(exchange: ProviderRequest, id: string): Promise<string | undefined> {
-    // A suspension that begins after the token was read must not look like the end of its grace.
+    // Include suspended records. Otherwise a suspension that began after the token was read would hide the successor,
+    // and the retry would be treated as token reuse.
     const successorLink = acceptedOr(
       await this.#successors.get(id, { includeSuspended: true }),
       ...GONE_CODES,
@@ -333,7 +342,8 @@ export class JetonAdapter {
     if (successorLink?.text === undefined || successorLink.record.version !== UNDELIVERED_VERSION) {
       return successorLink?.text;
     }
-    // The start of the grace may have been lost. A successor that was used has reached its client.
+    // The successor is marked as undelivered, but the write that starts the grace period may have failed. If the
+    // successor was already used, the client did receive it, so count the grace period from the exchange.
     const isLate = Date.now() > successorLink.record.createdAt.getTime() + exchange.graceMs;
     if (
       isLate &&
@@ -345,7 +355,10 @@ export class JetonAdapter {
     return successorLink.text;
   }
 
-  /** Arranges for the first response to shorten the successor record's lifetime to the grace, in the background. */
+  /**
+   * Starts the grace period when the first response delivers the successor. A background write then shortens the
+   * lifetime of the successor's record to the grace period.
+   */
   #startGraceWithResponse(
     exchange: ProviderRequest,
     { kind, key }: Pick<NewRecord, "kind" | "key">,

@@ -42,7 +42,7 @@ export function refreshGrace({ graceMs: input }: { readonly graceMs?: number | u
     await requests.run(request, next);
     await Promise.all(request.earlyWrites.values()).catch((cause: unknown) => {
       if ((context.status ?? 200) < 400) {
-        // The provider has seen no failure, because its last write was early.
+        // The provider didn't wait for its last write and hasn't seen the failure, so build the error response here.
         const refusal = cause instanceof ProtocolError ? cause : undefined;
         const { status = 500, error = "server_error", error_description } = refusal ?? {};
         Object.assign(context, { status, body: { error, error_description } });

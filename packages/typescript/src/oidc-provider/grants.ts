@@ -1,8 +1,9 @@
 /**
- * Ends everything that belongs to a grant, and reads a grant together with its code or refresh token.
+ * Revokes everything that belongs to a grant, and prefetches a grant while its code or refresh token is being read.
  *
- * Only the token names its grant. So the grant's record has its latest token as an index key. That is a hint: if it
- * is missing, as after a write by release 0.2.0, the grant is read after the token.
+ * The grant's id is known only once the token has been read. To allow both reads at once, the grant's record has its
+ * latest token as an index key. If that key is missing, as after a write by release 0.2.0, the grant is read after the
+ * token.
  */
 
 import { accepted } from "../refusal.js";

@@ -42,7 +42,7 @@ export interface ProviderRequest {
 
 export const requests = new AsyncLocalStorage<ProviderRequest>();
 
-/** The routes and grant types in which a write of a model is early. */
+/** For each model, the routes and grant types in which a write returns before the cluster has acknowledged it. */
 const EARLY_WRITE_ROUTES: Readonly<Record<string, readonly unknown[]>> = {
   Interaction: ["resume"],
   AuthorizationCode: ["authorization", "resume"],
@@ -56,7 +56,10 @@ export function openRequest(): ProviderRequest | undefined {
   return request?.context.body === undefined ? request : undefined;
 }
 
-/** Sends a write. Unless it is early, waits for it and for all early ones. */
+/**
+ * Sends a write. A write listed in `EARLY_WRITE_ROUTES` returns without waiting for its acknowledgement. Any other
+ * write waits for its own acknowledgement and for all pending writes of the request.
+ */
 export async function write(model: string, send: () => Promise<unknown>): Promise<void> {
   const request: Partial<ProviderRequest> = requests.getStore() ?? {};
   const early = request.earlyWrites ?? new Map<string, never>();

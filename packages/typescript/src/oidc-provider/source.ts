@@ -10,7 +10,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 
 import type { RecordKey } from "../storage/sealed-records.js";
 
-/** A record that was consumed, and its grant. Both are missing until the cluster has answered. */
+/** The record that a request has consumed, and the record's grant. Both are unset until the cluster has responded. */
 export interface Source {
   record?: RecordKey;
   grantId?: string | undefined;
@@ -24,7 +24,8 @@ interface SeenSession {
   loginTs?: unknown;
 }
 
-// Enter these stores before anything is awaited: only then do they last for the rest of the request.
+// Holds the record that the current request has consumed. Call `enterWith` on this module's stores before the first
+// `await`, or the value won't last for the rest of the request.
 export const sources = new AsyncLocalStorage<Source>();
 export const sessions = new AsyncLocalStorage<SeenSession>();
 

@@ -67,9 +67,11 @@ export type Access = { readonly verdict: "active" } | AccessDenied;
 /** Checks, tracks and revokes access tokens by their claims. */
 export class AccessTokens extends Operations {
   /**
-   * Checks 1 to 256 tokens for revocation. Returns one verdict for each token, in order, or a refusal.
+   * Checks 1 to 256 tokens for revocation. Returns one verdict for each token, in order, or a refusal. Refusals
+   * include `TENANT_UNKNOWN`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async check(
     tokens: readonly AccessClaims[],
@@ -89,10 +91,12 @@ export class AccessTokens extends Operations {
   }
 
   /**
-   * Allocates a status list entry for an access token that is about to be issued.
+   * Allocates a status list entry for an access token that is about to be issued. Refusals include `TENANT_UNKNOWN`,
+   * `NAME_REUSED` and `STALE_REQUEST`.
    *
    * @returns `uri` and `idx` for the token's claim `status.status_list`, or a refusal.
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async track(
     token: AccessClaims & {
@@ -112,10 +116,12 @@ export class AccessTokens extends Operations {
   }
 
   /**
-   * Revokes one client's access token by its `jti` (RFC 7009), until the token expires.
+   * Revokes one client's access token by its `jti` (RFC 7009), until the token expires. Refusals include
+   * `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`.
    *
    * @returns The outcome, which is `unknown` if the token has already expired, or a refusal.
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async revoke(
     token: {

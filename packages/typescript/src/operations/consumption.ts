@@ -19,8 +19,8 @@ export interface Consumption {
   /** The session or address that failed attempts are counted against, in kinds that limit guesses. */
   readonly guesser?: Key | undefined;
   /**
-   * If the record was consumed before, revokes what was made from it in the same command: its family, and
-   * everything of its grant.
+   * If `true` and the record was already consumed, the call atomically revokes the family that was created from the
+   * record, and everything that belongs to the record's grant.
    */
   readonly revokeOnReplay?: boolean | undefined;
   /** Whether later reads still return the value, along with `consumedAt`. By default, the value is erased. */

@@ -100,9 +100,11 @@ export function decodeRevocationResult(
 /** Reads, lists, changes and revokes families of refresh tokens. */
 export class Families extends Operations {
   /**
-   * Returns a family by its id or any of its tokens, even if it is revoked or expired, or a refusal.
+   * Returns a family by its id or any of its tokens, even if it is revoked or expired, or a refusal. Refusals include
+   * `NOT_FOUND`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async get(
     which: string | RefreshToken | OpaqueToken,
@@ -121,16 +123,17 @@ export class Families extends Operations {
    * Iterates over matching families in creation order, without payloads. A family that matches throughout the
    * iteration appears exactly once. Other families may or may not appear.
    *
-   * @throws RefusedError if there is no such tenant.
+   * @throws RefusedError `TENANT_UNKNOWN` during iteration if there is no such tenant.
    */
   list(which: WhichFamilies, options: ReadOptions = {}): AsyncGenerator<Family, void, undefined> {
     return pages(async (pageToken) => await this.page(which, { ...fieldsOf(options), pageToken }));
   }
 
   /**
-   * Returns one page of {@link Families.list}, or a refusal.
+   * Returns one page of {@link Families.list}, or a refusal. Refusals include `TENANT_UNKNOWN`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async page(
     which: WhichFamilies,
@@ -143,9 +146,11 @@ export class Families extends Operations {
   }
 
   /**
-   * Counts matching families, up to 10,000. If the result has `atLeast` set, the count is a lower bound.
+   * Counts matching families, up to 10,000. If the result has `atLeast` set, the count is a lower bound. Refusals
+   * include `TENANT_UNKNOWN`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async count(
     which: WhichFamilies,
@@ -158,9 +163,11 @@ export class Families extends Operations {
   }
 
   /**
-   * Updates a family. Returns its new version, or a refusal such as `VERSION_MISMATCH`.
+   * Updates a family. Returns its new version, or a refusal such as `VERSION_MISMATCH`. Other refusals include
+   * `NOT_FOUND`, `REVOKED` and `EXPIRED`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async update(
     familyId: string,
@@ -171,9 +178,11 @@ export class Families extends Operations {
   }
 
   /**
-   * Revokes one family, and returns the outcome. Later refusals contain `options.reason`.
+   * Revokes one family, and returns the outcome. Later refusals contain `options.reason`. Refusals include
+   * `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async revoke(familyId: string, options: ReasonOptions = {}): Promise<Revoked | Refused> {
     return await this.scope.change(revokeFamily(familyId, options.reason), options);

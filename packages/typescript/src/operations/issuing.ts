@@ -52,7 +52,7 @@ export function issue(
       return {
         kind: "createFamily",
         request,
-        roots: sessionOf(family),
+        roots: emptySessionField(family),
         answer: (response) =>
           decodeCreateResponse(response, (issued) =>
             nativeToken(tenant, request.familyId, 0n, secret, issued),
@@ -73,14 +73,17 @@ export function issueOpaque(
     plan: (_, requestId) => ({
       kind: "createFamily",
       request: createFamilyRequest(family, generate(requestId), first.digest(), true),
-      roots: sessionOf(family),
+      roots: emptySessionField(family),
       answer: (response) => decodeCreateResponse(response, () => first),
     }),
   };
 }
 
-/** Flags a `session` field without a value, because the family would then survive the session's logout. */
-function sessionOf(family: NewFamily): object {
+/**
+ * Returns `{ session: undefined }` if the caller passed an empty `session`, so that validation reports it. Such a
+ * family would survive the session's logout.
+ */
+function emptySessionField(family: NewFamily): object {
   return "session" in family && !family.session ? { session: undefined } : {};
 }
 

@@ -11,7 +11,10 @@ export abstract class Operations {
     this.#scope = scope;
   }
 
-  /** A getter, so that printing the operations doesn't print the client's settings. @internal */
+  /**
+   * The scope that sends the tenant's requests. It is a getter, so that printing this object doesn't reveal the
+   * client's settings. @internal
+   */
   protected get scope(): Scope {
     return this.#scope;
   }

@@ -299,18 +299,22 @@ export function seenOnce(proof: Proof): Step<Done<"fresh">, "seenOnce"> {
 /** Stores, reads and consumes records: small values under keys, such as authorization codes. */
 export class Records extends Operations {
   /**
-   * Creates or replaces a record. Returns its version, or a refusal.
+   * Creates or replaces a record. Returns its version, or a refusal. Refusals include `NOT_FOUND`, `REVOKED`,
+   * `EXPIRED`, `SUSPENDED`, `ALREADY`, `ALREADY_EXISTS` and `VERSION_MISMATCH`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async put(put: NewRecord, options?: ChangeOptions): Promise<Put | Refused> {
     return await this.scope.change(putRecord(put), options);
   }
 
   /**
-   * Updates the given fields of a record, and resets its idle timeout. Returns the new version, or a refusal.
+   * Updates the given fields of a record, and resets its idle timeout. Returns the new version, or a refusal. Refusals
+   * include `NOT_FOUND`, `REVOKED`, `EXPIRED`, `SUSPENDED`, `ALREADY` and `VERSION_MISMATCH`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async update(
     kind: string,
@@ -324,16 +328,19 @@ export class Records extends Operations {
   /**
    * Returns a record, or the refusal `NOT_FOUND` if it doesn't exist or has ended.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async get(kind: string, key: Key, options: RecordReadOptions = {}): Promise<RecordRead> {
     return await this.#get({ kind, key: digestOf(key), indexKey: NO_BYTES }, options);
   }
 
   /**
-   * Returns the newest record with an index key, or a refusal. Examines at most 1,000 records.
+   * Returns the newest record with an index key, or a refusal. Examines at most 1,000 records. Refusals include
+   * `NOT_FOUND` and `LIMIT_REACHED`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async newest(kind: string, indexKey: Key, options: RecordReadOptions = {}): Promise<RecordRead> {
     return await this.#get({ kind, key: NO_BYTES, indexKey: digestOf(indexKey) }, options);
@@ -353,7 +360,7 @@ export class Records extends Operations {
   /**
    * Iterates over the records with an index key, in the order of their keys.
    *
-   * @throws RefusedError if there is no such tenant.
+   * @throws RefusedError `TENANT_UNKNOWN` during iteration if there is no such tenant.
    */
   find(
     kind: string,
@@ -366,9 +373,10 @@ export class Records extends Operations {
   }
 
   /**
-   * Returns one page of {@link Records.find}, or a refusal.
+   * Returns one page of {@link Records.find}, or a refusal. Refusals include `TENANT_UNKNOWN`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async page(
     kind: string,
@@ -383,9 +391,11 @@ export class Records extends Operations {
   }
 
   /**
-   * Returns a record of a kind that limits guesses, by key or index key. A miss is counted and refused.
+   * Returns a record of a kind that limits guesses, by key or index key. A miss is counted and refused. Refusals
+   * include `NOT_FOUND` and `ATTEMPTS_EXCEEDED`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async lookUp(
     kind: string,
@@ -416,10 +426,11 @@ export class Records extends Operations {
   /**
    * Deletes a record, and returns whether it existed. A consumed key stays consumed.
    *
-   * If given, `version` and `created` must match. With `created`, a caller that uses a record as a lock
-   * releases only its own lock.
+   * If given, `version` and `created` must match. With `created`, a caller that uses a record as a lock releases only
+   * its own lock. Refusals include `NOT_FOUND` and `VERSION_MISMATCH`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async delete(
     kind: string,
@@ -431,20 +442,22 @@ export class Records extends Operations {
   }
 
   /**
-   * Atomically deletes all records with an index key, regardless of their number. Returns the position, or a
-   * refusal.
+   * Atomically deletes all records with an index key, regardless of their number. Returns the position, or a refusal.
+   * Refusals include `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async deleteAll(kind: string, indexKey: Key, options?: ChangeOptions): Promise<Done<"deleted">> {
     return await this.scope.change(deleteRecords(kind, indexKey), options);
   }
 
   /**
-   * Deletes up to 1,000 retained records that expired before `before`. Returns their count, and whether more
-   * remain.
+   * Deletes up to 1,000 retained records that expired before `before`. Returns their count, and whether more remain.
+   * Refusals include `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async collectExpired(
     kind: string,
@@ -458,10 +471,11 @@ export class Records extends Operations {
   }
 
   /**
-   * Consumes a record and returns its value. Only one caller succeeds; later callers are refused with
-   * `ALREADY`.
+   * Consumes a record and returns its value. Only one caller succeeds; later callers are refused with `ALREADY`. Other
+   * refusals include `NOT_FOUND`, `REVOKED`, `EXPIRED`, `PRECONDITION_FAILED` and `ATTEMPTS_EXCEEDED`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async consume(
     record: Consumption & { readonly familyId?: string | undefined },
@@ -471,9 +485,11 @@ export class Records extends Operations {
   }
 
   /**
-   * Records the use of a proof. Returns `fresh` for the first use, and the refusal `REPLAY` afterwards.
+   * Records the use of a proof. Returns `fresh` for the first use, and the refusal `REPLAY` afterwards. Other refusals
+   * include `EXPIRED`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async seenOnce(proof: Proof, options?: ChangeOptions): Promise<Done<"fresh">> {
     return await this.scope.change(seenOnce(proof), options);
@@ -494,7 +510,7 @@ export class Records extends Operations {
     return this.opening(kind, key, opener)(sealed);
   }
 
-  /** @internal Prepares {@link Records.open}. */
+  /** Derives the key in advance, and returns a function that decrypts like {@link Records.open}. @internal */
   opening(kind: string, key: Key, opener: Opener): OpenValue {
     return valueOpener(recordContext(this.scope.tenant, kind, digestOf(key)), opener);
   }

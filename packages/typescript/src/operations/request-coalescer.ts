@@ -20,12 +20,12 @@ interface SharedRequest<T> {
 
 /** Coalesces concurrent calls with the same key into one request. */
 export class RequestCoalescer<T> {
-  readonly #shared = new Map<string, SharedRequest<T>>();
-  readonly #stops: boolean;
+  readonly #requestsInFlight = new Map<string, SharedRequest<T>>();
+  readonly #abortsWhenAbandoned: boolean;
 
-  /** With `stops`, the signal of a request aborts once all its callers have gone. */
+  /** If `stops` is set, a shared request is aborted once all its callers have stopped waiting. */
   constructor({ stops = false } = {}) {
-    this.#stops = stops;
+    this.#abortsWhenAbandoned = stops;
   }
 
   /**
@@ -38,22 +38,23 @@ export class RequestCoalescer<T> {
     signal: AbortSignal | undefined,
     send: (deadline: () => number, signal: AbortSignal) => Promise<T>,
   ): Promise<{ answer: T; first: boolean }> {
-    const existing = this.#shared.get(key);
+    const existing = this.#requestsInFlight.get(key);
     if (signal?.aborted === true) {
       throw new JetonError("ABORTED", "the call was aborted", { cause: signal.reason });
     }
     removeListenerLimit(signal);
     const shared = existing ?? { deadline, callers: 0, stop: new AbortController() };
-    const forget = (): boolean => this.#shared.get(key) === shared && this.#shared.delete(key);
+    const forget = (): boolean =>
+      this.#requestsInFlight.get(key) === shared && this.#requestsInFlight.delete(key);
     shared.callers++;
     shared.deadline = Math.max(shared.deadline, deadline);
     shared.answer ??= send(() => shared.deadline, shared.stop.signal).finally(forget);
-    this.#shared.set(key, shared);
+    this.#requestsInFlight.set(key, shared);
     const result = await within(shared.answer, deadline - now() + DEADLINE_SLACK_MS, { signal });
     if (result !== undefined) {
       return { answer: result.value, first: existing === undefined };
     }
-    if (--shared.callers === 0 && this.#stops) {
+    if (--shared.callers === 0 && this.#abortsWhenAbandoned) {
       forget();
       shared.stop.abort();
     }

@@ -148,10 +148,12 @@ export type Suspendable =
 /** Revokes and suspends all that belongs to a user, a client or other criteria. */
 export class Revocations extends Operations {
   /**
-   * Atomically revokes everything that matches. `what.reason` takes precedence over `options.reason`.
+   * Atomically revokes everything that matches. `what.reason` takes precedence over `options.reason`. Refusals include
+   * `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`.
    *
    * @returns The revocation's position and the numbers of matches, or a refusal.
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async revoke(what: RevokeWhere, options?: ReasonOptions): Promise<RevokedWhere | Refused> {
     return await this.#revoke(this.#request(what, false, options?.reason), options);
@@ -163,7 +165,8 @@ export class Revocations extends Operations {
     try {
       return await this.#revoke({ ...request, allUsers: true }, options);
     } catch (error) {
-      // A node that doesn't know `all_users` advises `whole_tenant`, which destroys registered clients.
+      // An older node ignores `all_users`, and its error suggests `whole_tenant` instead. Replace that advice, because
+      // `whole_tenant` destroys registered clients.
       if (
         error instanceof JetonError &&
         error.violations.some(({ field }) => field === "whole_tenant")
@@ -197,9 +200,11 @@ export class Revocations extends Operations {
   }
 
   /**
-   * Returns the numbers of objects that {@link Revocations.revoke} would match now, without revoking them.
+   * Returns the numbers of objects that {@link Revocations.revoke} would match now, without revoking them. Refusals
+   * include `TENANT_UNKNOWN`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async count(
     what: RevokeWhere,
@@ -215,9 +220,10 @@ export class Revocations extends Operations {
   }
 
   /**
-   * Returns the revocation at a position, with its progress, or a refusal.
+   * Returns the revocation at a position, with its progress, or a refusal. Refusals include `NOT_FOUND`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async get(
     revocation: bigint,
@@ -229,11 +235,12 @@ export class Revocations extends Operations {
   }
 
   /**
-   * Waits up to `waitMs` until every member has applied a position. Afterwards, not even a bounded-staleness
-   * read returns older data.
+   * Waits up to `waitMs` until every member has applied a position. Afterwards, not even a bounded-staleness read
+   * returns older data.
    *
    * @returns The members that have not confirmed in time.
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async waitForAll(
     position: bigint,
@@ -263,10 +270,11 @@ export class Revocations extends Operations {
   }
 
   /**
-   * Revokes everything that derives from a subject's earlier authentications. Returns the position, or a
-   * refusal.
+   * Revokes everything that derives from a subject's earlier authentications. Returns the position, or a refusal.
+   * Refusals include `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async requireReauthentication(
     subject: string,
@@ -278,10 +286,11 @@ export class Revocations extends Operations {
   }
 
   /**
-   * Suspends a subject, client, family or tenant, with everything that belongs to it. In the result,
-   * `already` is `true` if the target was suspended before.
+   * Suspends a subject, client, family or tenant, with everything that belongs to it. In the result, `already` is
+   * `true` if the target was suspended before. Refusals include `NOT_FOUND`, `REVOKED` and `EXPIRED`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async suspend(
     what: Suspendable,
@@ -294,9 +303,10 @@ export class Revocations extends Operations {
 
   /**
    * Ends a suspension. Revoked objects stay revoked. In the result, `already` is `true` if the target wasn't
-   * suspended.
+   * suspended. Refusals include `NOT_FOUND`, `REVOKED` and `EXPIRED`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async resume(
     what: Suspendable,
@@ -308,7 +318,8 @@ export class Revocations extends Operations {
   }
 
   /**
-   * Sends a security event about a user to the tenant's receivers (OpenID CAEP). Revokes nothing.
+   * Sends a security event about a user to the tenant's receivers (OpenID CAEP). Revokes nothing. Refusals include
+   * `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`.
    *
    * @param event The last word of the event's URI, such as `credential-change`.
    * @param details The fields that CAEP defines for this event: at most 16 KiB of JSON.

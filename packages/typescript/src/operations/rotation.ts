@@ -44,7 +44,10 @@ export interface OpaqueRefreshContext extends RefreshContext {
   readonly adopt?: boolean | undefined;
 }
 
-/** Another process of the client holds a newer token: use that one. Nothing is revoked. */
+/**
+ * The result of a refresh whose client already holds a newer token, for example in another process. The client should
+ * use the newer token. Nothing is revoked.
+ */
 export interface Superseded {
   readonly outcome: "superseded";
   /** The generation of the family's newest token. */
@@ -154,7 +157,10 @@ function rotateRequest(
   };
 }
 
-/** Decodes a rotation response. `tokenOf` builds the token from this call's content `own`, or from the winner's. */
+/**
+ * Decodes a rotation response. `tokenOf` builds the successor token from its secret content. That content is `own` if
+ * this call rotated the token, and otherwise comes from the caller that rotated it first.
+ */
 function decodeRotateResponse<T>(
   { position, outcome }: RotateResponse,
   sealParams: SealParams,

@@ -185,19 +185,22 @@ export function endSession(
 /** Creates, reads and ends single sign-on sessions. */
 export class Sessions extends Operations {
   /**
-   * Creates a session. Returns its expiry times, or a refusal.
+   * Creates a session. Returns its expiry times, or a refusal. Refusals include `ALREADY_EXISTS`, `REVOKED` and
+   * `SUSPENDED`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async create(session: NewSession, options?: ChangeOptions): Promise<SessionCreated | Refused> {
     return await this.scope.change(createSession(session), options);
   }
 
   /**
-   * Resets a session's idle timeout, and applies `options.change`. Returns its version and idle expiry, or a
-   * refusal.
+   * Resets a session's idle timeout, and applies `options.change`. Returns its version and idle expiry, or a refusal.
+   * Refusals include `NOT_FOUND`, `REVOKED`, `EXPIRED`, `VERSION_MISMATCH` and `LIMIT_REACHED`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async touch(
     session: string,
@@ -207,18 +210,21 @@ export class Sessions extends Operations {
   }
 
   /**
-   * Ends a session and everything that is bound to it. Returns the clients to notify, or a refusal.
+   * Ends a session and everything that is bound to it. Returns the clients to notify, or a refusal. Refusals include
+   * `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async end(session: string, options: ReasonOptions = {}): Promise<SessionEnded | Refused> {
     return await this.scope.change(endSession(session, options.reason), options);
   }
 
   /**
-   * Returns a session, even if it has ended, or a refusal.
+   * Returns a session, even if it has ended, or a refusal. Refusals include `NOT_FOUND`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async get(
     session: string,
@@ -232,7 +238,7 @@ export class Sessions extends Operations {
   /**
    * Lists a subject's active sessions, or also those that ended in the last 24 hours, without payloads.
    *
-   * @throws RefusedError if there is no such tenant.
+   * @throws RefusedError `TENANT_UNKNOWN` during iteration if there is no such tenant.
    */
   list(
     subject: string,
@@ -244,9 +250,10 @@ export class Sessions extends Operations {
   }
 
   /**
-   * Returns one page of {@link Sessions.list}, or a refusal.
+   * Returns one page of {@link Sessions.list}, or a refusal. Refusals include `TENANT_UNKNOWN`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async page(
     subject: string,
@@ -261,7 +268,7 @@ export class Sessions extends Operations {
   /**
    * Iterates over the distinct clients that have joined a session.
    *
-   * @throws RefusedError if there is no such session or tenant.
+   * @throws RefusedError during iteration: `NOT_FOUND` for an unknown session, or `TENANT_UNKNOWN`.
    */
   clients(session: string, options: ReadOptions = {}): AsyncGenerator<string, void, undefined> {
     return pages(
@@ -270,9 +277,10 @@ export class Sessions extends Operations {
   }
 
   /**
-   * Returns one page of {@link Sessions.clients}, or a refusal.
+   * Returns one page of {@link Sessions.clients}, or a refusal. Refusals include `NOT_FOUND`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async clientsPage(
     session: string,

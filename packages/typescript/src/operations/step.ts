@@ -255,7 +255,8 @@ export class Scope {
     }
     const { code = "", message = "" } = refusal === undefined ? {} : refusalOf(refusal);
     if (CALLER_FAULT_CODES.includes(code)) {
-      // The cluster no longer knows whether it has performed a request that is stale.
+      // A stale request is older than the cluster's history of request ids, so an earlier attempt may have been
+      // applied.
       const outcomeKnown = code !== "STALE_REQUEST";
       const description = `a call of the tenant ${this.tenant} was refused: ${message}`;
       this.reportMisuse("refusal", new JetonError(code, description, { outcomeKnown }));
@@ -301,7 +302,10 @@ function refusalIn({ outcome, refusal }: Decision): Refusal | undefined {
   return outcome?.$case === "refusal" ? (outcome.value as Refusal) : refusal;
 }
 
-/** Converts read options to protobuf, which allows one bound. With both bounds, the read is linearizable. */
+/**
+ * Converts read options to protobuf. The protocol accepts either `atLeast` or `maxAgeMs`. If both are set, the read is
+ * linearizable, which satisfies both.
+ */
 export function consistency({ atLeast, maxAgeMs }: ReadOptions): Consistency | undefined {
   if (atLeast !== undefined && maxAgeMs === undefined) {
     return { level: { $case: "atLeastPosition", value: atLeast } };

@@ -35,7 +35,7 @@ export type AnyToken = string | RefreshToken | OpaqueToken;
 
 /** Returns a step that confirms the delivery of a token, which shortens its predecessor's grace period. */
 export function touch(token: AnyToken): Step<Done<"confirmed">, "touch"> {
-  const request = { token: encodeToken(token) ?? FORGED };
+  const request = { token: encodeToken(token) ?? UNKNOWN_TOKEN_PLACEHOLDER };
   return stepOf("touch", request, (_, position) => ({ outcome: "confirmed", position }));
 }
 
@@ -47,11 +47,14 @@ export class Tokens extends Operations {
   /**
    * Creates a family, and issues its first token.
    *
-   * Each call creates a new family, and `requestId` is not supported. To repeat a timed-out login as the same
-   * request, pass the same `step.issue(family)` object and the same `requestId` to `tenant.transact`.
+   * Each call creates a new family, and `requestId` is not supported. To repeat a timed-out login as the same request,
+   * pass the same `step.issue(family)` object and the same `requestId` to `tenant.transact`. Refusals include
+   * `REVOKED`, `SUSPENDED`, `SESSION_DEAD`, `CAP_REACHED`, `LIMIT_REACHED`, `ALREADY_EXISTS`, `ATTEMPTS_EXCEEDED`,
+   * `CODE_NOT_FOUND`, `CODE_PRECONDITION_FAILED`, `CODE_ALREADY` and `CODE_EXPIRED`.
    *
    * @returns The token and its metadata, or a refusal.
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async issue(family: NewFamily, options?: ChangeOptions): Promise<FamilyIssued | Refused> {
     this.scope.reportIgnored(options?.requestId ? "requestId" : undefined);
@@ -59,12 +62,14 @@ export class Tokens extends Operations {
   }
 
   /**
-   * Exchanges a token for its successor. Concurrent calls with the same token, in any process, cause one
-   * rotation, and all get the identical successor.
+   * Exchanges a token for its successor. Concurrent calls with the same token, in any process, cause one rotation, and
+   * all get the identical successor. Refusals include `NOT_FOUND`, `REVOKED`, `EXPIRED`, `REUSED`, `CLIENT_MISMATCH`,
+   * `BINDING_MISMATCH` and `INTEGRITY`.
    *
    * @returns The successor, `superseded`, or a refusal. A missing, malformed or forged token is refused with
    * `NOT_FOUND`.
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async refresh(
     token: string | RefreshToken,
@@ -73,7 +78,7 @@ export class Tokens extends Operations {
   ): Promise<Refreshed> {
     const presented = typeof token === "string" ? RefreshToken.parse(token) : token;
     if (isMissing(presented) || typeof presented === "string") {
-      return NO_TOKEN;
+      return MALFORMED_TOKEN_REFUSAL;
     }
     if (!(presented instanceof RefreshToken)) {
       throw invalid(WRONG_TYPE);
@@ -98,13 +103,15 @@ export class Tokens extends Operations {
     const refreshUnshared = async (): Promise<Refreshed> =>
       await this.scope.change(step, options, { deadline: () => until, firstAt });
     if (!first && answer.outcome === "refused" && answer.refusal.code === "REVOKED") {
-      // The shared refusal may stem from a suspension that ended before this call.
+      // This call joined a request that was already in flight. The suspension that caused its refusal may have ended
+      // since, so send a new request.
       return await refreshUnshared();
     }
     if (first || !("token" in answer)) {
       return answer;
     }
-    // The shared response may be older than a logout or rotation that came before this call.
+    // This call joined a request that was already in flight, and a logout or rotation may have happened since. Check
+    // that the successor is still valid.
     const remaining = { signal: options.signal, timeoutMs: Math.max(1, until - now()) };
     const state = await this.validate(answer.token, remaining).catch((error: unknown) => {
       throw error instanceof JetonError ? Object.assign(error, { outcomeKnown: false }) : error;
@@ -116,10 +123,12 @@ export class Tokens extends Operations {
   }
 
   /**
-   * Returns a token's family if the token is the newest of an active family, and a refusal otherwise. Never
-   * triggers reuse detection.
+   * Returns a token's family if the token is the newest of an active family, and a refusal otherwise. Never triggers
+   * reuse detection. Refusals include `NOT_FOUND`, `REVOKED`, `EXPIRED`, `CLIENT_MISMATCH`, `BINDING_MISMATCH`,
+   * `INTEGRITY` and `SPENT`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async validate(
     token: AnyToken,
@@ -131,7 +140,7 @@ export class Tokens extends Operations {
   ): Promise<({ outcome: "active"; family: Family } & ReadAt) | Refused> {
     const presented = encodeToken(token);
     if (presented === undefined) {
-      return NO_TOKEN;
+      return MALFORMED_TOKEN_REFUSAL;
     }
     const request = {
       token: presented,
@@ -144,22 +153,24 @@ export class Tokens extends Operations {
   }
 
   /**
-   * Confirms the delivery of a token, which shortens its predecessor's grace period. Returns the position, or
-   * a refusal.
+   * Confirms the delivery of a token, which shortens its predecessor's grace period. Returns the position, or a
+   * refusal. Refusals include `NOT_FOUND`, `REVOKED`, `EXPIRED`, `INTEGRITY` and `SPENT`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async touch(token: AnyToken, options?: ChangeOptions): Promise<Done<"confirmed">> {
     return encodeToken(token) === undefined
-      ? NO_TOKEN
+      ? MALFORMED_TOKEN_REFUSAL
       : await this.scope.change(touch(token), options);
   }
 
   /**
-   * Revokes the family of a current or spent token (RFC 7009). The outcome is `unknown` for a malformed
-   * token.
+   * Revokes the family of a current or spent token (RFC 7009). The outcome is `unknown` for a malformed token.
+   * Refusals include `CLIENT_MISMATCH`.
    *
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async revoke(
     token: AnyToken,
@@ -178,11 +189,14 @@ export class Tokens extends Operations {
   }
 
   /**
-   * Creates a family of opaque tokens, which your server generates, starting with `first`. The family's id
-   * defaults to `requestId`, if that is set.
+   * Creates a family of opaque tokens, which your server generates, starting with `first`. The family's id defaults to
+   * `requestId`, if that is set. Refusals include `REVOKED`, `SUSPENDED`, `SESSION_DEAD`, `CAP_REACHED`,
+   * `LIMIT_REACHED`, `ALREADY_EXISTS`, `DIGEST_IN_USE`, `ATTEMPTS_EXCEEDED`, `CODE_NOT_FOUND`,
+   * `CODE_PRECONDITION_FAILED`, `CODE_ALREADY` and `CODE_EXPIRED`.
    *
    * @returns The token and its metadata, or a refusal.
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async issueOpaque(
     family: NewFamily,
@@ -193,11 +207,12 @@ export class Tokens extends Operations {
   }
 
   /**
-   * Exchanges an opaque token for `successor`, which your server has generated.
+   * Exchanges an opaque token for `successor`, which your server has generated. Refusals include `NOT_FOUND`,
+   * `REVOKED`, `EXPIRED`, `REUSED`, `CLIENT_MISMATCH`, `BINDING_MISMATCH`, `INTEGRITY` and `DIGEST_IN_USE`.
    *
-   * @returns The token to send to the client, which may be another caller's successor; `superseded`; or a
-   * refusal.
-   * @throws JetonError if an argument is invalid or the call fails.
+   * @returns The token to send to the client, which may be another caller's successor; `superseded`; or a refusal.
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
    */
   async refreshOpaque(
     token: OpaqueToken,
@@ -210,14 +225,17 @@ export class Tokens extends Operations {
 }
 
 /** The local refusal of a malformed token. */
-const NO_TOKEN: Refused = {
+const MALFORMED_TOKEN_REFUSAL: Refused = {
   outcome: "refused",
   refusal: { code: "NOT_FOUND", message: "the token is missing or malformed" },
   position: 0n,
 };
 
 /** Replaces a malformed token in a transaction, so that the cluster refuses the step. */
-const FORGED = { ...PresentedToken.decode(new Uint8Array()), opaqueDigest: new Uint8Array(16) };
+const UNKNOWN_TOKEN_PLACEHOLDER = {
+  ...PresentedToken.decode(new Uint8Array()),
+  opaqueDigest: new Uint8Array(16),
+};
 
 const WRONG_TYPE = { field: "token", problem: "is neither a text nor a token of this kind" };
 

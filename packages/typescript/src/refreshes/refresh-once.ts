@@ -83,10 +83,11 @@ export function responseFor(
  * Exchanges a refresh token once, however often it is presented. Call it only for authenticated clients.
  *
  * @param refresh The server's own exchange. It returns the token response, or `undefined` to refuse.
- * @returns The response, or `undefined` if the server refused, or if the token was exchanged for another
- * client, key, scope or resource.
+ * @returns The response, or `undefined` if the server refused, or if the token was exchanged for another client, key,
+ * scope or resource.
  * @throws The error of `refresh`.
- * @throws JetonError if an argument is invalid or the call fails.
+ * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+ * `DEADLINE_EXCEEDED` if the call fails.
  */
 export async function refreshOnce<T extends object>(
   tenant: Tenant,

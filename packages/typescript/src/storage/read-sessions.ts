@@ -1,10 +1,10 @@
 /**
- * Saves sessions for frameworks that pass only an id and a value, so that no slow request undoes a revocation.
+ * Saves sessions for frameworks that pass only an id and a value, so that a slow request can't undo a revocation.
  *
- * A revoked or expired record leaves its key free, and the next save would create the session anew. So this remembers
- * each session that it has read. It saves the session only in place of that record, and with its origin, which a
- * revocation covers. A session that is saved leaves the previous store: its copy there would return once the record
- * has ended.
+ * The key of a revoked or expired record is free, so a later save would recreate the session. This module therefore
+ * remembers which record each session was read from. A save only replaces that record, and keeps its origin position,
+ * so that revocations still apply. A saved session is deleted from the previous store, whose copy would otherwise
+ * reappear once the record has ended.
  */
 
 import { now } from "../clock.js";
@@ -43,8 +43,8 @@ export class ReadSessions {
   readonly #records: SealedRecords;
   readonly #previous: PreviousStorage | undefined;
   /**
-   * Two generations of reads, by session id. The older is dropped when the newer is full and no request needs
-   * it.
+   * The recent reads by session id, in two generations. `#older` is discarded when `#newer` is full and no running
+   * request can still need the older reads.
    */
   #newer = new Map<string, SessionRead>();
   #older = new Map<string, SessionRead>();
@@ -91,7 +91,8 @@ export class ReadSessions {
     const read = this.#newer.get(id) ?? this.#older.get(id);
     // Ignore old reads, because an application may reuse the key of an expired value.
     const created = read && now() <= read.readAt + REQUEST_MS_MAX ? read.created : undefined;
-    // A session that was read here could only be absent because it has ended.
+    // Skip a create-if-absent write for a session that this process has read from Jeton. The write could only succeed
+    // if the session had ended, and would restore it.
     if (created === undefined || writeOptions.when !== "absent") {
       const authenticatedAt = read?.origin;
       const put = await this.#records.put(id, text, { ...writeOptions, authenticatedAt, created });

@@ -27,7 +27,10 @@ const TOMBSTONE_LIFETIME_MS = 60_000;
 
 /** The maximum number of a record's index keys, and of its additional openers. */
 const INDEX_KEYS_MAX = 8;
-/** How often a lookup begins again because its value has moved to another secret. */
+/**
+ * The maximum number of attempts of a lookup while other processes keep re-encrypting the value with different
+ * secrets.
+ */
 const LOOKUPS_MAX = 100;
 
 /** The kind and key of a record. */
@@ -115,7 +118,8 @@ export class SealedRecords {
       return await this.#tenant.records.put(put);
     }
     if (writeOptions?.created !== undefined) {
-      // Each move to another secret creates the record anew, so only a read shows whether it still exists.
+      // Re-encrypting a value with another secret changes its record's creation position. Read the record to find out
+      // whether the value still exists.
       const current = await this.get(key, { includeSuspended: true });
       return current.outcome === "refused"
         ? current
@@ -288,8 +292,8 @@ export class SealedRecords {
   }
 
   /**
-   * Tries each secret, and confirms a miss: processes with different first secrets may move the record back
-   * and forth.
+   * Looks a value up with each secret, and confirms atomically that a value that wasn't found is absent. During a
+   * secret rotation, other processes may move the value from one secret to another between the reads.
    */
   async #lookUpConsistently<T extends LookupResult>(
     key: string,

@@ -1,8 +1,9 @@
 /**
- * The secrets that an adapter stores its data with: the first one stores, all of them read.
+ * The secrets that encrypt an adapter's data. Writes use the first secret, and reads try all secrets.
  *
- * A process with a wrong secret would find nothing, and log its users out without a reason. So each kind of data
- * has one record that only the right secrets open, and each process checks it first.
+ * A process with a wrong secret would find no data, and would silently log its users out. Each kind of data therefore
+ * has a verifier record that only the right secrets can decrypt, and each process decrypts that record before its
+ * first operation.
  */
 
 import { JetonError, invalid } from "../error.js";
@@ -40,7 +41,7 @@ export class StorageSecrets {
   readonly peppers: readonly [Pepper, ...Pepper[]];
   readonly #tenant: Tenant;
   readonly #kind: string;
-  #checked: Promise<void> | undefined;
+  #verification: Promise<void> | undefined;
 
   /** @throws JetonError `INVALID_REQUEST` if a secret is missing or too short. */
   constructor(tenant: Tenant, kind: string, secrets: Secrets | undefined) {
@@ -61,14 +62,14 @@ export class StorageSecrets {
    * @throws JetonError `SEAL_UNREADABLE` if it was stored with another secret.
    */
   async check(): Promise<void> {
-    this.#checked ??= this.#compare().catch((error: unknown) => {
-      this.#checked = undefined;
+    this.#verification ??= this.#verifySecrets().catch((error: unknown) => {
+      this.#verification = undefined;
       throw error;
     });
-    await this.#checked;
+    await this.#verification;
   }
 
-  async #compare(): Promise<void> {
+  async #verifySecrets(): Promise<void> {
     const { records } = this.#tenant;
     const kind = this.#kind;
     const key = digest(VERIFIER_KEY);

@@ -1,4 +1,4 @@
-/** Values that printing an object must not reveal, in logs, errors or answers. */
+/** Redacts secrets, so that they don't appear in logs, errors or serialized responses. */
 
 import { inspect } from "node:util";
 

@@ -9,7 +9,7 @@ import { ENDPOINTS_MAX, type Settings } from "../settings.js";
 
 /** How long an address is skipped after it didn't answer. */
 const UNREACHABLE_BACKOFF_MS = 5_000;
-/** How often the client requests a status because of an unconfirmed address. */
+/** The minimum interval between status requests that check whether a redirect's unknown address belongs to a member. */
 const STATUS_FETCH_INTERVAL_MS = 1_000;
 
 /** The known node addresses and their reachability. Addresses are origins, and times are monotonic. */
@@ -18,7 +18,7 @@ export class AddressBook {
   /** The endpoints and discovered members. The most recently failed address is last. */
   #origins: readonly string[];
   #statusFetchedAt = -Infinity;
-  /** Addresses that didn't answer, and until when they are skipped. */
+  /** Maps each unreachable address to the time until which the client skips it. */
   readonly #unreachable = new Map<string, number>();
 
   constructor(settings: Settings) {

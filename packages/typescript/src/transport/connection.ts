@@ -71,7 +71,7 @@ export class Connection {
   readonly #session: http2.ClientHttp2Session;
   /** The `Authorization` header, if an API key is configured. */
   readonly #authorization: string | undefined;
-  /** The id of the cluster that the node must belong to. Empty: any. */
+  /** The id of the cluster that the node must belong to, or an empty string to accept any cluster. */
   #cluster = "";
   /** Why the connection closed. Unset while it is open. */
   #closeReason: string | undefined;
@@ -104,7 +104,8 @@ export class Connection {
     const socket = dial(new URL(origin), settings).unref();
     const session = http2.connect(origin, {
       settings: { enablePush: false, initialWindowSize: WINDOW_BYTES },
-      // In MB. While more than this waits to be sent, Node.js drops the status that refuses it.
+      // The limit is in MB. It is high because Node.js drops a node's error status while the unsent data exceeds the
+      // limit.
       maxSessionMemory: 4_096,
       createConnection: () => socket,
     });
@@ -118,7 +119,7 @@ export class Connection {
         resolve();
       };
       stop = setStallTolerantTimeout(ms, onTimeout, background);
-      // Only an HTTP/2 server sends its settings.
+      // Wait for the SETTINGS frame, which proves that the peer is an HTTP/2 server.
       session.once("remoteSettings", resolve).once("error", resolve).once("close", resolve);
     });
     stop();
@@ -212,7 +213,8 @@ export class Connection {
     request.on("trailers", (trailers: http2.IncomingHttpHeaders) => {
       status = statusOf(trailers);
     });
-    // The stream wouldn't close while this side is open, or has a message that the node no longer reads.
+    // Close the stream explicitly when the node ends its side. Otherwise it would stay open while the client's side is
+    // open or has unsent messages.
     request.on("end", () => {
       if (status !== undefined) {
         end(status);
@@ -320,7 +322,7 @@ function dial(url: URL, { tls: options }: Settings): net.Socket {
     secureContext: secureContext(options),
     // An IP address can't be sent as server name (RFC 6066), but the certificate must name it.
     ...(net.isIP(name) === 0 ? { servername: name } : {}),
-    // Even if the environment turns this check off for Node.js.
+    // Verify the certificate even if `NODE_TLS_REJECT_UNAUTHORIZED` disables verification for the process.
     rejectUnauthorized: true,
     checkServerIdentity: (_, certificate) => tls.checkServerIdentity(name, certificate),
     ALPNProtocols: ["h2"],

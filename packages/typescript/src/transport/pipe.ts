@@ -42,7 +42,7 @@ interface PendingCall {
 
 /** A stream of operations to one node. */
 export class Pipe {
-  readonly #slots = new Map<number, PendingCall>();
+  readonly #pendingCalls = new Map<number, PendingCall>();
   #queue: PendingCall[] = [];
   #nextTag = 1;
   #stream: Stream | undefined;
@@ -85,13 +85,13 @@ export class Pipe {
     if (signal?.aborted === true) {
       return { status: "abort", sent: false };
     }
-    if (this.#slots.size >= OUTSTANDING_MAX) {
+    if (this.#pendingCalls.size >= OUTSTANDING_MAX) {
       return { status: "full", max: OUTSTANDING_MAX };
     }
     return await new Promise((resolve) => {
       const tag = this.#nextTag++;
       const giveUp = (status: "timeout" | "abort"): void => {
-        if (this.#slots.has(tag)) {
+        if (this.#pendingCalls.has(tag)) {
           slot.settle({ status, sent: slot.sent !== undefined });
         }
       };
@@ -104,7 +104,7 @@ export class Pipe {
         attempt,
         traceparent: currentTraceparent(),
         settle: (outcome) => {
-          this.#slots.delete(tag);
+          this.#pendingCalls.delete(tag);
           clearTimeout(slot.timer);
           signal?.removeEventListener("abort", aborted);
           resolve(outcome);
@@ -114,7 +114,7 @@ export class Pipe {
         sent: undefined,
       };
       signal?.addEventListener("abort", aborted, { once: true });
-      this.#slots.set(tag, slot);
+      this.#pendingCalls.set(tag, slot);
       if (this.#queue.push(slot) === 1) {
         // Flush after all pending microtasks, so that callers that resume together share a batch.
         queueMicrotask(() => {
@@ -138,7 +138,7 @@ export class Pipe {
     let bytes = 0;
     const send = (): void => {
       if (operations.length > 0) {
-        this.#stream?.send(messageOf(operations));
+        this.#stream?.send(encodeBatch(operations));
         operations = [];
         bytes = 0;
       }
@@ -146,7 +146,7 @@ export class Pipe {
     for (const slot of queue) {
       const leftMs = slot.attempt.endsAt - at;
       // Skip calls that were aborted or timed out in the queue.
-      if (leftMs <= 0 || !this.#slots.has(slot.tag)) {
+      if (leftMs <= 0 || !this.#pendingCalls.has(slot.tag)) {
         continue;
       }
       const operation = encodeOperation(slot, at, leftMs);
@@ -167,7 +167,7 @@ export class Pipe {
 
   #deliver(bytes: Buffer): void {
     for (const { tag, response } of PipelineResponse.decode(bytes).results) {
-      const slot = this.#slots.get(Number(tag));
+      const slot = this.#pendingCalls.get(Number(tag));
       if (response === undefined) {
         slot?.settle({ status: "garbled", what: "an answer without content" });
       } else if (response.$case === "failure") {
@@ -183,7 +183,7 @@ export class Pipe {
       return;
     }
     this.#closeReason = why;
-    const slots = [...this.#slots.values()];
+    const slots = [...this.#pendingCalls.values()];
     const largest = slots.reduce((most, { sent = 0 }) => Math.max(most, sent), 0);
     const tooLarge = failure?.code === "OUT_OF_RANGE";
     for (const slot of slots) {
@@ -224,7 +224,7 @@ function refusal(reason: string, message: string): FailedAttempt {
 }
 
 /** A framed `PipelineRequest`, whose field 1 has the operations. */
-function messageOf(operations: readonly Uint8Array[]): Buffer {
+function encodeBatch(operations: readonly Uint8Array[]): Buffer {
   const writer = new BinaryWriter();
   operations.forEach((operation) => writer.tag(1, WireType.LengthDelimited).bytes(operation));
   return encodeFrame(writer.finish());

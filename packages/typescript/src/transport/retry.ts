@@ -44,7 +44,7 @@ export interface RetryDecision {
 
 /** The retry state of one operation. */
 export class Retry {
-  readonly #repeat: RetrySafety;
+  readonly #retrySafety: RetrySafety;
   readonly #firstAttemptTimeoutMs: number;
   #attempts = 0;
   /** The number of attempts that timed out. */
@@ -53,20 +53,20 @@ export class Retry {
   #endsAt = Infinity;
   #redirects = 0;
   /** Whether any attempt found a node. */
-  #reached = false;
+  #hasReachedNode = false;
   /** Whether any attempt may have taken effect. */
   #isOutcomeUnknown = false;
   /** The cluster's latest failure. */
   #lastFailure: string | undefined;
 
   constructor(repeat: RetrySafety, firstAttemptTimeoutMs: number) {
-    this.#repeat = repeat;
+    this.#retrySafety = repeat;
     this.#firstAttemptTimeoutMs = firstAttemptTimeoutMs;
   }
 
   /**
-   * Starts an attempt, and returns its deadline. The timeout doubles only after timeouts: after fast
-   * failures, an unresponsive node must not use up the time that a healthy node needs.
+   * Starts an attempt, and returns its deadline. The attempt timeout doubles only after an attempt has timed out. If
+   * immediate failures doubled it, too, one unresponsive node could use up the call's remaining time.
    */
   begin(now: number): number {
     this.#attempts++;
@@ -88,7 +88,7 @@ export class Retry {
         : outcome.status === "timeout";
     this.#timeouts += isLate || now >= this.#endsAt ? 1 : 0;
     if (outcome.status === "lost" || ("sent" in outcome && outcome.sent)) {
-      this.#mayHaveHappened();
+      this.#markOutcomeUnknown();
     }
     switch (outcome.status) {
       case "failure":
@@ -97,7 +97,7 @@ export class Retry {
       case "lost":
         return this.#planRetry(0, true, outcome.why, leftMs);
       case "timeout":
-        this.#reached = true;
+        this.#hasReachedNode = true;
         return this.#planRetry(0, true, "no answer in time", leftMs);
       case "abort":
         return stop(this.ended("ABORTED", "the call was aborted"));
@@ -114,21 +114,21 @@ export class Retry {
 
   /** Creates the error for an operation that was aborted, or whose client was closed. */
   ended(reason: "ABORTED" | "CLOSED", why: string, cause?: unknown): JetonError {
-    return new JetonError(reason, `${why}${this.#hint()}`, {
+    return new JetonError(reason, `${why}${this.#unknownOutcomeHint()}`, {
       outcomeKnown: !this.#isOutcomeUnknown,
       cause,
     });
   }
 
   #handleFailure(failure: NodeFailure, leftMs: number): RetryDecision {
-    this.#reached = true;
+    this.#hasReachedNode = true;
     const { code, reason, message, notExecuted, leader } = failure;
     const limited = reason === "RATE_LIMITED";
     const overloaded = code === "RESOURCE_EXHAUSTED" && !limited;
     const isTransient =
       code === "UNAVAILABLE" || code === "DEADLINE_EXCEEDED" || code === "CANCELLED";
     if (!notExecuted && (isTransient || overloaded || code === "INTERNAL")) {
-      this.#mayHaveHappened();
+      this.#markOutcomeUnknown();
     }
     if (!isTransient && !overloaded && !(limited && this.#isOutcomeUnknown)) {
       return stop(this.#errorOf(failure));
@@ -158,12 +158,12 @@ export class Retry {
       : { backoffMs, failOver, error: this.#deadlineError(why, failure) };
   }
 
-  #mayHaveHappened(): void {
-    this.#reached = true;
-    this.#isOutcomeUnknown ||= this.#repeat !== "read";
+  #markOutcomeUnknown(): void {
+    this.#hasReachedNode = true;
+    this.#isOutcomeUnknown ||= this.#retrySafety !== "read";
   }
 
-  #hint(): string {
+  #unknownOutcomeHint(): string {
     return this.#isOutcomeUnknown
       ? "; whether it happened is unknown: repeat it under the same requestId"
       : "";
@@ -171,7 +171,7 @@ export class Retry {
 
   /** Creates the error for an operation that has run out of time. */
   #deadlineError(why: string, failure: NodeFailure | undefined): JetonError {
-    if (!this.#reached) {
+    if (!this.#hasReachedNode) {
       return new JetonError("UNREACHABLE", `no node can be reached: ${why}`, { retriable: true });
     }
     const lastFailure = this.#lastFailure;
@@ -180,7 +180,7 @@ export class Retry {
     const overloaded = failure?.code === "RESOURCE_EXHAUSTED";
     const reason = overloaded ? failure.reason : "DEADLINE_EXCEEDED";
     const attempts = `${String(this.#attempts)} attempt${this.#attempts === 1 ? "" : "s"}`;
-    const message = `no answer after ${attempts}: ${why}${before}${this.#hint()}`;
+    const message = `no answer after ${attempts}: ${why}${before}${this.#unknownOutcomeHint()}`;
     return new JetonError(reason, message, {
       retriable: true,
       outcomeKnown: !this.#isOutcomeUnknown,
@@ -189,7 +189,7 @@ export class Retry {
   }
 
   #errorOf({ code, reason, message, retryAfterMs, violations }: NodeFailure): JetonError {
-    const description = `${message || code}${this.#hint()}`;
+    const description = `${message || code}${this.#unknownOutcomeHint()}`;
     return new JetonError(reason === "TRANSPORT" ? code : reason, description, {
       retriable: code === "RESOURCE_EXHAUSTED",
       outcomeKnown: !this.#isOutcomeUnknown,

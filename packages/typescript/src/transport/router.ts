@@ -12,7 +12,7 @@ import { origin, type Settings } from "../settings.js";
 import { hex, NO_BYTES } from "../values.js";
 import { removeListenerLimit } from "./call-options.js";
 import { Connection, failureIn, describeError } from "./connection.js";
-import { fetchStatus, Distances } from "./distances.js";
+import { fetchStatus, EndpointLatencies } from "./latencies.js";
 import type { NodeFailure } from "./failure.js";
 import { AddressBook } from "./address-book.js";
 import type { FailedAttempt } from "./operation.js";
@@ -42,7 +42,7 @@ const REJECTION_REASONS = ["NOT_STARTED", "UNAUTHENTICATED", "PERMISSION_DENIED"
 export class Router {
   readonly settings: Settings;
   readonly addresses: AddressBook;
-  readonly #distances: Distances;
+  readonly #latencies: EndpointLatencies;
   /** All connected nodes, including draining connections that may still deliver responses. */
   readonly #nodes = new Set<Node>();
   /** The connections that are being made, by their addresses. */
@@ -59,7 +59,7 @@ export class Router {
     this.settings = settings;
     removeListenerLimit(this.closed);
     this.addresses = new AddressBook(settings);
-    this.#distances = new Distances(settings, this.closed);
+    this.#latencies = new EndpointLatencies(settings, this.closed);
     if (settings.endpoints.length > 1 || settings.reach === "members") {
       void this.#runDiscovery();
     }
@@ -119,26 +119,27 @@ export class Router {
   leave(node: Node, why: string): void {
     if (this.#current === node) {
       this.#current = undefined;
-      this.#distances.forget(node.connection.origin);
+      this.#latencies.forget(node.connection.origin);
       this.recordFailover(node.connection, why);
     }
   }
 
   /** Records that calls or a watch have failed over from a node. */
   recordFailover(connection: Connection, why: string): void {
-    // A single endpoint may be a load balancer, whose next connection leads to a node that works.
+    // Move the address to the end of the list, unless it is the only endpoint and its connection has closed. Such an
+    // endpoint may be a load balancer, which can route a new connection to a healthy node.
     if (connection.closeReason === undefined || this.settings.endpoints.length > 1) {
       this.addresses.putLast(connection.origin);
     }
-    this.#report(connection.origin, why);
+    this.#logNodeFailure(connection.origin, why);
   }
 
   /** Records a failed connection attempt. */
   recordUnreachable(origin: string, why: string): void {
     this.addresses.putLast(origin);
     this.addresses.unreachable(origin, now());
-    this.#distances.forget(origin);
-    this.#report(origin, why);
+    this.#latencies.forget(origin);
+    this.#logNodeFailure(origin, why);
   }
 
   /** Logs a warning. Control characters are replaced to prevent log injection. */
@@ -171,7 +172,7 @@ export class Router {
     }
   }
 
-  #report(origin: string, why: string): void {
+  #logNodeFailure(origin: string, why: string): void {
     if (
       !this.closed.aborted &&
       now() > (this.#loggedAt.get(origin) ?? -Infinity) + LOG_INTERVAL_MS
@@ -194,7 +195,7 @@ export class Router {
       }
       const node = await this.#open(origin);
       if ("pipe" in node) {
-        return this.#use(node);
+        return this.#makeCurrent(node);
       } else if (node.status === "failure") {
         // Report this failure if no other node works, because it has a specific reason.
         closed = node;
@@ -206,7 +207,7 @@ export class Router {
   }
 
   /** Makes a node current. Watches that connect from now on begin there, too. */
-  #use(node: Node): Node {
+  #makeCurrent(node: Node): Node {
     this.addresses.putFirst(node.connection.origin);
     return (this.#current = node);
   }
@@ -216,12 +217,12 @@ export class Router {
     if (open !== undefined) {
       return open;
     }
-    const opening = this.#opening.get(origin) ?? this.#openAnew(origin);
+    const opening = this.#opening.get(origin) ?? this.#openNewConnection(origin);
     this.#opening.set(origin, opening);
     return await opening.finally(() => this.#opening.delete(origin));
   }
 
-  async #openAnew(origin: string): Promise<ConnectResult> {
+  async #openNewConnection(origin: string): Promise<ConnectResult> {
     // Close only connections whose stream has ended. A draining connection may still deliver responses.
     for (const { connection, pipe } of this.#nodes) {
       if (pipe.closeReason !== undefined) {
@@ -255,7 +256,7 @@ export class Router {
       const node = from && (await this.#findBetterNode(from.connection));
       // Don't override a failover that happened in the meantime.
       if (node !== undefined && "pipe" in node && this.#current === from) {
-        this.#use(node);
+        this.#makeCurrent(node);
       }
       const backoffMs = from === undefined ? DISCOVERY_INTERVAL_MS / 20 : DISCOVERY_INTERVAL_MS;
       await sleep(backoffMs, { signal: this.closed, background: true });
@@ -271,13 +272,16 @@ export class Router {
         ? undefined
         : await this.leader(leader, DISCOVERY_INTERVAL_MS);
     }
-    this.#distances.measure(current.origin);
+    this.#latencies.measure(current.origin);
     const leader = await this.discoverMembers(current);
-    const best = this.#distances.choose(current.origin, preferLeader === false ? "" : leader);
+    const best = this.#latencies.choose(current.origin, preferLeader === false ? "" : leader);
     return best === current.origin ? undefined : await this.#open(best);
   }
 
-  /** Learns the members' addresses, and returns the leader's. It is empty if the node names none. */
+  /**
+   * Fetches the members' addresses from a node. Returns the leader's address, or an empty string if the node knows no
+   * leader.
+   */
   async discoverMembers(connection: Connection): Promise<string> {
     const ms = this.settings.connectTimeoutMs;
     const status = await fetchStatus(connection, ms, this.closed).catch(() => undefined);
@@ -292,7 +296,7 @@ export class Router {
     return this.#originOf(members.find(({ nodeId }) => nodeId === leaderId)?.clientAddress);
   }
 
-  /** An address that a node has named, as an origin. It is empty if the address is missing or unusable. */
+  /** Normalizes an address that a node has reported. Returns an empty string if the address is missing or invalid. */
   #originOf(address = ""): string {
     return origin(address, this.settings.tls !== undefined).origin;
   }

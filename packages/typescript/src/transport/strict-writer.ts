@@ -8,7 +8,7 @@
 import { BinaryWriter } from "@bufbuild/protobuf/wire";
 
 /** Free-text fields, which may contain lone surrogates. A logout must not fail because its reason was truncated. */
-const FREE_TEXTS = ["reason", "origin", "proof", "region"];
+const FREE_TEXT_FIELDS = ["reason", "origin", "proof", "region"];
 
 /** Writes one request. @throws TypeError for a value of the wrong type. */
 export class StrictWriter extends BinaryWriter {
@@ -20,7 +20,11 @@ export class StrictWriter extends BinaryWriter {
   }
 
   override string(value: unknown): this {
-    if (typeof value === "string" && /\p{Cs}/u.test(value) && hasName(this.#request, value)) {
+    if (
+      typeof value === "string" &&
+      /\p{Cs}/u.test(value) &&
+      occursInIdentifier(this.#request, value)
+    ) {
       throw new TypeError("a name has half of a surrogate pair: it is not valid Unicode");
     }
     return typeof value === "string" ? super.string(value) : this.#refuse(value, "a text belongs");
@@ -39,10 +43,11 @@ export class StrictWriter extends BinaryWriter {
 }
 
 /** Returns whether a string occurs in an identifying field of a request. Attributes are maps, and are skipped. */
-function hasName(part: unknown, text: string): boolean {
+function occursInIdentifier(part: unknown, text: string): boolean {
   return part instanceof Object && !ArrayBuffer.isView(part)
     ? Object.entries(part).some(
-        ([field, fieldValue]) => !FREE_TEXTS.includes(field) && hasName(fieldValue, text),
+        ([field, fieldValue]) =>
+          !FREE_TEXT_FIELDS.includes(field) && occursInIdentifier(fieldValue, text),
       )
     : part === text;
 }

@@ -10,7 +10,7 @@ import { familyBytes, hex } from "../values.js";
 import { changeOf, type Change } from "./notices.js";
 
 /** A revocation that is in force. */
-interface Mark {
+interface RevocationEntry {
   readonly cause: RevocationCause;
   readonly position: bigint;
   readonly atMs: number;
@@ -33,7 +33,7 @@ const ACTIVE: Access = { verdict: "active" };
 
 /** The revocations that a view holds. */
 export class RevocationMarks {
-  readonly #marks = new Map<string, Mark>();
+  readonly #marks = new Map<string, RevocationEntry>();
   /** The combinations of criteria that cutoffs use. Few of the 16 combinations occur in practice. */
   readonly #masks = new Set<number>();
   #isComplete = true;
@@ -49,7 +49,7 @@ export class RevocationMarks {
     return this.#isComplete;
   }
 
-  /** The number of stored marks. */
+  /** The number of revocations in the index. */
   get size(): number {
     return this.#marks.size;
   }
@@ -65,8 +65,8 @@ export class RevocationMarks {
         continue;
       }
       const [key, cause] = this.#keyAndCause(change);
-      // A suspension lasts until it is ended. A suspended family gets no new access tokens, and its older ones have
-      // expired by then.
+      // Keep a suspension in the index until it is lifted. The exception is a suspended family: it gets no new access
+      // tokens, so its entry can expire with the existing tokens.
       const lasts =
         change.change === "suspended" && !key.startsWith(suspensionKey({ familyId: "" }));
       const untilMs = lasts ? Infinity : endsMs;
@@ -77,7 +77,7 @@ export class RevocationMarks {
     }
   }
 
-  /** Deletes marks that no token can match any more, by the cluster's clock. */
+  /** Deletes the revocations whose affected access tokens have all expired by the cluster's clock. */
   forget(clockMs: number): void {
     for (const [key, { untilMs }] of this.#marks) {
       if (untilMs <= clockMs) {
@@ -138,8 +138,11 @@ export class RevocationMarks {
   }
 
   /** Returns the earliest cutoff that matches the claims and satisfies `hits`. */
-  #firstCutoff(claims: AccessClaims, hits: (mark: Mark) => boolean): Mark | undefined {
-    const found: (Mark | undefined)[] = [];
+  #firstCutoff(
+    claims: AccessClaims,
+    hits: (mark: RevocationEntry) => boolean,
+  ): RevocationEntry | undefined {
+    const found: (RevocationEntry | undefined)[] = [];
     if (claims.subject) {
       found.push(this.#find(keyOf("reauthentication", claims.subject)));
     }
@@ -157,7 +160,7 @@ export class RevocationMarks {
     );
   }
 
-  #find(key: string): Mark | undefined {
+  #find(key: string): RevocationEntry | undefined {
     const found = this.#marks.get(key);
     return found?.change.change === "resumed" ? undefined : found;
   }
@@ -185,7 +188,7 @@ export class RevocationMarks {
   }
 }
 
-function denied(basis: Basis, { cause, position, atMs }: Mark): Access {
+function denied(basis: Basis, { cause, position, atMs }: RevocationEntry): Access {
   return { verdict: "denied", basis, cause, position, at: new Date(atMs) };
 }
 
@@ -194,12 +197,12 @@ function keyOf(...names: readonly string[]): string {
   return names.join("\0");
 }
 
-function suspensionKey(what: Suspendable): string {
-  const [root = []] = what === "whole tenant" ? [] : Object.entries(what);
+function suspensionKey(target: Suspendable): string {
+  const [root = []] = target === "whole tenant" ? [] : Object.entries(target);
   return keyOf("suspended", ...root);
 }
 
-function isExempt({ change }: Mark, { familyId, session }: AccessClaims): boolean {
+function isExempt({ change }: RevocationEntry, { familyId, session }: AccessClaims): boolean {
   return (
     change.change === "cutoff" &&
     (change.exceptFamilyIds.includes(familyId?.toLowerCase() ?? "") ||
@@ -207,7 +210,7 @@ function isExempt({ change }: Mark, { familyId, session }: AccessClaims): boolea
   );
 }
 
-function earliest(marks: readonly (Mark | undefined)[]): Mark | undefined {
+function earliest(marks: readonly (RevocationEntry | undefined)[]): RevocationEntry | undefined {
   return marks
     .filter((mark) => mark !== undefined)
     .sort((a, b) => Number(a.position - b.position))[0];

@@ -19,7 +19,10 @@ import { watchRevocations } from "./watcher.js";
 export type Change =
   | { readonly change: "familyRevoked"; readonly familyId: string; readonly cause: RevocationCause }
   | { readonly change: "sessionEnded"; readonly session: string }
-  /** Everything older that matches all named criteria is revoked; without criteria, everything older. */
+  /**
+   * A cutoff, which revokes every earlier token that matches all its criteria. A cutoff without criteria revokes all
+   * earlier tokens.
+   */
   | {
       readonly change: "cutoff";
       readonly subject: string | undefined;
@@ -83,7 +86,7 @@ export async function* notices(
   };
   for (const ends of [router.closed, signal]) {
     removeListenerLimit(ends);
-    // Listens only until the iteration ends.
+    // `end.signal` removes the listener when the iteration ends.
     ends?.addEventListener("abort", stop, { signal: end.signal });
     if (ends?.aborted === true) {
       stop();
@@ -133,7 +136,7 @@ function parseCursor(text: string): FeedPosition | typeof RESTART_SNAPSHOT_CURSO
       return place;
     }
   } catch {
-    // Reported below.
+    // The error for an invalid cursor is thrown below.
   }
   throw invalid({ field: "from.place", problem: "is not the place of a notice" });
 }

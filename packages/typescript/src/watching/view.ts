@@ -1,11 +1,11 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 /**
- * A resource server's own view of revocations: `check` makes no call and doesn't wait.
+ * A resource server's local copy of the revocations: `check` makes no call and doesn't wait.
  *
- * The view is as old as its newest echoed probe, by this process' monotonic clock. Beyond `maxStalenessMs` it
- * reports no token as active, unless `onStale` allows it. The same applies after a revocation of a kind that this
- * release doesn't know, until that has ended. The view never admits a token before it has loaded, nor one that is
- * behind the feed's horizon.
+ * The view sends heartbeat probes. Its age is the monotonic time since it sent the latest probe that a node has
+ * confirmed. Beyond `maxStalenessMs`, it reports no token as active, unless `onStale` allows that. The view is also
+ * stale while a revocation of a kind that this release doesn't know is in force. It never accepts a token before it
+ * has loaded, or a token that predates the feed's revocation history.
  */
 
 import { isMissing, validated } from "../arguments.js";
@@ -19,7 +19,7 @@ import type { Router } from "../transport/router.js";
 import { RevocationMarks } from "./marks.js";
 import { watchRevocations } from "./watcher.js";
 
-/** The interval for pruning expired marks. */
+/** The interval for pruning expired revocations. */
 const PRUNE_INTERVAL_MS = 60_000;
 /** How often the view takes a new snapshot while it has a revocation that this release doesn't know. */
 const RESNAPSHOT_INTERVAL_MS = 60_000;
@@ -28,7 +28,7 @@ const RESNAPSHOT_INTERVAL_MS = 60_000;
 const REJECTION_BACKOFF_MIN_MS = 1_000;
 const REJECTION_BACKOFF_MAX_MS = 5_000;
 
-const BEHIND_HORIZON =
+const OLD_TOKEN_WARNING =
   "a view can't judge an access token that is older than the tenant's access_ttl_max, or than the cluster. " +
   "If your tokens last longer, raise access_ttl_max";
 
@@ -41,15 +41,16 @@ export interface ViewOptions {
    * accepts tokens that were revoked since. A view that has never loaded accepts no token.
    */
   readonly onStale?: "deny" | "allow" | undefined;
-  /** How often the view sends a probe. Default 200 ms. */
+  /** The interval between the heartbeat probes that confirm that the view is up to date. Default 200 ms. */
   readonly probeEveryMs?: number | undefined;
   /** How long a node may be silent before the view fails over. Default 1 s. */
   readonly silenceMaxMs?: number | undefined;
 }
 
 /**
- * Whether a token may be used. `stale`: the view can't decide, because the view or the token is too old, or because of a
- * revocation that this release doesn't know: ask the cluster. `ageMs` is missing until the view is first fresh.
+ * The result of checking a token in a view. `stale` means that the view can't decide, and that you must query the
+ * cluster: the view is out of date, the token predates the view's history, or a revocation has an unknown kind.
+ * `ageMs` is the view's age, or `undefined` if it has never been up to date.
  */
 export type Verdict = Access | { readonly verdict: "stale"; readonly ageMs: number | undefined };
 
@@ -61,12 +62,15 @@ export class RevocationView implements Disposable {
   readonly #closed = new AbortController();
   /** The pending calls of `fresh`, which wake at the next message or node failure. */
   readonly #waiting: (() => void)[] = [];
-  #marks = new RevocationMarks([]);
-  /** When the newest echoed probe was sent: the marks contain everything that was acknowledged before. */
+  #revocations = new RevocationMarks([]);
+  /**
+   * The send time of the latest probe that a node has confirmed. The view contains every revocation that was
+   * acknowledged before this time.
+   */
   #confirmedAt: number | undefined;
-  /** The newest echo. Unset until the view has loaded. */
-  #echo: WatchEcho | undefined;
-  #hasWarnedOfHorizon = false;
+  /** The latest response to a heartbeat probe. Unset until the view has loaded. */
+  #lastProbeResponse: WatchEcho | undefined;
+  #hasWarnedOfOldToken = false;
   #position = 0n;
   #failure: Error | undefined;
   /** The cause of the last failover. Cleared when a node responds. */
@@ -97,7 +101,7 @@ export class RevocationView implements Disposable {
    * @throws JetonError `INVALID_REQUEST` if a claim is unusable, such as a subject that is a number.
    */
   check(claims: AccessClaims): Verdict {
-    const access = this.#marks.evaluate(claims);
+    const access = this.#revocations.evaluate(claims);
     if (access.verdict === "denied") {
       return access;
     }
@@ -108,7 +112,7 @@ export class RevocationView implements Disposable {
   /**
    * Like `check`, but asks the cluster if the view is stale or the token is too old for it.
    *
-   * @throws JetonError if that fails: the token must not be used then.
+   * @throws JetonError if the cluster can't check the token. Reject the token in that case.
    */
   async checkOrAsk(claims: AccessClaims, options?: ReadOptions): Promise<Verdict> {
     const verdict = this.check(claims);
@@ -131,7 +135,7 @@ export class RevocationView implements Disposable {
 
   /** The number of revocations in memory. */
   get size(): number {
-    return this.#marks.size;
+    return this.#revocations.size;
   }
 
   /**
@@ -149,8 +153,9 @@ export class RevocationView implements Disposable {
       const changed = new Promise<void>((resolve) => this.#waiting.push(resolve));
       if ((await within(changed, endsAt - now())) === undefined) {
         const sweep = "the cluster is still writing the events of a revocation";
-        const why = this.#failoverCause ?? (this.#echo?.incomplete === true ? sweep : undefined);
-        const message = this.#marks.isComplete
+        const why =
+          this.#failoverCause ?? (this.#lastProbeResponse?.incomplete === true ? sweep : undefined);
+        const message = this.#revocations.isComplete
           ? `the view did not become fresh in time${why === undefined ? "" : `: ${why}`}`
           : "the view has received a revocation of a kind that this release doesn't know";
         throw new JetonError("DEADLINE_EXCEEDED", message, { retriable: true });
@@ -173,25 +178,27 @@ export class RevocationView implements Disposable {
 
   get #isFresh(): boolean {
     const ageMs = this.stalenessMs;
-    return this.#marks.isComplete && ageMs !== undefined && ageMs <= this.#options.maxStalenessMs;
+    return (
+      this.#revocations.isComplete && ageMs !== undefined && ageMs <= this.#options.maxStalenessMs
+    );
   }
 
   /** Whether the view has loaded, and a token is young enough for the feed to have all its revocations. */
   #covers({ issuedAt, position }: AccessClaims): boolean {
-    if (this.#echo === undefined) {
+    if (this.#lastProbeResponse === undefined) {
       return false;
     }
-    const { horizonUnixMs, horizonPosition, formedUnixMs } = this.#echo;
+    const { horizonUnixMs, horizonPosition, formedUnixMs } = this.#lastProbeResponse;
     const hasPosition = !isMissing(position);
     // If the token was issued before this cluster was formed, its position belongs to another cluster.
-    const isBehind = isMissing(issuedAt)
+    const predatesHistory = isMissing(issuedAt)
       ? hasPosition && position < horizonPosition
       : issuedAt.getTime() < horizonUnixMs || (hasPosition && issuedAt.getTime() < formedUnixMs);
-    if (isBehind && !this.#hasWarnedOfHorizon) {
-      this.#hasWarnedOfHorizon = true;
-      this.#router.log(BEHIND_HORIZON);
+    if (predatesHistory && !this.#hasWarnedOfOldToken) {
+      this.#hasWarnedOfOldToken = true;
+      this.#router.log(OLD_TOKEN_WARNING);
     }
-    return !isBehind;
+    return !predatesHistory;
   }
 
   async #maintain(router: Router, tenant: string): Promise<void> {
@@ -206,7 +213,7 @@ export class RevocationView implements Disposable {
         if (!(error instanceof JetonError) || error.reason === "INVALID_REQUEST") {
           return;
         }
-        // The tenant may still be created, or the key be granted.
+        // Keep retrying, because an operator may still create the tenant or authorize the API key.
         const backoffMs =
           REJECTION_BACKOFF_MIN_MS +
           Math.random() * (REJECTION_BACKOFF_MAX_MS - REJECTION_BACKOFF_MIN_MS);
@@ -238,25 +245,28 @@ export class RevocationView implements Disposable {
       this.#failure = undefined;
       this.#failoverCause = undefined;
       if (update.kind === "snapshot") {
-        this.#marks = new RevocationMarks(update.events);
-        if (this.#echo?.at && Buffer.compare(this.#echo.at.clusterId, update.at.clusterId) !== 0) {
-          // Another cluster has its own horizon.
-          this.#echo = undefined;
+        this.#revocations = new RevocationMarks(update.events);
+        if (
+          this.#lastProbeResponse?.at &&
+          Buffer.compare(this.#lastProbeResponse.at.clusterId, update.at.clusterId) !== 0
+        ) {
+          // The previous cluster's probe response doesn't describe this cluster's revocation history, so discard it.
+          this.#lastProbeResponse = undefined;
           this.#confirmedAt = undefined;
         }
       } else if (update.kind === "event") {
-        this.#marks.take(update.event);
+        this.#revocations.take(update.event);
       } else {
-        this.#echo = update.echo;
-        if (this.#marks.isComplete && !update.echo.incomplete) {
+        this.#lastProbeResponse = update.echo;
+        if (this.#revocations.isComplete && !update.echo.incomplete) {
           this.#confirmedAt = Math.max(this.#confirmedAt ?? 0, update.sentAt);
         }
         if (now() > prunedAt + PRUNE_INTERVAL_MS) {
           prunedAt = now();
-          this.#marks.forget(Number(update.at.atUnixMs));
+          this.#revocations.forget(Number(update.at.atUnixMs));
         }
       }
-      if (this.#marks.isComplete) {
+      if (this.#revocations.isComplete) {
         const isIncomplete = update.kind === "echo" && update.echo.incomplete;
         this.#position = isIncomplete ? this.#position : update.at.position;
       } else if (now() > beganAt + RESNAPSHOT_INTERVAL_MS) {

@@ -6,7 +6,8 @@
  *                   ▲───────────────────── from the cursor that was received last ────────────┘
  * ```
  *
- * An echo proves that the node had applied everything that was committed when its probe was sent. A watcher's
+ * An echo is a node's response to a heartbeat probe.
+ * It proves that the node had applied everything that was committed when its probe was sent. A watcher's
  * staleness is its own monotonic time since then: a node that is cut off, or a process that
  * was paused, can't look fresh.
  */
@@ -37,7 +38,10 @@ const BACKOFF_MAX_MS = 5_000;
 const SNAPSHOT_TIMEOUT_MS = 60_000;
 /** The maximum number of outstanding probes. */
 const PROBES_MAX = 32;
-/** How often a watcher learns the members, since its client may make no calls. */
+/**
+ * The interval at which a watcher refreshes the member list. A client that only watches would otherwise never discover
+ * members.
+ */
 const DISCOVERY_INTERVAL_MS = 10_000;
 /** Failure reasons that a failover can't resolve. */
 const FATAL_REASONS = ["TENANT_UNKNOWN", "INVALID_REQUEST", "UNAUTHENTICATED", "PERMISSION_DENIED"];
@@ -171,7 +175,7 @@ async function* updatesOf(
     const { response } = WatchResponse.decode(Uint8Array.from(bytes));
     if (response?.$case === "started") {
       enqueue({ kind: "started", at: response.value });
-      // Probe immediately, because the staleness is unknown until the first echo.
+      // Probe immediately, because the staleness is unknown until the first probe response.
       probe();
     } else if (response?.$case === "event" && response.value.at !== undefined) {
       enqueue({ kind: "event", event: response.value, at: response.value.at });
@@ -183,7 +187,7 @@ async function* updatesOf(
         enqueue({ kind: "echo", echo: response.value, sentAt, at });
       }
     } else {
-      // An unknown message could be a revocation, so later echoes must not confirm freshness.
+      // An unknown message could be a revocation, so later probe responses must not confirm freshness.
       throw new Error("the node sent a message that this release doesn't know");
     }
   };

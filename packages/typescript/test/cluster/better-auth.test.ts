@@ -31,7 +31,7 @@ function server(index: number): JetonStorage {
 }
 
 /** Makes `count` concurrent calls, spread over all servers. */
-async function together<T>(
+async function callConcurrently<T>(
   count: number,
   send: (server: JetonStorage) => Promise<T>,
 ): Promise<T[]> {
@@ -68,7 +68,7 @@ test("exactly one concurrent getAndDelete receives the value in each round", asy
   for (let round = 0; round < 5; round++) {
     const value = `round ${String(round)}`;
     await server(round).set("verification", value, 60);
-    const taken = await together(
+    const taken = await callConcurrently(
       60,
       async ({ getAndDelete }) => await getAndDelete("verification"),
     );
@@ -80,7 +80,10 @@ test("exactly one concurrent getAndDelete receives the value in each round", asy
 });
 
 test("concurrent increments are each counted once", async () => {
-  const counts = await together(300, async ({ increment }) => await increment("1.2.3.4", 60));
+  const counts = await callConcurrently(
+    300,
+    async ({ increment }) => await increment("1.2.3.4", 60),
+  );
   assert.deepEqual(
     counts.sort((a, b) => a - b),
     Array.from({ length: 300 }, (_, n) => n + 1),

@@ -1,4 +1,7 @@
-/** Tokens in cookies, with Express and Fastify. `conformance/adapters/guards.json` has all other tokens. */
+/**
+ * Tests the Express and Fastify guards with tokens in cookies. `conformance/adapters/guards.json` covers the other
+ * cases.
+ */
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync, randomUUID } from "node:crypto";
@@ -39,7 +42,7 @@ after(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-function tokenOf(claims: object, lifetimeSeconds = 300): string {
+function signToken(claims: object, lifetimeSeconds = 300): string {
   const now = Math.floor(Date.now() / 1_000);
   const usual = { iss: ISSUER, aud: "api", sub: "alice", client_id: "web", jti: randomUUID() };
   return signed({ ...usual, iat: now, exp: now + lifetimeSeconds, ...claims }, privateKey, {
@@ -48,7 +51,7 @@ function tokenOf(claims: object, lifetimeSeconds = 300): string {
 }
 
 /** Starts one server for each framework, and returns their URLs. */
-async function servers(
+async function startServers(
   options: Partial<GuardOptions> = {},
 ): Promise<{ express: string; fastify: string }> {
   const clients = [await cluster.client(), await cluster.client()];
@@ -104,21 +107,21 @@ function bearer(token: string): Record<string, string> {
 }
 
 test("a cookie token is admitted, except with a conflicting header or a cross-site write", async () => {
-  const { express, fastify } = await servers({ cookie: "access" });
+  const { express, fastify } = await startServers({ cookie: "access" });
   for (const server of [express, fastify]) {
     const status = async (headers: Record<string, string>, method?: string): Promise<number> =>
       (await send(server, headers, method)).status;
-    const token = tokenOf({ scope: "read" });
+    const token = signToken({ scope: "read" });
     assert.equal((await send(server, bearer(token))).text, "alice");
     assert.equal((await send(server, { cookie: `other=1; access=${token}` })).text, "alice");
 
     const { status: nobody, challenge } = await send(server, {});
     assert.deepEqual([nobody, challenge], [401, "Bearer"]);
     assert.match((await send(server, bearer("x"))).challenge, /error="invalid_token"/u);
-    const different = { ...bearer(token), cookie: `access=${tokenOf({})}` };
+    const different = { ...bearer(token), cookie: `access=${signToken({})}` };
     assert.equal(await status(different), 401);
 
-    const writer = tokenOf({ scope: "read write" });
+    const writer = signToken({ scope: "read write" });
     assert.equal(await status(bearer(writer), "POST"), 200);
     const forged = { cookie: `access=${writer}`, "sec-fetch-site": "cross-site" };
     assert.equal(await status(forged, "POST"), 403);
@@ -128,17 +131,17 @@ test("a cookie token is admitted, except with a conflicting header or a cross-si
 test("an expired token is refreshed once for all concurrent requests", async () => {
   let refreshes = 0;
   const { token: first } = accepted(await tenant.tokens.issue({ subject: "alice", client: "web" }));
-  const { express, fastify } = await servers({
+  const { express, fastify } = await startServers({
     ...{ cookie: "access", refreshCookie: "refresh" },
     refresh: async (old) => {
       refreshes++;
       const response = await tenant.tokens.refresh(old, { client: "web" });
       return "token" in response
-        ? { access_token: tokenOf({}), refresh_token: response.token.expose() }
+        ? { access_token: signToken({}), refresh_token: response.token.expose() }
         : undefined;
     },
   });
-  const old = { cookie: `access=${tokenOf({}, -60)}; refresh=${first.expose()}` };
+  const old = { cookie: `access=${signToken({}, -60)}; refresh=${first.expose()}` };
   const answers = await Promise.all(
     Array.from({ length: 100 }, async (_, n) => await send(n % 2 === 0 ? express : fastify, old)),
   );
@@ -154,8 +157,8 @@ test("an expired token is refreshed once for all concurrent requests", async () 
 });
 
 test("refreshed cookies have the configured attributes and preserve the refresh token", async () => {
-  const answers = [{ access_token: tokenOf({}), refresh_token: "" }, { refresh_token: "next" }];
-  const { express } = await servers({
+  const answers = [{ access_token: signToken({}), refresh_token: "" }, { refresh_token: "next" }];
+  const { express } = await startServers({
     ...{ cookie: "access", refreshCookie: "refresh" },
     ...{ secure: false, cookieDomain: "example.com", cookieMaxAgeMs: 86_400_000 },
     refresh: async () => await Promise.resolve(answers.shift() as TokenResponse),
@@ -177,9 +180,9 @@ test("a refused or failed refresh is not cached", async () => {
   const answers: (() => { access_token: string } | undefined)[] = [
     () => undefined,
     () => assert.fail("busy"),
-    () => ({ access_token: tokenOf({}) }),
+    () => ({ access_token: signToken({}) }),
   ];
-  const { express, fastify } = await servers({
+  const { express, fastify } = await startServers({
     ...{ cookie: "access", refreshCookie: "refresh" },
     refresh: async () => await Promise.resolve(answers.shift()?.()),
   });

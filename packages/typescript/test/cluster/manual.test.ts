@@ -1,4 +1,4 @@
-/** Runs the examples of the pages that scripts/manual.js names, each as a program of its own, beside `jeton dev`. */
+/** Runs each example that scripts/manual.js extracts from the manual as a separate program, against `jeton dev`. */
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -21,7 +21,7 @@ after(async () => {
 });
 
 /** The first program, whose output the manual shows. */
-const FIRST = "typescript-1.js";
+const FIRST_EXAMPLE = "typescript-1.js";
 const SECRETS = [
   "STORAGE_SECRET",
   "STORAGE_SECRETS",
@@ -34,13 +34,13 @@ const SECRETS = [
 const folder = new URL("../manual/", import.meta.url);
 const examples = readdirSync(folder).filter((file) => file.endsWith(".js"));
 
-test("the pages have examples", () => {
+test("examples were extracted from the manual", () => {
   assert(examples.length >= 20);
-  assert(examples.includes(FIRST));
+  assert(examples.includes(FIRST_EXAMPLE));
 });
 
 for (const file of examples) {
-  test(`example ${file.replace(".js", "")} works, and ends by itself`, async () => {
+  test(`example ${file.replace(".js", "")} succeeds and exits on its own`, async () => {
     const program = fileURLToPath(new URL(file, folder));
     const secrets = SECRETS.map((name) => [name, randomBytes(32).toString("base64")] as const);
     const env = { ...process.env, ADDRESS: node.address, ...Object.fromEntries(secrets) };
@@ -48,7 +48,7 @@ for (const file of examples) {
       env,
       timeout: 30_000,
     });
-    if (file === FIRST) {
+    if (file === FIRST_EXAMPLE) {
       assert.equal(stdout, "the next refresh token has 110 characters\n");
     }
   });

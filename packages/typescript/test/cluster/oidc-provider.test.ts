@@ -17,12 +17,12 @@ import {
   post,
   Providers,
   REDIRECT,
-  type Answered,
+  type JsonResponse,
 } from "../support/providers.js";
 import { signed } from "../support/signed.js";
 
-const DEVICE = "urn:ietf:params:oauth:grant-type:device_code";
-const ASSERTION = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
+const DEVICE_GRANT_TYPE = "urn:ietf:params:oauth:grant-type:device_code";
+const ASSERTION_TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 
 let cluster: Cluster;
 let providers: Providers;
@@ -32,7 +32,7 @@ before(async () => {
   cluster = await Cluster.start();
   const shared = {
     redirect_uris: [REDIRECT],
-    grant_types: ["authorization_code", "refresh_token", DEVICE],
+    grant_types: ["authorization_code", "refresh_token", DEVICE_GRANT_TYPE],
     response_types: ["code"],
   } satisfies Partial<ClientMetadata>;
   providers = await Providers.start(2, {
@@ -56,7 +56,7 @@ after(async () => {
 });
 
 /** Kills the nodes in turn, and waits for the cluster to recover in between. */
-function killByTurns(): { stop: () => Promise<number> } {
+function startRollingKills(): { stop: () => Promise<number> } {
   let stopped = false as boolean;
   let count = 0;
   const killing = (async () => {
@@ -81,12 +81,12 @@ async function codeOf(
   return await codeFrom(providers.issuer, browser, more);
 }
 
-async function redeem(code: Record<string, string>, client = "web"): Promise<Answered> {
+async function redeem(code: Record<string, string>, client = "web"): Promise<JsonResponse> {
   const form = { grant_type: "authorization_code", client_id: client, ...code };
   return await post(`${providers.issuer}/token`, form);
 }
 
-async function refresh(token: unknown): Promise<Answered> {
+async function refresh(token: unknown): Promise<JsonResponse> {
   const form = { grant_type: "refresh_token", client_id: "web", refresh_token: String(token) };
   return await post(`${providers.issuer}/token`, form);
 }
@@ -99,7 +99,7 @@ async function isActive(token: unknown): Promise<boolean> {
   return response.ok;
 }
 
-function outcomeOf({ status, body }: Answered): unknown {
+function outcomeOf({ status, body }: JsonResponse): unknown {
   return status === 200 ? "tokens" : body["error"];
 }
 
@@ -113,7 +113,7 @@ test("a login with one refresh takes at most 20 calls of the storage", async (t)
 });
 
 test("provider flows succeed while nodes are killed in turn", async (t) => {
-  const deaths = killByTurns();
+  const deaths = startRollingKills();
 
   await t.test("refresh tokens rotate; reusing a spent token revokes the grant", async () => {
     const first = (await redeem(await codeOf())).body;
@@ -130,10 +130,10 @@ test("provider flows succeed while nodes are killed in turn", async (t) => {
     const { body: device } = await post(`${providers.issuer}/device/auth`, form);
     const poll = {
       client_id: "web",
-      grant_type: DEVICE,
+      grant_type: DEVICE_GRANT_TYPE,
       device_code: String(device["device_code"]),
     };
-    const send = async (): Promise<Answered> => await post(`${providers.issuer}/token`, poll);
+    const send = async (): Promise<JsonResponse> => await post(`${providers.issuer}/token`, poll);
     assert.equal(outcomeOf(await send()), "authorization_pending");
     const browser = new Browser();
     const typed = { user_code: String(device["user_code"]) };
@@ -214,18 +214,22 @@ test("provider flows succeed while nodes are killed in turn", async (t) => {
   for (let round = 1; round <= 10; round++) {
     await t.test(`of 64 at once one wins: round ${String(round)}`, async () => {
       const code = await codeOf();
-      const codes = await together(async () => await redeem(code));
-      assert.deepEqual(counted(codes), { tokens: 1, invalid_grant: 63 });
+      const codes = await sendConcurrently(async () => await redeem(code));
+      assert.deepEqual(countOutcomes(codes), { tokens: 1, invalid_grant: 63 });
 
       const { body } = await redeem(await codeOf());
-      const refreshes = await together(async () => await refresh(body["refresh_token"]));
-      assert.deepEqual(counted(refreshes), { tokens: 1, invalid_grant: 63 });
+      const refreshes = await sendConcurrently(async () => await refresh(body["refresh_token"]));
+      assert.deepEqual(countOutcomes(refreshes), { tokens: 1, invalid_grant: 63 });
 
       const proof = assertion();
-      const presented = await together(
+      const presented = await sendConcurrently(
         async () =>
           await post(`${providers.issuer}/request`, {
-            ...{ client_assertion_type: ASSERTION, client_assertion: proof, client_id: "backend" },
+            ...{
+              client_assertion_type: ASSERTION_TYPE,
+              client_assertion: proof,
+              client_id: "backend",
+            },
             ...{ response_type: "code", redirect_uri: REDIRECT, scope: "openid" },
             ...{ code_challenge: pkce().challenge, code_challenge_method: "S256" },
           }),
@@ -246,11 +250,11 @@ function assertion(): string {
   return signed({ ...claims, iat: now, exp: now + 60 }, privateKey);
 }
 
-async function together(send: () => Promise<Answered>): Promise<Answered[]> {
+async function sendConcurrently(send: () => Promise<JsonResponse>): Promise<JsonResponse[]> {
   return await Promise.all(Array.from({ length: 64 }, send));
 }
 
-function counted(answers: readonly Answered[]): Record<string, number> {
+function countOutcomes(answers: readonly JsonResponse[]): Record<string, number> {
   const counts: Record<string, number> = {};
   for (const response of answers) {
     const name = String(outcomeOf(response));

@@ -34,7 +34,7 @@ async function tenant(name: string): Promise<Tenant> {
   return client.tenant(await cluster.tenant(name));
 }
 
-async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
+async function collect<T>(items: AsyncIterable<T>): Promise<T[]> {
   const found: T[] = [];
   for await (const item of items) {
     found.push(item);
@@ -42,7 +42,7 @@ async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
   return found;
 }
 
-function opaque(): OpaqueToken {
+function newOpaqueToken(): OpaqueToken {
   const token = OpaqueToken.parse(randomBytes(24).toString("base64url"));
   assert(token instanceof OpaqueToken);
   return token;
@@ -192,14 +192,14 @@ test("getters are read in attributes, preconditions and suspensions", async () =
   assert.equal((await acme.tokens.validate(token)).outcome, "refused");
 });
 
-test("a misplaced binding issues no unbound token on a strict tenant", async () => {
+test("a strict tenant rejects a key binding that is passed in the call options instead of the family", async () => {
   const acme = (await tenant("misplaced")).strict();
   const family = { subject: "bob", client: "web" };
   const options = { timeoutMs: 30_000, binding: { jkt: "a" } };
   await assert.rejects(acme.tokens.issue(family, options), { reason: "INVALID_REQUEST" });
 });
 
-test("an option of another call is an error on a strict tenant, and has no effect on others", async () => {
+test("an option that doesn't apply to a call is rejected by a strict tenant, and ignored otherwise", async () => {
   const acme = await tenant("options");
   const code = { kind: "code", key: "k" };
   const roots = { roots: { subject: "bob" } } as never;
@@ -270,9 +270,9 @@ test("a suspended vault entry is not replaced, and is still revoked with its use
 
 test("opaque tokens rotate, are replayed, and adopted", async () => {
   const { tokens } = await tenant("opaque");
-  const first = opaque();
-  const second = opaque();
-  const third = opaque();
+  const first = newOpaqueToken();
+  const second = newOpaqueToken();
+  const third = newOpaqueToken();
   const issued = accepted(await tokens.issueOpaque({ subject: "alice", client: "web" }, first));
   assert(issued.token.equals(first));
   const rotated = accepted(await tokens.refreshOpaque(first, second, { client: "web" }));
@@ -292,7 +292,7 @@ test("families are listed and counted across pages", async () => {
       accepted(await tokens.issue({ subject: "alice", client: "web" })),
     ),
   );
-  const listed = await all(families.list({ subject: "alice" }));
+  const listed = await collect(families.list({ subject: "alice" }));
   assert.deepEqual(
     listed.map(({ familyId }) => familyId).sort(),
     created.map(({ familyId }) => familyId).sort(),
@@ -301,7 +301,10 @@ test("families are listed and counted across pages", async () => {
   assert(page.items.length <= 10 && page.nextPageToken !== undefined);
   const counted = accepted(await families.count({ subject: "alice" }));
   assert.deepEqual([counted.families, counted.atLeast], [230, false]);
-  await assert.rejects(all(client.tenant("nobody").families.list({ subject: "a" })), RefusedError);
+  await assert.rejects(
+    collect(client.tenant("nobody").families.list({ subject: "a" })),
+    RefusedError,
+  );
 });
 
 test("a cap evicts the oldest family", async () => {
@@ -334,15 +337,15 @@ test("ending a session revokes its families and returns the clients to notify", 
     }),
   );
   assert(touched.version > session.version);
-  assert.deepEqual((await all(sessions.clients("sid-1"))).sort(), ["app", "web"]);
+  assert.deepEqual((await collect(sessions.clients("sid-1"))).sort(), ["app", "web"]);
   const ended = accepted(await sessions.end("sid-1", { reason: "logout" }));
   assert.equal(ended.outcome, "revoked");
   assert.deepEqual([...ended.clients].sort(), ["app", "web"]);
   const dead = await tokens.refresh(web.token, { client: "web" });
   assert(dead.outcome === "refused" && dead.refusal.code === "REVOKED");
   assert.equal(dead.refusal.by?.cause, "SESSION");
-  assert.deepEqual(await all(sessions.list("alice")), []);
-  const [listed] = await all(sessions.list("alice", { includeEnded: true }));
+  assert.deepEqual(await collect(sessions.list("alice")), []);
+  const [listed] = await collect(sessions.list("alice", { includeEnded: true }));
   assert.equal(listed?.dead?.code, "REVOKED");
 });
 
@@ -357,7 +360,7 @@ test("records are put, found, changed, consumed and deleted", async () => {
   const { record: found } = accepted(await records.get("consent", digest("alice/web")));
   assert.equal(Buffer.from(found.value).toString(), "no");
   assert(found.key.equals(digest("alice/web")) && found.expiresAt === undefined);
-  assert.equal((await all(records.find("consent", "of alice"))).length, 1);
+  assert.equal((await collect(records.find("consent", "of alice"))).length, 1);
   accepted(await records.deleteAll("consent", "of alice"));
   const gone = await records.get("consent", "alice/web");
   assert(gone.outcome === "refused" && gone.refusal.code === "NOT_FOUND");
@@ -537,7 +540,7 @@ test("a write with a requestId is idempotent", async () => {
   await assert.rejects(records.put(record, { requestId: randomBytes(15) }), {
     reason: "INVALID_REQUEST",
   });
-  // Only the first call knew its token, so the second call creates a new family.
+  // `issue` generates a new token on each call, so a second call with the same request id creates another family.
   const family = { subject: "alice", client: "web" };
   const lost = accepted(await tokens.issue(family, { requestId }));
   const issued = accepted(await tokens.issue(family, { requestId }));
@@ -545,14 +548,14 @@ test("a write with a requestId is idempotent", async () => {
   assert.equal((await tokens.validate(issued.token)).outcome, "active");
 
   const once = { requestId: randomBytes(16) };
-  const text = opaque();
+  const text = newOpaqueToken();
   const created = accepted(await tokens.issueOpaque(family, text, once));
   assert.deepEqual(await tokens.issueOpaque(family, text, once), created);
   const steps = [
     step.issue(family),
-    step.issueOpaque(family, opaque()),
+    step.issueOpaque(family, newOpaqueToken()),
     step.refresh(issued.token, { client: "web" }),
-    step.refreshOpaque(text, opaque(), { client: "web" }),
+    step.refreshOpaque(text, newOpaqueToken(), { client: "web" }),
   ] as const;
   const named = { requestId: randomBytes(16) };
   const done = await acme.transact({ steps }, named);

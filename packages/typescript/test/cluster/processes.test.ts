@@ -18,7 +18,7 @@ after(async () => {
 });
 
 /** Blocks the event loop. */
-function busy(ms: number): void {
+function blockEventLoop(ms: number): void {
   const end = performance.now() + ms;
   while (performance.now() < end);
 }
@@ -33,11 +33,11 @@ test("responses that arrive during an event loop stall are accepted", async () =
     const call = locks.get("l", { timeoutMs: 100 });
     await new Promise((resolve) => setImmediate(resolve));
     await new Promise((resolve) => setImmediate(resolve));
-    busy(300);
+    blockEventLoop(300);
     assert.equal((await call).outcome, "found");
   }
   // The stall still counts towards the view's staleness.
-  busy(3_100);
+  blockEventLoop(3_100);
   assert.equal(view.check({ subject: "alice", client: "web" }).verdict, "stale");
   await view.fresh();
   assert.equal(accepted(await access.check([{ subject: "alice" }])).answers.length, 1);
@@ -46,7 +46,7 @@ test("responses that arrive during an event loop stall are accepted", async () =
 
 test("connecting succeeds despite an event loop stall", async () => {
   const connecting = connect({ endpoints: [node.address], connectTimeoutMs: 200 });
-  busy(500);
+  blockEventLoop(500);
   const client = await connecting;
   assert.equal((await client.tenant("default").locks.get("l")).outcome, "found");
   client.close();

@@ -1,4 +1,7 @@
-/** With a real `oidc-provider`, an outage logs nobody out, and a logout during a suspension holds. */
+/**
+ * Tests with a real `oidc-provider` that an outage logs no user out, and that a logout during a suspension stays in
+ * force.
+ */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -12,7 +15,7 @@ import Provider from "oidc-provider";
 import type { Tenant } from "../../src/index.js";
 import { jetonAdapter, refreshGrace } from "../../src/oidc-provider/index.js";
 import { Cluster } from "../support/nodes.js";
-import { Browser, codeFrom, post, REDIRECT, type Answered } from "../support/providers.js";
+import { Browser, codeFrom, post, REDIRECT, type JsonResponse } from "../support/providers.js";
 import { until } from "../support/until.js";
 
 const GRACE_MS = 100;
@@ -61,17 +64,17 @@ async function interact(request: IncomingMessage, response: ServerResponse): Pro
   await provider.interactionFinished(request, response, result);
 }
 
-async function logIn(browser?: Browser, more?: Record<string, string>): Promise<Answered> {
+async function logIn(browser?: Browser, more?: Record<string, string>): Promise<JsonResponse> {
   const form = { grant_type: "authorization_code", client_id: "web" };
   return await post(`${issuer}/token`, { ...form, ...(await codeFrom(issuer, browser, more)) });
 }
 
-async function refresh({ body }: Answered): Promise<Answered> {
+async function refresh({ body }: JsonResponse): Promise<JsonResponse> {
   const form = { client_id: "web", refresh_token: String(body["refresh_token"]) };
   return await post(`${issuer}/token`, { grant_type: "refresh_token", ...form });
 }
 
-async function isActive({ body }: Answered): Promise<boolean> {
+async function isActive({ body }: JsonResponse): Promise<boolean> {
   return (await provider.AccessToken.find(String(body["access_token"]))) !== undefined;
 }
 
@@ -83,7 +86,7 @@ async function outlastGrace(): Promise<void> {
   await until("the grace is over", isOver);
 }
 
-test("the grace of a refresh that has failed starts with the retry's response", async (t) => {
+test("after a failed refresh, the grace period starts only when a retry delivers the successor", async (t) => {
   const login = await logIn();
   const transact = tenant.transact.bind(tenant);
   const loseResponse = async (transaction: Parameters<typeof transact>[0]): Promise<never> => {
@@ -99,7 +102,7 @@ test("the grace of a refresh that has failed starts with the retry's response", 
   assert.equal((await refresh(retry)).status, 400);
 });
 
-test("if the start of a grace is lost, a thief gains nothing once the successor was used", async (t) => {
+test("a spent token is refused once its successor was used, even if starting its grace period failed", async (t) => {
   const login = await logIn();
   const update = tenant.records.update.bind(tenant.records);
   t.mock.method(tenant.records, "update", (...call: Parameters<typeof update>) =>

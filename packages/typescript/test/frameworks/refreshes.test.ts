@@ -12,13 +12,13 @@ import type { ClientMetadata } from "oidc-provider";
 import * as forFastify from "../../src/fastify/index.js";
 import type { Tenant } from "../../src/index.js";
 import { Cluster } from "../support/nodes.js";
-import { codeFrom, post, Providers, REDIRECT, type Answered } from "../support/providers.js";
+import { codeFrom, post, Providers, REDIRECT, type JsonResponse } from "../support/providers.js";
 import { LONG, rounds } from "../support/rounds.js";
 import { signed } from "../support/signed.js";
 import { FRAMEWORKS, TokenEndpoint } from "../support/token-endpoints.js";
 import { until } from "../support/until.js";
 
-const ASSERTION = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
+const ASSERTION_TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 const CONCURRENCY = 64;
 /** Long enough for a failover on a busy machine. */
 const GRACE_MS = 60_000;
@@ -47,7 +47,7 @@ type Form = Record<string, string>;
 type Client = (url: string) => { form: Form; headers?: Form };
 
 /** Retries until a response arrives, like a client whose connection breaks. */
-async function insist(url: string, client: Client, form: Form): Promise<Answered> {
+async function postWithRetries(url: string, client: Client, form: Form): Promise<JsonResponse> {
   for (let tries = 0; ; tries++) {
     const { form: own, headers } = client(url);
     try {
@@ -61,26 +61,26 @@ async function insist(url: string, client: Client, form: Form): Promise<Answered
 }
 
 /** Presents one token concurrently, drops some responses, and optionally kills the leader. */
-async function crowd(
-  endpoint: { balancer: { losesEach: number } },
-  present: () => Promise<Answered>,
+async function refreshConcurrently(
+  endpoint: { balancer: { dropEveryNth: number } },
+  present: () => Promise<JsonResponse>,
   killsLeader = true,
 ): Promise<string> {
-  endpoint.balancer.losesEach = 5;
+  endpoint.balancer.dropEveryNth = 5;
   const requests = Array.from({ length: CONCURRENCY }, present);
   if (killsLeader) {
     await cluster.kill(await cluster.leader());
   }
   const answers = await Promise.all(requests);
   await cluster.revive();
-  endpoint.balancer.losesEach = 0;
+  endpoint.balancer.dropEveryNth = 0;
   assert.deepEqual([...new Set(answers.map(({ status }) => status))], [200], describe(answers));
   const successors = new Set(answers.map(({ body }) => body["refresh_token"]));
   assert.equal(successors.size, 1, describe(answers));
   return String([...successors][0]);
 }
 
-function describe(answers: readonly Answered[]): string {
+function describe(answers: readonly JsonResponse[]): string {
   return JSON.stringify(answers.find(({ status }) => status !== 200) ?? answers.slice(0, 2));
 }
 
@@ -121,25 +121,32 @@ test("two oidc-provider processes exchange each refresh token once", async (t) =
     const claims = { iss: "backend", sub: "backend", aud: provider.issuer, jti: randomUUID() };
     const assertion = signed({ ...claims, iat: now, exp: now + 60 }, privateKey);
     const form = { client_id: "backend", client_assertion: assertion };
-    return { form: { ...form, client_assertion_type: ASSERTION } };
+    return { form: { ...form, client_assertion_type: ASSERTION_TYPE } };
   };
   const logIn = async (client: Client): Promise<string> => {
     const { form } = client(url);
     const more = { client_id: form["client_id"] ?? "" };
     const code = await codeFrom(provider.issuer, undefined, more);
-    const { body } = await insist(url, client, { grant_type: "authorization_code", ...code });
+    const { body } = await postWithRetries(url, client, {
+      grant_type: "authorization_code",
+      ...code,
+    });
     assert(typeof body["refresh_token"] === "string", JSON.stringify(body));
     return body["refresh_token"];
   };
-  const refresh = async (client: Client, token: string): Promise<Answered> =>
-    await insist(url, client, { grant_type: "refresh_token", refresh_token: token });
+  const refresh = async (client: Client, token: string): Promise<JsonResponse> =>
+    await postWithRetries(url, client, { grant_type: "refresh_token", refresh_token: token });
 
   for (const [name, client] of Object.entries({ web, phone, backend })) {
     await t.test(`${String(CONCURRENCY)} at once get one successor: ${name}`, async () => {
       const kills = LONG || client === web;
       for (let round = 0; round < rounds(1, 1); round++) {
         const old = await logIn(client);
-        const next = await crowd(provider, async () => await refresh(client, old), kills);
+        const next = await refreshConcurrently(
+          provider,
+          async () => await refresh(client, old),
+          kills,
+        );
         assert.notEqual(next, old);
         const { status, body } = await refresh(client, old);
         assert.deepEqual([status, body["refresh_token"]], [200, next], "also later");
@@ -175,14 +182,18 @@ for (const [framework, make] of Object.entries(FRAMEWORKS)) {
     await using endpoint = await TokenEndpoint.start(make, tenants, GRACE_MS);
     const { logins, balancer } = endpoint;
     const url = `${balancer.url}/token`;
-    const refresh = async (client: Client, token: string): Promise<Answered> =>
-      await insist(url, client, { grant_type: "refresh_token", refresh_token: token });
+    const refresh = async (client: Client, token: string): Promise<JsonResponse> =>
+      await postWithRetries(url, client, { grant_type: "refresh_token", refresh_token: token });
 
     let old = "";
     for (let round = 1; round <= rounds(5, 1); round++) {
       old = logins.current;
       const kills = LONG || framework === "Express";
-      const next = await crowd(endpoint, async () => await refresh(client, old), kills);
+      const next = await refreshConcurrently(
+        endpoint,
+        async () => await refresh(client, old),
+        kills,
+      );
       assert.deepEqual([logins.rotations, logins.isEnded, next], [round, false, logins.current]);
     }
     const other: Client = () => ({
@@ -209,9 +220,12 @@ for (const [framework, make] of Object.entries(FRAMEWORKS)) {
   });
 }
 
-/** Presents a token twice within its grace, and until the server has ended the login. */
-async function steal(url: string, form: Form): Promise<void> {
-  const present = async (): Promise<Answered> => await post(url, form);
+/**
+ * Presents a token twice within its grace period, and then keeps presenting it until the server detects reuse and ends
+ * the login.
+ */
+async function reuseUntilRevoked(url: string, form: Form): Promise<void> {
+  const present = async (): Promise<JsonResponse> => await post(url, form);
   const first = await present();
   const second = await present();
   assert.deepEqual([first.status, second.status], [200, 200]);
@@ -224,7 +238,7 @@ test("a token that is reused after its grace ends the login", async () => {
     await using endpoint = await TokenEndpoint.start(make, tenants, SHORT_GRACE_MS);
     const { logins, balancer } = endpoint;
     const form = { grant_type: "refresh_token", refresh_token: logins.current, ...WEB };
-    await steal(`${balancer.url}/token`, form);
+    await reuseUntilRevoked(`${balancer.url}/token`, form);
     assert.equal(logins.isEnded, true);
   });
   await Promise.all(endpoints);
@@ -257,7 +271,7 @@ test("Fastify skips the route if the client disconnects while a hook responds", 
     (hook: forFastify.RefreshHooks["preHandler"]): typeof hook =>
     async (request, reply) => {
       await hook(request, reply);
-      // Fastify starts the route before the next turn of the event loop, or never.
+      // If Fastify runs the route at all, it does so before the next iteration of the event loop.
       setImmediate(() => events.emit("decided"));
     };
   app.post("/guarded", { preHandler: observed(guard) }, route);

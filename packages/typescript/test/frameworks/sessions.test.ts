@@ -131,7 +131,7 @@ const APPLICATIONS: Readonly<Record<string, (store: JetonStore) => Promise<Reque
   },
 };
 
-function unused(): never {
+function failIfCalled(): never {
   throw new Error("sessions need no other users");
 }
 
@@ -159,7 +159,7 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
       await fetch(url, { headers: { cookie } });
     for (let round = 0; round < rounds(200, 5); round++) {
       const signedIn = await get(`${one}/in`);
-      // The session is stored before the response ends, not before it begins.
+      // Read the whole body, because the session may not be stored yet when the headers arrive.
       assert.equal(await signedIn.text(), "in");
       const cookie = signedIn.headers.getSetCookie()[0]?.split(";")[0] ?? "";
       assert.equal(await (await get(`${two}/me`, cookie)).text(), "alice");
@@ -212,7 +212,7 @@ test("a slow request doesn't renew a session that has expired", async () => {
   }
 });
 
-test("a slow request is remembered however many sessions its process reads", async (t) => {
+test("a slow request can't restore an ended session, however many other sessions are read meanwhile", async (t) => {
   const record = { originPosition: 3n, createdPosition: 4n };
   const put = t.mock.fn<(...call: unknown[]) => object>(() => ({ outcome: "put" }));
   const records = { get: () => ({ outcome: "found", record }), put };
@@ -224,12 +224,12 @@ test("a slow request is remembered however many sessions its process reads", asy
   assert.deepEqual(put.mock.calls[0]?.arguments[2], { authenticatedAt: 3n, created: 4n });
 });
 
-const TENANT_ENDS: Readonly<Record<string, (tenant: Tenant) => Promise<unknown>>> = {
+const TENANT_WIDE_REVOCATIONS: Readonly<Record<string, (tenant: Tenant) => Promise<unknown>>> = {
   "whole-tenant": (tenant) => tenant.revocations.revoke({ where: "whole tenant" }),
   "all-users": (tenant) => tenant.logOutAllUsers(),
 };
 
-for (const [name, end] of Object.entries(TENANT_ENDS)) {
+for (const [name, end] of Object.entries(TENANT_WIDE_REVOCATIONS)) {
   test(`${name}: a revocation during a slow request stays in force`, async () => {
     const own = (await cluster.client(LONG_TIMEOUT)).tenant(await cluster.tenant(name));
     const store = new JetonStore(own, { secret: SECRET });
@@ -293,8 +293,8 @@ test("better-auth: logouts during a suspension end sessions in the previous stor
     delete: (key: string) => {
       values.delete(key);
     },
-    getAndDelete: unused,
-    increment: unused,
+    getAndDelete: failIfCalled,
+    increment: failIfCalled,
   };
   const database = memoryAdapter({ user: [], account: [], session: [], verification: [] });
   const options = { baseURL: "http://127.0.0.1:3000", secret: SECRET, database };
@@ -341,8 +341,8 @@ test("Auth.js: a slow request doesn't undo a logout", async () => {
   };
   let isSlow = false;
   const users: Adapter = {
-    ...{ createUser: unused, updateUser: unused, linkAccount: unused },
-    ...{ getUserByEmail: unused, getUserByAccount: unused },
+    ...{ createUser: failIfCalled, updateUser: failIfCalled, linkAccount: failIfCalled },
+    ...{ getUserByEmail: failIfCalled, getUserByAccount: failIfCalled },
     getUser: async () => {
       if (isSlow) {
         gate.emit("waiting");
@@ -398,7 +398,7 @@ test("Auth.js: a slow request doesn't undo a logout", async () => {
   assert.equal(used.filter((value) => value !== null).length, 1);
 });
 
-test("Auth.js: a session of the database moves when it is extended, and can be revoked", async () => {
+test("Auth.js: a database session migrates to Jeton when it is extended, and can be revoked", async () => {
   const alice: AdapterUser = { id: "of old", email: "alice@example.com", emailVerified: null };
   const expires = new Date(Date.now() + 60_000);
   const stored = new Map(["one", "two"].map((sessionToken) => [sessionToken, { sessionToken }]));
@@ -408,7 +408,7 @@ test("Auth.js: a session of the database moves when it is extended, and can be r
       stored.has(sessionToken)
         ? { session: { sessionToken, userId: alice.id, expires }, user: alice }
         : null,
-    updateSession: unused,
+    updateSession: failIfCalled,
     // Some databases throw when they delete a missing session.
     deleteSession: (sessionToken) => {
       assert(stored.delete(sessionToken), "there is no such session");
@@ -525,7 +525,7 @@ test("a value is found while it moves back and forth between two secrets", async
 });
 
 test(
-  "a lookup with two secrets ends, whatever became of the value",
+  "a lookup with two secrets terminates for every state of the record",
   { timeout: 120_000 },
   async () => {
     const acme = tenant(0);
@@ -548,7 +548,7 @@ test(
   },
 );
 
-test("a lookup gives up if its value moves every time", async (t) => {
+test("a lookup fails if its value moves to another secret during every attempt", async (t) => {
   const acme = (await cluster.client(LONG_TIMEOUT)).tenant(tenant(0).name).strict();
   const secrets = new StorageSecrets(acme, "restless", [randomBytes(32), SECRET]);
   // The transaction that should confirm a miss finds the value each time.
@@ -598,7 +598,7 @@ test("a logout during a suspension ends the session", async () => {
 });
 
 /** A previous store that holds one user's session. */
-class FormerStore {
+class FakePreviousStore {
   readonly id = randomBytes(16).toString("hex");
   readonly session = { cookie: { originalMaxAge: 600_000 }, user: "alice", seen: 0 };
   isThere = true;
@@ -619,12 +619,14 @@ class FormerStore {
 }
 
 /** The actions of a request on a session in the previous store. */
-interface Moving {
+interface MigrationActions {
   readonly load: () => Promise<unknown>;
   readonly save: () => Promise<unknown>;
 }
 
-const MOVING: Readonly<Record<string, (tenant: Tenant, former: FormerStore) => Moving>> = {
+const MIGRATION_CASES: Readonly<
+  Record<string, (tenant: Tenant, former: FakePreviousStore) => MigrationActions>
+> = {
   "express-session": (tenant, former) => {
     const stored = former.session as session.SessionData;
     const get = callbackify(async (id: string) => await former.read({ ...stored, id }));
@@ -661,7 +663,7 @@ const MOVING: Readonly<Record<string, (tenant: Tenant, former: FormerStore) => M
     const destroy = (): Promise<void> => former.remove();
     const previous = (): PreviousAdapter => ({
       ...{ find, findByUid: find, destroy },
-      ...{ findByUserCode: unused, revokeByGrantId: unused },
+      ...{ findByUserCode: failIfCalled, revokeByGrantId: failIfCalled },
     });
     const options = { secret: SECRET, namesSubjects: true, previous };
     const sessions = jetonAdapter(tenant, options)("Session");
@@ -672,12 +674,12 @@ const MOVING: Readonly<Record<string, (tenant: Tenant, former: FormerStore) => M
   },
 };
 
-for (const [index, [name, make]] of Object.entries(MOVING).entries()) {
-  test(`${name}: a session that moves from a former store is neither missed nor revived`, async () => {
+for (const [index, [name, make]] of Object.entries(MIGRATION_CASES).entries()) {
+  test(`${name}: a session stays readable during its migration, and isn't restored after it has ended`, async () => {
     const own = (await cluster.client(LONG_TIMEOUT)).tenant(
       await cluster.tenant(`moving-${String(index)}`),
     );
-    const former = new FormerStore();
+    const former = new FakePreviousStore();
     const slow = make(own, former);
     const other = make(own, former);
     former.meanwhile = async () => {

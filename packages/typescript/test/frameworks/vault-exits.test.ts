@@ -1,4 +1,4 @@
-/** A process that ends while a vault refreshes a token leaves its user logged in upstream. */
+/** Tests that a process that exits during a vault refresh saves the new tokens, so that the upstream login survives. */
 
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
@@ -45,7 +45,7 @@ async function upstream(onRequest: () => void): Promise<{
       count++;
       current = isGood ? `r${String(count)}` : "none is good any more";
       onRequest();
-      // The process is about to end when the response comes.
+      // Delay the response, so that it arrives while the process is trying to exit.
       setTimeout(() => {
         response.statusCode = isGood ? 200 : 400;
         response.end(JSON.stringify({ accessToken: `a${String(count)}`, refreshToken: current }));
@@ -58,7 +58,7 @@ async function upstream(onRequest: () => void): Promise<{
   return { url, refreshes: () => count, stop: () => server.close() };
 }
 
-const ENDS = {
+const EXIT_CASES = {
   "by SIGINT": { end: (child) => child.kill("SIGINT"), code: null, signal: "SIGINT" },
   "by an exception": { end: (child) => child.send("throw"), code: 1, signal: null },
   "after closing its client": { end: (child) => child.send("close"), code: 0, signal: null },
@@ -67,7 +67,7 @@ const ENDS = {
   { end: (child: ReturnType<typeof fork>) => boolean; code: number | null; signal: string | null }
 >;
 
-for (const [how, { end, code, signal }] of Object.entries(ENDS)) {
+for (const [how, { end, code, signal }] of Object.entries(EXIT_CASES)) {
   test(`the upstream login survives a process that ends ${how}`, async () => {
     const secret = randomBytes(32);
     const vault = client.tenant("default").vault({ secret });
@@ -96,7 +96,7 @@ for (const [how, { end, code, signal }] of Object.entries(ENDS)) {
   });
 }
 
-test("a secret is replaced while processes refresh", async () => {
+test("the vault's secret can be rotated while processes refresh tokens", async () => {
   const old = randomBytes(32);
   const fresh = randomBytes(32);
   const tenant = client.tenant("default");

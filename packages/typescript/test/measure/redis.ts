@@ -15,14 +15,14 @@ export class Redis implements AsyncDisposable {
   readonly #dir: string;
   readonly #socket: net.Socket;
   readonly #waiting: ((reply: string) => void)[] = [];
-  #rest = "";
+  #unparsedInput = "";
 
   private constructor(server: ChildProcess, dir: string, socket: net.Socket) {
     this.#server = server;
     this.#dir = dir;
     this.#socket = socket;
     socket.setEncoding("latin1").on("data", (piece: string) => {
-      this.#take(piece);
+      this.#parseReplies(piece);
     });
   }
 
@@ -60,21 +60,23 @@ export class Redis implements AsyncDisposable {
     await rm(this.#dir, { recursive: true, force: true });
   }
 
-  #take(piece: string): void {
-    this.#rest += piece;
+  #parseReplies(piece: string): void {
+    this.#unparsedInput += piece;
     for (;;) {
-      const end = this.#rest.indexOf("\r\n");
+      const end = this.#unparsedInput.indexOf("\r\n");
       if (end < 0) {
         return;
       }
-      const head = this.#rest.slice(0, end);
+      const head = this.#unparsedInput.slice(0, end);
       const length = head.startsWith("$") ? Number(head.slice(1)) : undefined;
       const next = end + 2 + (length === undefined ? 0 : length + 2);
-      if (this.#rest.length < next) {
+      if (this.#unparsedInput.length < next) {
         return;
       }
-      this.#waiting.shift()?.(length === undefined ? head : this.#rest.slice(end + 2, next - 2));
-      this.#rest = this.#rest.slice(next);
+      this.#waiting.shift()?.(
+        length === undefined ? head : this.#unparsedInput.slice(end + 2, next - 2),
+      );
+      this.#unparsedInput = this.#unparsedInput.slice(next);
     }
   }
 }

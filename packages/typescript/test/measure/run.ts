@@ -9,7 +9,7 @@ import { jetonAdapter } from "../../src/oidc-provider/index.js";
 import { Cluster, freePorts } from "../support/nodes.js";
 import { Redis } from "./redis.js";
 
-const TURNS = 12;
+const ROUNDS = 12;
 const CALLS = 320;
 
 type Call = (id: string) => Promise<unknown>;
@@ -43,7 +43,7 @@ interface Cost {
 }
 
 /** Runs calls with the given concurrency. */
-async function decision(cost: Cost, call: Call, inFlight: number): Promise<void> {
+async function measureCalls(cost: Cost, call: Call, inFlight: number): Promise<void> {
   const before = process.cpuUsage();
   let next = 0;
   const caller = async (): Promise<void> => {
@@ -68,9 +68,9 @@ console.log("in flight       Redis   Jeton  times    Redis   Jeton");
 for (const [name, theirs, ours] of calls) {
   for (const inFlight of [1, 32]) {
     const costs = [theirs, ours].map((call) => ({ call, times: [] as number[], cpu: 0 }));
-    for (let n = 0; n < TURNS; n++) {
+    for (let n = 0; n < ROUNDS; n++) {
       for (const cost of costs) {
-        await decision(cost, cost.call, inFlight);
+        await measureCalls(cost, cost.call, inFlight);
       }
     }
     const [one = NaN, other = NaN] = costs.map(({ times }) => median(times));

@@ -15,12 +15,12 @@ import { FakeNode } from "../support/fake-node.js";
 import { signed } from "../support/signed.js";
 import { until } from "../support/until.js";
 
-/** A header that names no known key. */
+/** A token whose header identifies no known signing key. */
 const TOKEN = ['{"alg":"ES256"}', "{}", "-"]
   .map((part) => Buffer.from(part).toString("base64url"))
   .join(".");
 
-async function guarding(
+async function withGuardOptions(
   work: (options: Pick<GuardOptions, "tenant" | "issuer" | "audience">) => Promise<void>,
 ): Promise<void> {
   const fake = await FakeNode.start(() => "silence");
@@ -38,8 +38,8 @@ async function guarding(
   }
 }
 
-test("a request that was answered while its token was checked doesn't end the process", async () => {
-  await guarding(async (options) => {
+test("the guard doesn't crash if other middleware responds during the token check", async () => {
+  await withGuardOptions(async (options) => {
     const errors: unknown[] = [];
     const app = express();
     let late: Promise<unknown> = Promise.resolve();
@@ -76,8 +76,8 @@ test("a request that was answered while its token was checked doesn't end the pr
   });
 });
 
-test("a large clock tolerance admits no token that a revocation could miss", async () => {
-  await guarding(async (options) => {
+test("a large clock tolerance doesn't admit expired tokens, or future tokens without a position", async () => {
+  await withGuardOptions(async (options) => {
     const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
     const keys = { keys: [{ ...publicKey.export({ format: "jwk" }) }] };
     const tolerant = new Guard({ ...options, keys, clockToleranceMs: 120_000 });
@@ -97,8 +97,8 @@ test("a large clock tolerance admits no token that a revocation could miss", asy
   });
 });
 
-test("an option without a usable value is an error, and turns no check off", async () => {
-  await guarding((options) => {
+test("an unusable option value is rejected instead of disabling a check", async () => {
+  await withGuardOptions((options) => {
     for (const name of ["familyClaim", "deviceClaim", "secure", "issuer", "audience"]) {
       for (const value of ["", null, 0]) {
         const wrong = { ...options, keys: { keys: [] }, [name]: value };
@@ -111,7 +111,7 @@ test("an option without a usable value is an error, and turns no check off", asy
 });
 
 test("options that are getters are applied", async () => {
-  await guarding(async ({ tenant, issuer, audience }) => {
+  await withGuardOptions(async ({ tenant, issuer, audience }) => {
     const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
     class Options {
       readonly tenant = tenant;
@@ -139,7 +139,7 @@ test("options that are getters are applied", async () => {
 });
 
 test("an invalid option fails when the guard is created", async () => {
-  await guarding((options) => {
+  await withGuardOptions((options) => {
     for (const keys of [
       "https://id.example.com/jwks",
       {},

@@ -10,17 +10,17 @@ import { FakeNode, type Answer } from "../support/fake-node.js";
 import { FakeVault } from "../support/fake-vault.js";
 import { until } from "../support/until.js";
 
-const RENEWED: Answer = {
+const RENEWAL_RESPONSE: Answer = {
   $case: "renew",
   value: { position: 2n, lost: [], refusal: undefined },
 };
 
 /** Grants a lock after a delay longer than its TTL, and accepts every renewal. */
-async function slow({ request }: Operation): Promise<Answer> {
+async function respondWithDelay({ request }: Operation): Promise<Answer> {
   if (request?.$case !== "acquire") {
     // Simulate a round trip, during which an outdated deadline would expire.
     await setTimeout(20);
-    return RENEWED;
+    return RENEWAL_RESPONSE;
   }
   await setTimeout(250);
   const granted = { fence: 1n, ttlMs: request.value.ttlMs, waited: true };
@@ -31,7 +31,7 @@ async function slow({ request }: Operation): Promise<Answer> {
 }
 
 test("a queued lock is requested once, and its lease counts from the first renewal", async () => {
-  const fake = await FakeNode.start(slow);
+  const fake = await FakeNode.start(respondWithDelay);
   const client = await connect({ endpoints: [fake.address] });
   try {
     const { locks } = client.tenant("acme");

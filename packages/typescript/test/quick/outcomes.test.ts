@@ -27,6 +27,6 @@ test("a response without an outcome is malformed", async (t) => {
   await assert.rejects(client.tenant("acme").access.check([{}]), malformed);
 });
 
-test("a read with both bounds is linearizable", () => {
+test("a read with both atLeast and maxAgeMs is linearizable", () => {
   assert.equal(consistency({ atLeast: 7n, maxAgeMs: 1_000 }), undefined);
 });

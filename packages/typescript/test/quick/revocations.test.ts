@@ -24,7 +24,7 @@ test("a revocation counts records and Redis keys", async (t) => {
   }
 });
 
-test("a tracked token keeps the claims that are getters", async (t) => {
+test("tracking an access token also sends claims that are defined as getters", async (t) => {
   const value = TrackAccessTokenResponse.decode(new Uint8Array());
   value.position = 7n;
   value.outcome = { $case: "place", value: { uri: "https://list.example", idx: 1 } };

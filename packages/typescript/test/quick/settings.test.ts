@@ -17,7 +17,7 @@ test("addresses are normalized", () => {
   assert.match(origin("http://a:1", true).problem ?? "", /with tls/u);
 });
 
-function wrong(options: ConnectOptions): string[] {
+function invalidFields(options: ConnectOptions): string[] {
   try {
     new Client(options);
   } catch (error) {
@@ -28,40 +28,43 @@ function wrong(options: ConnectOptions): string[] {
 }
 
 test("one error lists all invalid options", () => {
-  assert.deepEqual(wrong({ endpoints: ["a:1"] }), []);
-  assert.deepEqual(wrong({ endpoints: [] }), ["endpoints"]);
-  assert.deepEqual(wrong({} as ConnectOptions), ["endpoints"]);
-  assert.deepEqual(wrong({ endpoints: "a:1, b:2" }), []);
-  assert.deepEqual(wrong({ endpoints: "a:1,b" }), ["endpoints[1]"]);
-  assert.deepEqual(wrong({ endpoints: ["a:1", "a"], timeoutMs: 0, keepAliveMs: NaN }), [
+  assert.deepEqual(invalidFields({ endpoints: ["a:1"] }), []);
+  assert.deepEqual(invalidFields({ endpoints: [] }), ["endpoints"]);
+  assert.deepEqual(invalidFields({} as ConnectOptions), ["endpoints"]);
+  assert.deepEqual(invalidFields({ endpoints: "a:1, b:2" }), []);
+  assert.deepEqual(invalidFields({ endpoints: "a:1,b" }), ["endpoints[1]"]);
+  assert.deepEqual(invalidFields({ endpoints: ["a:1", "a"], timeoutMs: 0, keepAliveMs: NaN }), [
     "endpoints[1]",
     "timeoutMs",
     "keepAliveMs",
   ]);
-  assert.deepEqual(wrong({ endpoints: ["a:1"], apiKey: "key" }), ["apiKey"]);
-  assert.deepEqual(wrong({ endpoints: ["127.0.0.1:1", "[::1]:1"], apiKey: "key" }), []);
-  assert.deepEqual(wrong({ endpoints: ["https://a:1"], apiKey: "Bearer key\n" }), []);
-  assert.deepEqual(wrong({ endpoints: ["a:1"], apiKeyFile: "/nowhere" }), [
+  assert.deepEqual(invalidFields({ endpoints: ["a:1"], apiKey: "key" }), ["apiKey"]);
+  assert.deepEqual(invalidFields({ endpoints: ["127.0.0.1:1", "[::1]:1"], apiKey: "key" }), []);
+  assert.deepEqual(invalidFields({ endpoints: ["https://a:1"], apiKey: "Bearer key\n" }), []);
+  assert.deepEqual(invalidFields({ endpoints: ["a:1"], apiKeyFile: "/nowhere" }), [
     "apiKeyFile",
     "apiKeyFile",
   ]);
-  assert.deepEqual(wrong({ endpoints: ["a:1"], tls: { cert: "c" } }), ["tls"]);
-  assert.deepEqual(wrong({ endpoints: ["a:1"], tls: { ca: "ca.pem" } }), ["tls"]);
-  assert.deepEqual(wrong({ endpoints: ["a:1"], tls: { ca: "c", caFile: "/nowhere" } }), [
+  assert.deepEqual(invalidFields({ endpoints: ["a:1"], tls: { cert: "c" } }), ["tls"]);
+  assert.deepEqual(invalidFields({ endpoints: ["a:1"], tls: { ca: "ca.pem" } }), ["tls"]);
+  assert.deepEqual(invalidFields({ endpoints: ["a:1"], tls: { ca: "c", caFile: "/nowhere" } }), [
     "tls.caFile",
     "tls",
   ]);
-  assert.deepEqual(wrong({ endpoints: ["a:1"], apiKey: "key", tls: {} }), []);
-  assert.deepEqual(wrong({ endpoints: ["a:1"], apiKey: "a\r\nb: c", tls: {} }), ["apiKey"]);
+  assert.deepEqual(invalidFields({ endpoints: ["a:1"], apiKey: "key", tls: {} }), []);
+  assert.deepEqual(invalidFields({ endpoints: ["a:1"], apiKey: "a\r\nb: c", tls: {} }), ["apiKey"]);
 });
 
 test("options accept strings from environment variables", () => {
   for (const host of ["10.0.0.300", "<host>", "[fe80::1%1]"]) {
-    assert.deepEqual(wrong({ endpoints: ["a:1", `${host}:7401`] }), ["endpoints[1]"], host);
+    assert.deepEqual(invalidFields({ endpoints: ["a:1", `${host}:7401`] }), ["endpoints[1]"], host);
   }
   const unset = undefined as unknown as string;
-  assert.deepEqual(wrong({ endpoints: ["a:1", unset] }), ["endpoints[1]"]);
-  assert.deepEqual(wrong({ endpoints: ["a:1"], apiKeyFile: "" }), ["apiKeyFile", "apiKeyFile"]);
+  assert.deepEqual(invalidFields({ endpoints: ["a:1", unset] }), ["endpoints[1]"]);
+  assert.deepEqual(invalidFields({ endpoints: ["a:1"], apiKeyFile: "" }), [
+    "apiKeyFile",
+    "apiKeyFile",
+  ]);
   assert.deepEqual(resolveSettings({ endpoints: " https://a:1" }).tls, {});
   const given = { tls: false, attemptTimeoutMs: "2000" } as unknown as Partial<ConnectOptions>;
   const { endpoints, tls, attemptTimeoutMs } = resolveSettings({ endpoints: "a:1", ...given });

@@ -61,7 +61,7 @@ async function client(
 }
 
 /** Makes clients start at the first endpoint instead of a random one. */
-function beginAtTheFirst({ mock }: TestContext): void {
+function startAtFirstEndpoint({ mock }: TestContext): void {
   mock.method(Math, "random", () => 0);
 }
 
@@ -73,13 +73,13 @@ const done: Answer = {
 const FAMILY = "00".repeat(16);
 
 /** Returns an operation's request id and age. */
-function named({ request }: Operation): { id: string; ageMs: number } {
+function requestIdAndAge({ request }: Operation): { id: string; ageMs: number } {
   assert(request !== undefined && "request" in request.value && request.value.request);
   const { id, ageMs } = request.value.request;
   return { id: Buffer.from(id).toString("hex"), ageMs: Number(ageMs) };
 }
 
-async function failed(call: Promise<unknown>): Promise<JetonError> {
+async function expectError(call: Promise<unknown>): Promise<JetonError> {
   const error = await call.then(
     () => assert.fail("it was answered"),
     (error: unknown) => error,
@@ -157,7 +157,7 @@ test("a missing name is an error, and never sent as the user undefined", async (
   const fake = await node(() => "silence");
   const { tokens } = (await client([fake])).tenant("acme");
   for (const subject of [undefined, null, { id: 1 }] as unknown as string[]) {
-    const error = await failed(tokens.issue({ subject, client: "web" }));
+    const error = await expectError(tokens.issue({ subject, client: "web" }));
     assert.deepEqual([error.reason, error.outcomeKnown], ["INVALID_REQUEST", true]);
     assert.match(error.message, /subject.* a text/);
   }
@@ -171,7 +171,7 @@ test("a criterion that is null revokes nothing", async () => {
   const fake = await node(() => "silence");
   const { revocations } = (await client([fake])).tenant("acme");
   for (const subject of [undefined, null, ""] as unknown as string[]) {
-    const error = await failed(revocations.revoke({ where: { subject, client: "web" } }));
+    const error = await expectError(revocations.revoke({ where: { subject, client: "web" } }));
     assert.deepEqual(
       [error.reason, error.violations.map(({ field }) => field)],
       ["INVALID_REQUEST", ["where.subject"]],
@@ -206,12 +206,16 @@ test("arguments of the wrong type fail before anything is sent", async () => {
     [(input) => acme.watch(input).next(), { from: "start" }],
   ];
   for (const [call, wrong] of calls) {
-    assert.equal((await failed(call(wrong as never))).reason, "INVALID_REQUEST", inspect(wrong));
+    assert.equal(
+      (await expectError(call(wrong as never))).reason,
+      "INVALID_REQUEST",
+      inspect(wrong),
+    );
   }
   assert.equal(fake.messages.length, 0);
 });
 
-test("a mistaken revocation is sent only if the tenant is not strict", async () => {
+test("a strict tenant rejects a revocation with faulty criteria, and other tenants send it", async () => {
   const fake = await node(() => failure({ code: 7, reason: "SENT" }));
   const acme = (await client([fake])).tenant("acme");
   class Where {
@@ -228,19 +232,19 @@ test("a mistaken revocation is sent only if the tenant is not strict", async () 
     (input) => input.families.revoke("07".repeat(16), { version: 1n } as never),
   ];
   for (const call of calls) {
-    assert.equal((await failed(call(acme.strict()))).reason, "INVALID_REQUEST");
-    await failed(call(acme));
+    assert.equal((await expectError(call(acme.strict()))).reason, "INVALID_REQUEST");
+    await expectError(call(acme));
   }
-  await failed(acme.logOut("alice", { client: "web" } as never));
+  await expectError(acme.logOut("alice", { client: "web" } as never));
   assert.equal(fake.operations.length, calls.length);
 });
 
 test("a revocation sends the reason from its options, and drops an expiry in the wrong unit", async () => {
   const fake = await node(() => failure({ code: 7, reason: "SENT" }));
   const acme = (await client([fake])).tenant("acme").strict();
-  await failed(acme.revocations.revoke({ where: { subject: "alice" } }, { reason: "why" }));
+  await expectError(acme.revocations.revoke({ where: { subject: "alice" } }, { reason: "why" }));
   for (const ms of [978_307_199_999, 978_307_200_000]) {
-    await failed(acme.access.revoke({ jti: "j", client: "web", expiresAt: new Date(ms) }));
+    await expectError(acme.access.revoke({ jti: "j", client: "web", expiresAt: new Date(ms) }));
   }
   const sent = fake.operations.map(({ request }) => {
     const { reason, expiresAtUnixMs } = request?.value as {
@@ -256,7 +260,7 @@ test("a value that is neither a string nor bytes is reported with its field", as
   const fake = await node(() => "silence");
   const { records } = (await client([fake])).tenant("acme");
   for (const value of [{ a: 1 }, 5, [1, 2], new ArrayBuffer(2)] as unknown as string[]) {
-    const error = await failed(records.put({ kind: "k", key: "a", value }));
+    const error = await expectError(records.put({ kind: "k", key: "a", value }));
     assert.equal(error.reason, "INVALID_REQUEST");
     assert.match(error.message, /value is neither a text nor bytes/u);
   }
@@ -274,7 +278,7 @@ test("after a broken connection, a call is retried on another node with its requ
   const nodes = [await node(response), await node(response)];
   const { families } = (await client(nodes)).tenant("acme");
   assert.deepEqual(await families.revoke(FAMILY), { outcome: "revoked", position: 9n });
-  const [first, second, third] = answers.map(named);
+  const [first, second, third] = answers.map(requestIdAndAge);
   assert(first && second && third);
   assert.equal(first.id, second.id);
   assert.equal(first.id, third.id);
@@ -282,11 +286,11 @@ test("after a broken connection, a call is retried on another node with its requ
   assert(third.ageMs > second.ageMs);
   const other = await families.revoke(FAMILY);
   assert.equal(other.outcome, "revoked");
-  assert.notEqual(named(answers[3] ?? assert.fail()).id, first.id);
+  assert.notEqual(requestIdAndAge(answers[3] ?? assert.fail()).id, first.id);
 });
 
 test("a call fails over from a silent node after the attempt timeout", async (t) => {
-  beginAtTheFirst(t);
+  startAtFirstEndpoint(t);
   const silent = await node(() => "silence");
   const other = await node(() => done);
   const options = { attemptTimeoutMs: 50, timeoutMs: 5_000 };
@@ -302,25 +306,25 @@ test("a failover is logged once, in one line", async () => {
   const fake = await node(() => failure({ code: 14, reason: "NOT_PROPOSED", message }));
   const lines: string[] = [];
   const { locks } = (await client([fake], { log: (line) => lines.push(line) })).tenant("acme");
-  await failed(locks.get("l", { timeoutMs: 300 }));
+  await expectError(locks.get("l", { timeoutMs: 300 }));
   assert(fake.operations.length > 1);
   const line = `jeton: leaving the node http://${fake.address}: no leader jeton: all is well`;
   assert.deepEqual(lines, [line]);
 });
 
 test("the client fails over after a call times out", async (t) => {
-  beginAtTheFirst(t);
+  startAtFirstEndpoint(t);
   const silent = await node(() => "silence");
   const other = await node(() => done);
   const { families } = (await client([silent, other])).tenant("acme");
-  const error = await failed(families.revoke(FAMILY, { timeoutMs: 50 }));
+  const error = await expectError(families.revoke(FAMILY, { timeoutMs: 50 }));
   assert.equal(error.reason, "DEADLINE_EXCEEDED");
   assert.equal((await families.revoke(FAMILY, { timeoutMs: 1_000 })).outcome, "revoked");
   assert.equal(silent.operations.length, 1);
 });
 
 test("a connection closes if it goes silent after a response while a ping is pending", async (t) => {
-  beginAtTheFirst(t);
+  startAtFirstEndpoint(t);
   const keepAliveMs = 400;
   const first = await node(async (_, { operations }) => {
     if (operations.length > 1) {
@@ -348,10 +352,10 @@ test("a connection closes if it goes silent after a response while a ping is pen
 test("a deadline error reports whether the outcome is known", async () => {
   const silent = await node(() => "silence");
   const { families, locks } = (await client([silent])).tenant("acme");
-  const write = await failed(families.revoke(FAMILY, { timeoutMs: 50 }));
+  const write = await expectError(families.revoke(FAMILY, { timeoutMs: 50 }));
   assert.equal(write.reason, "DEADLINE_EXCEEDED");
   assert.deepEqual([write.outcomeKnown, write.retriable], [false, true]);
-  const read = await failed(locks.get("l", { timeoutMs: 50 }));
+  const read = await expectError(locks.get("l", { timeoutMs: 50 }));
   assert.deepEqual([read.reason, read.outcomeKnown], ["DEADLINE_EXCEEDED", true]);
 });
 
@@ -359,13 +363,13 @@ test("a call can be aborted", async () => {
   const silent = await node(() => "silence");
   const { families } = (await client([silent])).tenant("acme");
   const controller = new AbortController();
-  const call = failed(families.revoke(FAMILY, { signal: controller.signal }));
+  const call = expectError(families.revoke(FAMILY, { signal: controller.signal }));
   await until("it has left", () => silent.operations.length === 1);
   controller.abort(new Error("enough"));
   const error = await call;
   assert.deepEqual([error.reason, error.outcomeKnown], ["ABORTED", false]);
   assert.equal((error.cause as Error).message, "enough");
-  const before = await failed(families.revoke(FAMILY, { signal: controller.signal }));
+  const before = await expectError(families.revoke(FAMILY, { signal: controller.signal }));
   assert.deepEqual([before.reason, before.outcomeKnown], ["ABORTED", true]);
   assert.equal(silent.operations.length, 1, "what was aborted before is not sent");
 });
@@ -377,7 +381,7 @@ test("a refresh that was aborted before it began exchanges no token", async () =
   assert(family && secret && mac);
   const token = RefreshToken.of({ tenant: "acme", kid: 1, family, generation: 0n, secret, mac });
   const signal = AbortSignal.abort(new Error("enough"));
-  const error = await failed(tokens.refresh(token, { client: "web" }, { signal }));
+  const error = await expectError(tokens.refresh(token, { client: "web" }, { signal }));
   assert.deepEqual([error.reason, error.outcomeKnown], ["ABORTED", true]);
   assert.equal((error.cause as Error).message, "enough");
   await setTimeout(20);
@@ -420,7 +424,7 @@ test("a retry delay beyond the deadline fails the call immediately", async () =>
     failure({ code: 8, reason: "RATE_LIMITED", retryAfterMs: 60_000n, notExecuted: true }),
   );
   const { families } = (await client([busy])).tenant("acme");
-  const error = await failed(families.revoke(FAMILY));
+  const error = await expectError(families.revoke(FAMILY));
   assert.deepEqual(
     [error.reason, error.retriable, error.outcomeKnown, error.retryAfterMs],
     ["RATE_LIMITED", true, true, 60_000],
@@ -437,7 +441,7 @@ test("an error lists the invalid fields", async () => {
     }),
   );
   const { families } = (await client([strict])).tenant("acme");
-  const error = await failed(families.revoke(FAMILY));
+  const error = await expectError(families.revoke(FAMILY));
   assert.deepEqual([error.reason, error.retriable], ["INVALID_REQUEST", false]);
   assert.deepEqual(error.violations, [
     { field: "reason", problem: "has 300 bytes: the limit is 256" },
@@ -469,7 +473,7 @@ test("a leader redirect is followed immediately if the node's status confirms th
 });
 
 test("an unreachable leader address is skipped in favour of another node", async (t) => {
-  beginAtTheFirst(t);
+  startAtFirstEndpoint(t);
   const gone = await FakeNode.start(() => done);
   const { address } = gone;
   await gone.stop();
@@ -491,7 +495,7 @@ test("a redirect to an unconfirmed address is ignored", async () => {
   const stranger = await node(() => done);
   const first = await node(follower(() => stranger.address));
   const { families } = (await client([first])).tenant("acme");
-  const error = await failed(families.revoke(FAMILY, { timeoutMs: 500 }));
+  const error = await expectError(families.revoke(FAMILY, { timeoutMs: 500 }));
   assert.deepEqual([error.reason, error.outcomeKnown], ["DEADLINE_EXCEEDED", true]);
   assert.equal(stranger.pipelines, 0);
 });
@@ -501,7 +505,7 @@ test("with reach set to configured, the client connects only to its endpoints", 
   const first = await node(follower(() => leader.address));
   first.members = [leader.address];
   const { families } = (await client([first], { reach: "configured" })).tenant("acme");
-  await failed(families.revoke(FAMILY, { timeoutMs: 500 }));
+  await expectError(families.revoke(FAMILY, { timeoutMs: 500 }));
   assert.equal(leader.pipelines, 0);
 });
 
@@ -509,7 +513,7 @@ test("with preferLeader, the client uses even a distant leader, and follows lead
   const first = await node(() => done);
   const second = await node(() => done);
   const members = [first.address, second.address];
-  second.distanceMs = 50;
+  second.latencyMs = 50;
   const { families } = (await client([first, second], { preferLeader: true })).tenant("acme");
   for (const leader of [second, first]) {
     for (const each of [first, second]) {
@@ -529,11 +533,11 @@ test("with preferLeader, the client uses even a distant leader, and follows lead
 });
 
 test("calls and new views go to the nearest node that is ready, and not to a far leader", async (t) => {
-  beginAtTheFirst(t);
+  startAtFirstEndpoint(t);
   const nodes = [await node(() => done), await node(() => done), await node(() => done)] as const;
   const [far, starting, near] = nodes;
-  far.distanceMs = 150;
-  near.distanceMs = 30;
+  far.latencyMs = 150;
+  near.latencyMs = 30;
   starting.isReady = false;
   for (const each of nodes) {
     each.members = nodes.map(({ address }) => address);
@@ -557,7 +561,7 @@ test("two nodes that redirect to each other cause no busy loop", async () => {
   const other = (index: number) => (): string => nodes[index]?.address ?? "";
   nodes.push(await node(follower(other(1))), await node(follower(other(0))));
   const { families } = (await client(nodes)).tenant("acme");
-  await failed(families.revoke(FAMILY, { timeoutMs: 1_500 }));
+  await expectError(families.revoke(FAMILY, { timeoutMs: 1_500 }));
   const requests = nodes.flatMap(({ operations }) => operations).length;
   assert(requests <= 6, `they were asked ${String(requests)} times`);
 });
@@ -566,7 +570,7 @@ test("an unreachable cluster is reported as such", async () => {
   const gone = await FakeNode.start(freeLock);
   const { address } = gone;
   await gone.stop();
-  const error = await failed(connect({ endpoints: [address] }));
+  const error = await expectError(connect({ endpoints: [address] }));
   assert.deepEqual(
     [error.reason, error.retriable, error.outcomeKnown],
     ["UNREACHABLE", true, true],
@@ -578,18 +582,18 @@ test("calls on a closed client fail with CLOSED", async () => {
   const fake = await node(() => "silence");
   const closing = await client([fake]);
   const { families } = closing.tenant("acme");
-  const outstanding = failed(families.revoke(FAMILY));
+  const outstanding = expectError(families.revoke(FAMILY));
   await until("it has left", () => fake.operations.length === 1);
   closing.close();
   assert.deepEqual(
     [(await outstanding).reason, (await outstanding).outcomeKnown],
     ["CLOSED", false],
   );
-  assert.equal((await failed(families.revoke(FAMILY))).reason, "CLOSED");
+  assert.equal((await expectError(families.revoke(FAMILY))).reason, "CLOSED");
 });
 
 test("a closed client leaves no connection behind, also to addresses that it has forgotten", async (t) => {
-  beginAtTheFirst(t);
+  startAtFirstEndpoint(t);
   const third = await node(() => done);
   const second = await node((operation) =>
     second.operations.length === 1 ? done : follower(() => third.address)(operation),

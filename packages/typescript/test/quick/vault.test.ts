@@ -20,8 +20,8 @@ import { failure, FakeNode, type Answer } from "../support/fake-node.js";
 import { FakeVault } from "../support/fake-vault.js";
 import { until } from "../support/until.js";
 
-/** Some processes that share a vault, with one fake node. */
-async function shared(
+/** Simulates several processes that share a vault on one fake node. */
+async function setUpSharedVault(
   work: (store: FakeVault, vault: (options?: Partial<VaultOptions>) => Vault) => Promise<void>,
   timeoutMs?: number,
 ): Promise<void> {
@@ -86,7 +86,7 @@ test("the vault's storage format matches the conformance vectors", () => {
 });
 
 test("refreshTimeoutMs must be within the range of a timer", async () => {
-  await shared((_, vault) => {
+  await setUpSharedVault((_, vault) => {
     const wrong = { reason: "INVALID_REQUEST", message: /refreshTimeoutMs/u };
     assert.throws(() => vault({ refreshTimeoutMs: Infinity }), wrong);
     return Promise.resolve();
@@ -94,7 +94,7 @@ test("refreshTimeoutMs must be within the range of a timer", async () => {
 });
 
 test("a hanging refresh times out, and its late response is still saved", async () => {
-  await shared(async (store, vault) => {
+  await setUpSharedVault(async (store, vault) => {
     let response: ((tokens: { accessToken: string }) => void) | undefined;
     let stop: AbortSignal | undefined;
     const isStopped = (): boolean => stop?.aborted === true;
@@ -121,7 +121,7 @@ test("a hanging refresh times out, and its late response is still saved", async 
 });
 
 test("a token's expiry may be a number, a string or missing", async () => {
-  await shared(async (_, vault) => {
+  await setUpSharedVault(async (_, vault) => {
     const unnamed = [new Date(NaN), null] as unknown as Date[];
     for (const [index, expiresAt] of unnamed.entries()) {
       const put = `put ${String(index)}`;
@@ -154,7 +154,7 @@ test("a token's expiry may be a number, a string or missing", async () => {
 });
 
 test("a token without an expiry is read again after a minute", async (t) => {
-  await shared(async (store, vault) => {
+  await setUpSharedVault(async (store, vault) => {
     const one = vault();
     const two = vault();
     await one.put("t", { accessToken: "alice's" });
@@ -173,10 +173,13 @@ test("a token without an expiry is read again after a minute", async (t) => {
 });
 
 const NO_LEADER = failure({ code: 14, reason: "NOT_PROPOSED", notExecuted: true });
-const BROKEN = failure({ code: 13, reason: "INTERNAL" });
+const INTERNAL_FAILURE = failure({ code: 13, reason: "INTERNAL" });
 
-/** An upstream server that answers once: a second call has presented a spent refresh token. */
-function once(): () => Promise<{ accessToken: string; refreshToken: string }> {
+/**
+ * Returns a refresh callback that succeeds only once. A second call would mean that the vault reused a spent refresh
+ * token.
+ */
+function singleUseRefresh(): () => Promise<{ accessToken: string; refreshToken: string }> {
   let refreshCount = 0;
   return () =>
     refreshCount++ === 0
@@ -184,7 +187,7 @@ function once(): () => Promise<{ accessToken: string; refreshToken: string }> {
       : Promise.reject(new Error("it was spent"));
 }
 
-async function unsaved(call: Promise<unknown>): Promise<UnsavedError> {
+async function expectUnsavedError(call: Promise<unknown>): Promise<UnsavedError> {
   const error: unknown = await call.catch((error: unknown) => error);
   assert(error instanceof UnsavedError, inspect(error));
   assert.equal(error.unsaved.expose().refreshToken, "the only one");
@@ -194,12 +197,12 @@ async function unsaved(call: Promise<unknown>): Promise<UnsavedError> {
 }
 
 test("a new refresh token is saved after a failover that outlasts the caller's timeout", async () => {
-  await shared(async (store, vault) => {
+  await setUpSharedVault(async (store, vault) => {
     const began = performance.now();
     store.beforePut = (): Answer | undefined =>
       performance.now() - began < 800 ? NO_LEADER : undefined;
     const stored = vault();
-    const error = await unsaved(stored.get("t", once()));
+    const error = await expectUnsavedError(stored.get("t", singleUseRefresh()));
     assert.equal(error.reason, "DEADLINE_EXCEEDED");
     const token = await vault().get("t", nobody, { timeoutMs: 5_000 });
     assert.equal(token.expose(), "a1");
@@ -207,13 +210,13 @@ test("a new refresh token is saved after a failover that outlasts the caller's t
 });
 
 test("unsaved tokens are saved before the next refresh", async () => {
-  await shared(async (store, vault) => {
-    store.beforePut = (): Answer => BROKEN;
+  await setUpSharedVault(async (store, vault) => {
+    store.beforePut = (): Answer => INTERNAL_FAILURE;
     const stored = vault({ failureMs: 1 });
-    const refresh = once();
-    assert.equal((await unsaved(stored.get("t", refresh))).reason, "REFRESH_FAILED");
+    const refresh = singleUseRefresh();
+    assert.equal((await expectUnsavedError(stored.get("t", refresh))).reason, "REFRESH_FAILED");
     await setTimeout(10);
-    await unsaved(stored.get("t", refresh));
+    await expectUnsavedError(stored.get("t", refresh));
     await setTimeout(10);
     store.beforePut = undefined;
     assert.equal((await stored.get("t", refresh)).expose(), "a1");
@@ -222,11 +225,11 @@ test("unsaved tokens are saved before the next refresh", async () => {
 });
 
 test("put applies one timeout to all its waits", async (t) => {
-  await shared(async (store, vault) => {
+  await setUpSharedVault(async (store, vault) => {
     store.beforePut = (): Answer => "silence";
     const began = performance.now();
     const putting = vault().put("t", { accessToken: "a" }, { timeoutMs: 120_000 });
-    // By the client's clock, the wait for the lock takes all but a second.
+    // Advance the client's clock, so that acquiring the lock leaves only one second of the timeout.
     const wall = Date.now.bind(Date);
     t.mock.method(Date, "now", () => wall() + (store.isLocked ? 119_000 : 0));
     await assert.rejects(putting, { retriable: true });

@@ -183,7 +183,7 @@ test("XChaCha20-Poly1305 matches the draft's test vector", () => {
   }
 });
 
-function holds<V extends Place>(
+function assertSealVectors<V extends Place>(
   { vectors, must_not_open }: Sealed<V>,
   sealParams: (vector: V) => SealParams,
   content: (vector: V) => Buffer,
@@ -204,7 +204,7 @@ function holds<V extends Place>(
 }
 
 test("successors of native tokens are sealed byte for byte", () => {
-  holds(
+  assertSealVectors(
     seals.native,
     ({ tenant, family_id, generation, client, presented_secret }) => {
       const family = bytes(family_id);
@@ -216,7 +216,7 @@ test("successors of native tokens are sealed byte for byte", () => {
 });
 
 test("successors of opaque tokens are sealed byte for byte", () => {
-  holds(
+  assertSealVectors(
     seals.opaque,
     ({ tenant, client, presented }) => {
       const token = OpaqueToken.parse(presented);
@@ -228,7 +228,7 @@ test("successors of opaque tokens are sealed byte for byte", () => {
 });
 
 test("results of single flights are sealed byte for byte", () => {
-  holds(
+  assertSealVectors(
     seals.flight,
     ({ tenant, lock, fence, secret }) =>
       flightSealParams(tenant, lock, BigInt(fence), bytes(secret)),
@@ -310,15 +310,18 @@ interface Requests {
   };
 }
 
-/** Some encoders write fields by their numbers, this one as they are declared. */
-function reordered(operation: string, request: Uint8Array): Uint8Array {
+/**
+ * Re-encodes a request in this client's field order. Other protobuf encoders order fields by number, but this encoder
+ * uses declaration order.
+ */
+function normalizeFieldOrder(operation: string, request: Uint8Array): Uint8Array {
   return operation === "create_family"
     ? CreateFamilyRequest.encode(CreateFamilyRequest.decode(request)).finish()
     : request;
 }
 
 /** Builds the request of a test vector, with the vector's request id. */
-function requested(operation: string, call: Call): Uint8Array {
+function buildVectorRequest(operation: string, call: Call): Uint8Array {
   const named = (request: object): never =>
     Object.assign(request, {
       tenant: call.tenant,
@@ -380,7 +383,11 @@ function requested(operation: string, call: Call): Uint8Array {
 test("encoded requests match the conformance vectors", () => {
   const { cases, pipeline } = conformance("vectors/requests.json") as Requests;
   for (const { name, operation, call, bytes: expected } of cases) {
-    assert.equal(hex(requested(operation, call)), hex(reordered(operation, bytes(expected))), name);
+    assert.equal(
+      hex(buildVectorRequest(operation, call)),
+      hex(normalizeFieldOrder(operation, bytes(expected))),
+      name,
+    );
   }
   const [first] = cases;
   assert(first !== undefined);

@@ -15,7 +15,7 @@ import { FakeNode } from "../support/fake-node.js";
 import { until } from "../support/until.js";
 
 /** Creates a tenant with a fake revocation feed. */
-async function watching(
+async function setUpFakeFeed(
   work: (
     feed: FakeFeed,
     view: (options?: ViewOptions) => RevocationView,
@@ -45,20 +45,20 @@ async function untilReported(view: RevocationView, cause: string): Promise<void>
 }
 
 const ALICE = { subject: "alice", client: "web", session: "s", position: 1n };
-const UNKNOWN: RevocationChange = { change: undefined };
+const UNKNOWN_CHANGE: RevocationChange = { change: undefined };
 const UNKNOWN_ROOT: RevocationChange = { change: { $case: "resumed", value: { root: undefined } } };
-const ENDED: RevocationChange = { change: { $case: "sessionEnded", value: "s" } };
+const SESSION_ENDED_CHANGE: RevocationChange = { change: { $case: "sessionEnded", value: "s" } };
 
-for (const [what, change] of Object.entries({ kind: UNKNOWN, root: UNKNOWN_ROOT })) {
-  test(`a revocation of an unknown ${what} makes a view stale`, async () => {
-    await watching(async (feed, view) => {
+for (const [description, change] of Object.entries({ kind: UNKNOWN_CHANGE, root: UNKNOWN_ROOT })) {
+  test(`a revocation of an unknown ${description} makes a view stale`, async () => {
+    await setUpFakeFeed(async (feed, view) => {
       const open = view();
       await open.fresh();
       assert.equal(open.check(ALICE).verdict, "active");
       const { position } = open;
       const created = feed.send(change);
       await until("it is stale", () => open.check(ALICE).verdict === "stale", 1_000);
-      const later = feed.send(ENDED);
+      const later = feed.send(SESSION_ENDED_CHANGE);
       await until("it goes on denying", () => open.check(ALICE).verdict === "denied", 1_000);
       assert(open.position === position && position < created && created < later);
       await untilReported(open, "doesn't know");
@@ -71,9 +71,9 @@ for (const [what, change] of Object.entries({ kind: UNKNOWN, root: UNKNOWN_ROOT 
   });
 }
 
-test("a view that has never loaded is stale, even if it may be of any age", async () => {
-  await watching(async (feed, view) => {
-    feed.inForce = [ENDED];
+test("a view that has never loaded is stale, even if its options allow stale data", async () => {
+  await setUpFakeFeed(async (feed, view) => {
+    feed.inForce = [SESSION_ENDED_CHANGE];
     const open = view({ maxStalenessMs: Infinity });
     assert.equal(open.check(ALICE).verdict, "stale");
     await open.fresh();
@@ -82,8 +82,8 @@ test("a view that has never loaded is stale, even if it may be of any age", asyn
   });
 });
 
-test("an incomplete echo loads a view, but doesn't make it fresh", async () => {
-  await watching(async (feed, view) => {
+test("a view loads but stays stale while the node reports pending revocation events", async () => {
+  await setUpFakeFeed(async (feed, view) => {
     feed.echo.incomplete = true;
     const strict = view();
     const trusting = view({ onStale: "allow" });
@@ -96,10 +96,10 @@ test("an incomplete echo loads a view, but doesn't make it fresh", async () => {
   });
 });
 
-test("a view admits no token behind the horizon", async () => {
-  await watching(async (feed, view) => {
+test("a view doesn't accept a token that predates its revocation history", async () => {
+  await setUpFakeFeed(async (feed, view) => {
     Object.assign(feed.echo, { horizonUnixMs: 10_000n, horizonPosition: 7n });
-    feed.inForce = [ENDED];
+    feed.inForce = [SESSION_ENDED_CHANGE];
     const open = view({ onStale: "allow" });
     await open.fresh();
     assert.equal(open.check({ issuedAt: new Date(9_999), position: 7n }).verdict, "stale");
@@ -111,7 +111,7 @@ test("a view admits no token behind the horizon", async () => {
 });
 
 test("claims that are getters or inherited are checked like others", async () => {
-  await watching(async (_, view, acme) => {
+  await setUpFakeFeed(async (_, view, acme) => {
     const open = view();
     await open.fresh();
     for (const [name, value] of Object.entries({ position: NaN, issuedAt: new Date(NaN) })) {
@@ -126,17 +126,17 @@ test("claims that are getters or inherited are checked like others", async () =>
   });
 });
 
-const UNREADABLE: Record<string, WatchResponse["response"]> = {
+const UNREADABLE_MESSAGES: Record<string, WatchResponse["response"]> = {
   "a message of an unknown kind": undefined,
   "an event without a position": {
     $case: "event",
-    value: { at: undefined, untilUnixMs: undefined, changes: [ENDED] },
+    value: { at: undefined, untilUnixMs: undefined, changes: [SESSION_ENDED_CHANGE] },
   },
 };
 
-for (const [what, response] of Object.entries(UNREADABLE)) {
-  test(`no echo after ${what} makes a view fresh`, async () => {
-    await watching(async (feed, view) => {
+for (const [description, response] of Object.entries(UNREADABLE_MESSAGES)) {
+  test(`a view stays stale after ${description}, despite later probe responses`, async () => {
+    await setUpFakeFeed(async (feed, view) => {
       feed.afterStart = { response };
       const open = view();
       await untilReported(open, "doesn't know");
@@ -146,9 +146,9 @@ for (const [what, response] of Object.entries(UNREADABLE)) {
 }
 
 test("a watch doesn't treat an unknown root as the whole tenant, and marks incomplete snapshots", async () => {
-  await watching(async (feed, _, acme) => {
+  await setUpFakeFeed(async (feed, _, acme) => {
     feed.inForce = [UNKNOWN_ROOT];
-    feed.alsoInForce = [ENDED];
+    feed.secondSnapshotChanges = [SESSION_ENDED_CHANGE];
     const watch = acme.watch({ from: "snapshot" });
     const first = (await watch.next()).value;
     const last = (await watch.next()).value;
@@ -159,7 +159,7 @@ test("a watch doesn't treat an unknown root as the whole tenant, and marks incom
 });
 
 test("a token with a null position is checked by its issue time", async () => {
-  await watching(async (feed, view) => {
+  await setUpFakeFeed(async (feed, view) => {
     feed.inForce = [{ change: { $case: "reauthenticationOf", value: "alice" } }];
     const open = view();
     await open.fresh();
@@ -171,7 +171,7 @@ test("a token with a null position is checked by its issue time", async () => {
 });
 
 test("a claim with half a surrogate pair is refused", async () => {
-  await watching(async (_, view) => {
+  await setUpFakeFeed(async (_, view) => {
     const open = view();
     await open.fresh();
     assert.throws(() => open.check({ device: "phone\ud83d" }), { reason: "INVALID_REQUEST" });
@@ -181,7 +181,7 @@ test("a claim with half a surrogate pair is refused", async () => {
 
 test("a watch reconnects with backoff, and honours the node's retry delay", async (t) => {
   const random = t.mock.method(Math, "random", () => 0.99);
-  await watching(async (feed, view) => {
+  await setUpFakeFeed(async (feed, view) => {
     feed.failure = { code: 14, reason: "NOT_STARTED" };
     const waiting = view();
     await setTimeout(1_000);
@@ -199,8 +199,8 @@ test("a watch reconnects with backoff, and honours the node's retry delay", asyn
   });
 });
 
-test("the error of a view that gets no revocations names the reason", async () => {
-  await watching(async (feed, view, acme) => {
+test("a view that can't load reports the cause in its error", async () => {
+  await setUpFakeFeed(async (feed, view, acme) => {
     feed.failure = { code: 14, reason: "NOT_STARTED" };
     await untilReported(view(), "NOT_STARTED");
     feed.failure = { code: 16, reason: "UNAUTHENTICATED" };
@@ -209,8 +209,8 @@ test("the error of a view that gets no revocations names the reason", async () =
   });
 });
 
-test("a view of a closed client connects to nothing", async () => {
-  await watching(async (feed, view, _, client) => {
+test("a view opens no connection after its client is closed", async () => {
+  await setUpFakeFeed(async (feed, view, _, client) => {
     client.close();
     await assert.rejects(view().fresh(0n, { timeoutMs: 200 }), { reason: "CLOSED" });
     assert.equal(feed.snapshots.length, 0);
@@ -219,7 +219,7 @@ test("a view of a closed client connects to nothing", async () => {
 
 test("a view loads once its tenant is created", async (t) => {
   t.mock.method(Math, "random", () => 0);
-  await watching(async (feed, view) => {
+  await setUpFakeFeed(async (feed, view) => {
     feed.failure = { code: 5, reason: "NOT_FOUND" };
     const early = view();
     await assert.rejects(early.fresh(), { reason: "TENANT_UNKNOWN" });
@@ -230,8 +230,8 @@ test("a view loads once its tenant is created", async (t) => {
   });
 });
 
-test("after the machine resumes, a view is stale until the next echo", async (t) => {
-  await watching(async (_, view) => {
+test("after the machine resumes, a view is stale until the next probe response", async (t) => {
+  await setUpFakeFeed(async (_, view) => {
     const open = view();
     await open.fresh();
     const wall = Date.now.bind(Date);

@@ -8,7 +8,7 @@ import type { AddressInfo } from "node:net";
 export class Balancer implements AsyncDisposable {
   readonly ports: number[] = [];
   /** Drops one in this many responses. 0 drops none. */
-  losesEach = 0;
+  dropEveryNth = 0;
   readonly #server: Server;
   #requests = 0;
 
@@ -17,7 +17,7 @@ export class Balancer implements AsyncDisposable {
     server.on("request", (request, response) => {
       const decision = this.#requests++;
       const port = this.ports[decision % this.ports.length];
-      const isLost = this.losesEach > 0 && decision % this.losesEach === 0;
+      const isLost = this.dropEveryNth > 0 && decision % this.dropEveryNth === 0;
       const { method, url: path, headers } = request;
       const host = "127.0.0.1";
       const forwarded = ask({ host, port, method, path, headers }, (result) => {

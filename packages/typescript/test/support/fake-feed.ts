@@ -22,12 +22,12 @@ export class FakeFeed {
   /** The changes in the snapshot's first event. */
   inForce: RevocationChange[] = [];
   /** The changes in the snapshot's second event. */
-  alsoInForce: RevocationChange[] | undefined;
+  secondSnapshotChanges: RevocationChange[] | undefined;
   /** Sent to each watcher after its start. */
   afterStart: WatchResponse | undefined;
   /** If set, every request fails with this reason and gRPC code. */
   failure: { code: number; reason: string; retryAfterMs?: number } | undefined;
-  /** The fields that each echo reports. */
+  /** The fields of each response to a heartbeat probe. */
   readonly echo = { horizonUnixMs: 0n, horizonPosition: 0n, formedUnixMs: 0n, incomplete: false };
   /** The times of the snapshot requests. */
   readonly snapshots: number[] = [];
@@ -55,18 +55,23 @@ export class FakeFeed {
       return;
     }
     if (isSnapshot) {
-      const events = [this.inForce, this.alsoInForce].flatMap((changes) =>
+      const events = [this.inForce, this.secondSnapshotChanges].flatMap((changes) =>
         changes ? [this.#event(changes)] : [],
       );
-      reply.say(SnapshotRevocationsResponse.encode({ events, completeAt: this.#at() }).finish());
+      reply.say(
+        SnapshotRevocationsResponse.encode({ events, completeAt: this.#feedPosition() }).finish(),
+      );
       reply.end();
       return;
     }
     const { request } = WatchRequest.decode(message);
     const response: WatchResponse["response"] =
       request?.$case === "probe"
-        ? { $case: "echo", value: { nonce: request.value.nonce, at: this.#at(), ...this.echo } }
-        : { $case: "started", value: this.#at() };
+        ? {
+            $case: "echo",
+            value: { nonce: request.value.nonce, at: this.#feedPosition(), ...this.echo },
+          }
+        : { $case: "started", value: this.#feedPosition() };
     this.#watchers.add(reply);
     reply.say(WatchResponse.encode({ response }).finish());
     if (response.$case === "started" && this.afterStart !== undefined) {
@@ -75,10 +80,10 @@ export class FakeFeed {
   };
 
   #event(changes: RevocationChange[]): RevocationEvent {
-    return { at: this.#at(), untilUnixMs: undefined, changes };
+    return { at: this.#feedPosition(), untilUnixMs: undefined, changes };
   }
 
-  #at(): FeedPosition {
+  #feedPosition(): FeedPosition {
     const clusterId = new Uint8Array(16);
     return { clusterId, position: this.#position, atUnixMs: BigInt(Date.now()) };
   }

@@ -39,7 +39,7 @@ export class FakeNode {
   /** Whether the node's status reports it as ready. */
   isReady = true;
   /** The delay of status responses. */
-  distanceMs = 0;
+  latencyMs = 0;
   /** The node's revocation feed. */
   feed: FakeFeed | undefined;
   readonly #server: http2.Http2Server | http2.Http2SecureServer;
@@ -56,7 +56,7 @@ export class FakeNode {
     });
     this.#server.on("sessionError", () => undefined);
     this.#server.on("stream", (stream, headers) => {
-      this.#take(stream, headers);
+      this.#handleStream(stream, headers);
     });
   }
 
@@ -88,18 +88,18 @@ export class FakeNode {
   }
 
   /** Ends all connections. */
-  breakOff(): void {
+  closeConnections(): void {
     this.#sockets.forEach((socket) => socket.destroy());
   }
 
   /** Stops the server. */
   async stop(): Promise<void> {
     const closed = new Promise((resolve) => this.#server.close(resolve));
-    this.breakOff();
+    this.closeConnections();
     await closed;
   }
 
-  #take(stream: http2.ServerHttp2Stream, headers: http2.IncomingHttpHeaders): void {
+  #handleStream(stream: http2.ServerHttp2Stream, headers: http2.IncomingHttpHeaders): void {
     this.headers.push(headers);
     stream.on("error", () => undefined);
     stream.respond(
@@ -111,10 +111,7 @@ export class FakeNode {
       stream.sendTrailers(trailers);
     });
     if (headers[":path"] === "/jeton.admin.v1.ClusterService/GetStatus") {
-      setTimeout(
-        () => stream.destroyed || stream.end(encodeFrame(statusOf(this))),
-        this.distanceMs,
-      );
+      setTimeout(() => stream.destroyed || stream.end(encodeFrame(statusOf(this))), this.latencyMs);
       return;
     }
     const frames = new FrameReader();
@@ -159,7 +156,7 @@ export class FakeNode {
             continue;
           }
           if (response === "break") {
-            this.breakOff();
+            this.closeConnections();
             return;
           }
           if (response !== "silence") {
@@ -187,7 +184,7 @@ export function failure(parts: Partial<Failure> & Pick<Failure, "code" | "reason
   return { $case: "failure", value };
 }
 
-/** A minimal response: that of `locks.get`. */
+/** Returns the `locks.get` response for a free lock, for tests that need any valid response. */
 export function freeLock(): Answer {
   return { $case: "getLock", value: { read: { position: 7n, ageMs: 0n }, outcome: LOCK } };
 }

@@ -63,12 +63,13 @@ export class FakeVault {
         return { $case: "putRecord", value: { position, version: position, refusal: refused } };
       }
       case "updateRecord": {
-        // A vault only updates an entry that it has not found.
+        // A vault sends an update only to check whether a missing entry is suspended, so always refuse with
+        // `NOT_FOUND`.
         const value = { position, version: 0n, refusal: refusal(Code.NOT_FOUND) };
         return { $case: "updateRecord", value };
       }
       case "transact": {
-        // A vault's put: it deletes the record, and creates it.
+        // `Vault.put` sends a transaction that deletes the record and then creates it. Run only the second step.
         const put = await this.answer({ request: request.value.then[1]?.operation });
         if (typeof put === "string" || put.$case !== "putRecord") {
           return put;

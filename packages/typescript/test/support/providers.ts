@@ -63,7 +63,7 @@ export class Providers implements AsyncDisposable {
 }
 
 /** The response of a JSON endpoint. */
-export interface Answered {
+export interface JsonResponse {
   readonly status: number;
   readonly body: Readonly<Record<string, unknown>>;
 }
@@ -73,10 +73,10 @@ export async function post(
   url: string,
   form: Record<string, string>,
   headers: Record<string, string> = {},
-): Promise<Answered> {
+): Promise<JsonResponse> {
   const response = await fetch(url, { method: "POST", headers, body: new URLSearchParams(form) });
   const text = await response.text();
-  const body = text === "" ? {} : (JSON.parse(text) as Answered["body"]);
+  const body = text === "" ? {} : (JSON.parse(text) as JsonResponse["body"]);
   return { status: response.status, body };
 }
 
@@ -85,7 +85,11 @@ export class Browser {
   readonly #cookies = new Map<string, string>();
 
   /** Opens an address and follows redirects to a page, or to an address that `stops` names. */
-  async open(url: string, stops = "never:", form?: Record<string, string>): Promise<Visited> {
+  async open(
+    url: string,
+    stops = "never:",
+    form?: Record<string, string>,
+  ): Promise<NavigationResult> {
     let at = url;
     let body = form && new URLSearchParams(form);
     for (let hops = 0; hops < 20; hops++) {
@@ -153,7 +157,7 @@ export async function codeFrom(
 }
 
 /** The result of a browser navigation. */
-export interface Visited {
+export interface NavigationResult {
   readonly url: URL;
   readonly status: number;
   readonly page: string;

@@ -3,7 +3,7 @@
 import { once } from "node:events";
 import * as net from "node:net";
 
-/** Passes connections on to a node, until a test holds or cuts them. */
+/** A TCP proxy to a node. Tests can make it withhold responses or close its connections. */
 export class Relay {
   /** Whether answers are held back. */
   holds = false;

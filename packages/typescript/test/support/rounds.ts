@@ -1,6 +1,6 @@
 /** The number of rounds in race tests: few by default, and more in the full `check`. */
 
-/** A number of rounds for all tests, to search for rare faults. */
+/** Overrides the number of rounds in all race tests, to search for rare failures. 0 keeps the defaults. */
 const ROUNDS = Number(process.env["JETON_ROUNDS"] ?? 0);
 
 /** Whether the long test run is enabled. */

@@ -61,36 +61,40 @@ function authenticated(
   return isRight ? { client, key: key?.toString() } : undefined;
 }
 
-const KEY = "x-proved-key";
-const NOT_A_CLIENT = { error: "invalid_client" };
-const ENDED = { error: "invalid_grant" };
+const PROVED_KEY_HEADER = "x-proved-key";
+const INVALID_CLIENT_RESPONSE = { error: "invalid_client" };
+const INVALID_GRANT_RESPONSE = { error: "invalid_grant" };
 
-type Make = (tenant: Tenant, logins: Logins, graceMs: number) => Promise<RequestListener>;
+type EndpointFactory = (
+  tenant: Tenant,
+  logins: Logins,
+  graceMs: number,
+) => Promise<RequestListener>;
 
 /** The endpoints, by their framework. */
-export const FRAMEWORKS: Readonly<Record<string, Make>> = {
+export const FRAMEWORKS: Readonly<Record<string, EndpointFactory>> = {
   Express: (tenant, logins, graceMs) => {
     const authenticate = ({ body, headers }: Request): ReturnType<typeof authenticated> =>
-      authenticated(body, headers[KEY]);
+      authenticated(body, headers[PROVED_KEY_HEADER]);
     const once = forExpress.refreshOnce({ tenant, graceMs, authenticate });
     const app = express();
     app.post("/token", express.urlencoded(), once, async (request, response) => {
       if (authenticate(request) === undefined) {
-        response.status(401).json(NOT_A_CLIENT);
+        response.status(401).json(INVALID_CLIENT_RESPONSE);
         return;
       }
       assert.equal(request.acceptsEncodings("gzip"), false);
       const { refresh_token: token = "" } = request.body as Record<string, string>;
       const tokens = await logins.exchange(token);
-      response.status(tokens ? 200 : 400).json(tokens ?? ENDED);
-      // Express answers again, as it does for any error.
+      response.status(tokens ? 200 : 400).json(tokens ?? INVALID_GRANT_RESPONSE);
+      // The error makes Express try to send a second response.
       throw new Error("the endpoint fails after its answer");
     });
     return Promise.resolve(app as RequestListener);
   },
   Fastify: async (tenant, logins, graceMs) => {
     const authenticate = ({ body, headers }: FastifyRequest): ReturnType<typeof authenticated> =>
-      authenticated(body, headers[KEY]);
+      authenticated(body, headers[PROVED_KEY_HEADER]);
     const app = fastify();
     app.addContentTypeParser(
       "application/x-www-form-urlencoded",
@@ -102,11 +106,11 @@ export const FRAMEWORKS: Readonly<Record<string, Make>> = {
     const hooks = forFastify.refreshOnce({ tenant, graceMs, authenticate });
     app.post("/token", hooks, async (request, reply) => {
       if (authenticate(request) === undefined) {
-        return await reply.code(401).send(NOT_A_CLIENT);
+        return await reply.code(401).send(INVALID_CLIENT_RESPONSE);
       }
       const { refresh_token: token = "" } = request.body as Record<string, string>;
       const tokens = await logins.exchange(token);
-      return await reply.code(tokens ? 200 : 400).send(tokens ?? ENDED);
+      return await reply.code(tokens ? 200 : 400).send(tokens ?? INVALID_GRANT_RESPONSE);
     });
     await app.ready();
     return (request, response) => {
@@ -116,7 +120,7 @@ export const FRAMEWORKS: Readonly<Record<string, Make>> = {
   Koa: (tenant, logins, graceMs) => {
     type Context = Koa.Context & { request: { body?: unknown } };
     const authenticate = ({ request, headers }: Context): ReturnType<typeof authenticated> =>
-      authenticated(request.body, headers[KEY]);
+      authenticated(request.body, headers[PROVED_KEY_HEADER]);
     const app = new Koa();
     app.use(async (context, next) => {
       const parts: Buffer[] = [];
@@ -131,14 +135,14 @@ export const FRAMEWORKS: Readonly<Record<string, Make>> = {
     app.use(async (context) => {
       if (authenticate(context) === undefined) {
         context.status = 401;
-        context.body = NOT_A_CLIENT;
+        context.body = INVALID_CLIENT_RESPONSE;
         return;
       }
       assert.equal(context.acceptsEncodings("gzip"), false);
       const { body } = context.request as { body?: unknown };
       const tokens = await logins.exchange((body as Record<string, string>)["refresh_token"] ?? "");
       context.status = tokens ? 200 : 400;
-      context.body = tokens ?? ENDED;
+      context.body = tokens ?? INVALID_GRANT_RESPONSE;
     });
     return Promise.resolve(app.callback() as RequestListener);
   },
@@ -166,7 +170,7 @@ export const FRAMEWORKS: Readonly<Record<string, Make>> = {
   },
 };
 
-/** One of the endpoints, served by a server for each tenant's client. */
+/** Runs one framework's token endpoint on several servers, each with its own Jeton client. */
 export class TokenEndpoint implements AsyncDisposable {
   readonly logins = new Logins();
   readonly balancer: Balancer;
@@ -177,7 +181,7 @@ export class TokenEndpoint implements AsyncDisposable {
   }
 
   static async start(
-    make: Make,
+    make: EndpointFactory,
     tenants: readonly Tenant[],
     graceMs: number,
   ): Promise<TokenEndpoint> {

@@ -29,7 +29,7 @@ async function tenants(name: string): Promise<[Tenant, Tenant, Tenant, Tenant]> 
   return [a, b, c, d];
 }
 
-async function granted(acquiring: ReturnType<Tenant["locks"]["acquire"]>): Promise<Lease> {
+async function expectLease(acquiring: ReturnType<Tenant["locks"]["acquire"]>): Promise<Lease> {
   const acquired = accepted(await acquiring);
   assert(acquired.outcome === "granted");
   return acquired.lease;
@@ -37,12 +37,12 @@ async function granted(acquiring: ReturnType<Tenant["locks"]["acquire"]>): Promi
 
 test("a lock has one holder, its queue is served in order, and fences grow", async () => {
   const [one, two, three] = await tenants("queue");
-  const first = await granted(one.locks.acquire("l", { holder: "one" }));
+  const first = await expectLease(one.locks.acquire("l", { holder: "one" }));
   const refused = await two.locks.acquire("l");
   assert(refused.outcome === "held" && refused.holder === "one");
   const order: string[] = [];
   const wait = async (tenant: Tenant, holder: string): Promise<bigint> => {
-    const lease = await granted(tenant.locks.acquire("l", { holder, waitMs: 30_000 }));
+    const lease = await expectLease(tenant.locks.acquire("l", { holder, waitMs: 30_000 }));
     order.push(holder);
     const { fence } = lease;
     assert.equal(await lease.release(), true);
@@ -67,8 +67,8 @@ test("a lock has one holder, its queue is served in order, and fences grow", asy
 
 test("a waiter gets a full lease even after waiting longer than the TTL", async () => {
   const [one, two] = await tenants("long-waits");
-  const first = await granted(one.locks.acquire("l", { ttlMs: 400 }));
-  const waiting = granted(two.locks.acquire("l", { ttlMs: 400, waitMs: 30_000 }));
+  const first = await expectLease(one.locks.acquire("l", { ttlMs: 400 }));
+  const waiting = expectLease(two.locks.acquire("l", { ttlMs: 400, waitMs: 30_000 }));
   const began = performance.now();
   await until("its time is over twice", () => performance.now() - began > 900);
   assert.equal(await first.release(), true);
@@ -82,7 +82,7 @@ test("a waiter gets a full lease even after waiting longer than the TTL", async 
 
 test("a lease is renewed beyond its TTL and across a leader failure", async () => {
   const [one, two] = await tenants("renewing");
-  const lease = await granted(one.locks.acquire("l", { ttlMs: 2_000, holder: "one" }));
+  const lease = await expectLease(one.locks.acquire("l", { ttlMs: 2_000, holder: "one" }));
   await cluster.kill(await cluster.leader());
   const began = performance.now();
   let lost = false;

@@ -11,14 +11,14 @@ import type { Tenant } from "../../src/index.js";
 type Call = (...args: unknown[]) => Promise<unknown>;
 
 /**
- * Responses are held back until the event loop has turned and the node has answered all calls. They then return
- * together, as one wave. So calls that don't wait for each other share a wave.
+ * Counts sequential round trips. Responses are withheld until the next iteration of the event loop, and until the node
+ * has responded to all calls. They are then released together, so concurrent calls count as one round trip.
  */
-export class Waves {
-  #returned = 0;
-  #unanswered = 0;
-  #held: (() => void)[] = [];
-  #plan: { callsLeft: number; run: () => Promise<unknown> } | undefined;
+export class RoundTripCounter {
+  #roundTripCount = 0;
+  #pendingCalls = 0;
+  #withheldResponses: (() => void)[] = [];
+  #scheduledAction: { callsLeft: number; run: () => Promise<unknown> } | undefined;
 
   /** Wraps the calls of this tenant, which must be in its strict form. */
   constructor(tenant: Tenant) {
@@ -27,12 +27,19 @@ export class Waves {
     this.#wrap(tenant.revocations, ["revoke"]);
   }
 
-  /** Returns the result of a flow, and the number of its waves. No call may be left when it ends. */
+  /**
+   * Runs a flow, and returns its result and its number of sequential round trips. Fails if a call is still pending
+   * afterwards.
+   */
   async count<T>(flow: () => Promise<T>): Promise<[T, number]> {
-    const start = this.#returned;
+    const start = this.#roundTripCount;
     const result = await flow();
-    assert.equal(this.#unanswered + this.#held.length, 0, "the response didn't wait for a call");
-    return [result, this.#returned - start];
+    assert.equal(
+      this.#pendingCalls + this.#withheldResponses.length,
+      0,
+      "the response didn't wait for a call",
+    );
+    return [result, this.#roundTripCount - start];
   }
 
   /** Runs an action after the given number of calls. If the action fails, the next call fails. */
@@ -40,7 +47,7 @@ export class Waves {
     await new Promise((done) => {
       // Run the action outside the async context of the interrupted request.
       const run = AsyncResource.bind(() => step().finally(done as () => void));
-      this.#plan = { callsLeft: calls, run };
+      this.#scheduledAction = { callsLeft: calls, run };
     });
   }
 
@@ -48,7 +55,8 @@ export class Waves {
     for (const name of names) {
       const call = (Reflect.get(owner, name) as Call).bind(owner);
       Reflect.set(owner, name, (...args: unknown[]) => {
-        // The start of a grace follows the response, which doesn't wait for it: see oidc-outages.test.ts.
+        // Don't count the write that starts a grace period, because the HTTP response doesn't wait for it.
+        // oidc-outages.test.ts covers that write.
         const startsGrace = name === "update" && args[0] === "oidc:Successor";
         return startsGrace ? call(...args) : this.#hold(() => call(...args));
       });
@@ -56,16 +64,16 @@ export class Waves {
   }
 
   async #hold(call: Call): Promise<unknown> {
-    this.#unanswered++;
+    this.#pendingCalls++;
     try {
-      if (this.#plan !== undefined && this.#plan.callsLeft-- === 0) {
-        await this.#plan.run();
+      if (this.#scheduledAction !== undefined && this.#scheduledAction.callsLeft-- === 0) {
+        await this.#scheduledAction.run();
       }
       return await call();
     } finally {
       await new Promise<void>((release) => {
-        this.#unanswered--;
-        this.#held.push(release);
+        this.#pendingCalls--;
+        this.#withheldResponses.push(release);
         setImmediate(() => {
           this.#release();
         });
@@ -74,9 +82,9 @@ export class Waves {
   }
 
   #release(): void {
-    if (this.#unanswered === 0 && this.#held.length > 0) {
-      this.#returned++;
-      for (const release of this.#held.splice(0)) {
+    if (this.#pendingCalls === 0 && this.#withheldResponses.length > 0) {
+      this.#roundTripCount++;
+      for (const release of this.#withheldResponses.splice(0)) {
         release();
       }
     }

@@ -1,8 +1,7 @@
 /**
- * Measures the round-trip time (distance) to each endpoint, and chooses an endpoint.
+ * Measures the round-trip time to each endpoint, and chooses an endpoint.
  *
- * Each measurement uses its own connection. It blocks no call, logs nothing, and doesn't keep the process
- * running.
+ * Each measurement uses its own connection. It blocks no call, logs nothing, and doesn't keep the process running.
  */
 
 import { now } from "../clock.js";
@@ -14,57 +13,60 @@ import { Connection } from "./connection.js";
 const STATUS = "/jeton.admin.v1.ClusterService/GetStatus";
 /** The number of sequential calls per measurement. The fastest call counts. */
 const CALLS_PER_MEASUREMENT = 3;
-/** An endpoint is near if it is at most this much further than the nearest one. */
+/** An endpoint counts as near if its round-trip time exceeds the lowest round-trip time by at most this much. */
 const NEAR_TOLERANCE_MS = 5;
 /** The interval between measurements of an unavailable endpoint. */
 const MEASUREMENT_RETRY_DELAY_MS = 2_000;
 const MEASUREMENT_INTERVAL_MS = 60_000;
 
-interface Distance {
+interface Latency {
   /** The round-trip time. `Infinity` if the node isn't ready, is unreachable, or has just failed. */
   readonly ms: number;
   /** When the next measurement is due. `Infinity` while a measurement runs. */
   readonly dueAt: number;
 }
 
-/** The distances of one client to its endpoints. */
-export class Distances {
+/** Tracks the round-trip times from one client to its endpoints. */
+export class EndpointLatencies {
   readonly #settings: Settings;
   readonly #closed: AbortSignal;
-  readonly #distances: Map<string, Distance>;
+  readonly #latencies: Map<string, Latency>;
 
   constructor(settings: Settings, closed: AbortSignal) {
     this.#settings = settings;
     this.#closed = closed;
-    this.#distances = new Map(
+    this.#latencies = new Map(
       settings.endpoints.map((origin) => [origin, { ms: Infinity, dueAt: 0 }]),
     );
   }
 
-  /** Begins the measurements that are due, unless the client is at its only endpoint. */
+  /** Measures each endpoint whose measurement interval has elapsed. Does nothing if `current` is the only endpoint. */
   measure(current: string): void {
-    for (const [origin, { ms, dueAt }] of this.#distances) {
-      if (dueAt <= now() && (this.#distances.size > 1 || origin !== current)) {
+    for (const [origin, { ms, dueAt }] of this.#latencies) {
+      if (dueAt <= now() && (this.#latencies.size > 1 || origin !== current)) {
         void this.#measure(origin, { ms, dueAt: Infinity });
       }
     }
   }
 
-  /** Discards a failed node's distance, including the result of a running measurement. */
+  /** Discards a failed node's latency, including the result of a running measurement. */
   forget(origin: string): void {
-    if (this.#distances.has(origin)) {
-      this.#distances.set(origin, { ms: Infinity, dueAt: now() + MEASUREMENT_RETRY_DELAY_MS });
+    if (this.#latencies.has(origin)) {
+      this.#latencies.set(origin, { ms: Infinity, dueAt: now() + MEASUREMENT_RETRY_DELAY_MS });
     }
   }
 
-  /** Returns the leader if it is near, else the current node if that is near, else the nearest endpoint. */
+  /**
+   * Returns the endpoint to use. Prefers the leader and then the current node, provided that their latency is within
+   * `NEAR_TOLERANCE_MS` of the lowest. Otherwise returns the endpoint with the lowest latency.
+   */
   choose(current: string, leader: string): string {
-    const own = this.#distances.get(current);
+    const own = this.#latencies.get(current);
     if (own?.ms === Infinity && own.dueAt === Infinity) {
       // Wait for the current node's first measurement, because it may still be the nearest.
       return current;
     }
-    const measured = [...this.#distances].filter(([, { ms }]) => ms < Infinity);
+    const measured = [...this.#latencies].filter(([, { ms }]) => ms < Infinity);
     const least = Math.min(...measured.map(([, { ms }]) => ms));
     const near = measured
       .filter(([, { ms }]) => ms <= least + NEAR_TOLERANCE_MS)
@@ -73,11 +75,11 @@ export class Distances {
     return [leader, current].find((candidate) => near.includes(candidate)) ?? nearest ?? current;
   }
 
-  async #measure(origin: string, pending: Distance): Promise<void> {
-    this.#distances.set(origin, pending);
+  async #measure(origin: string, pending: Latency): Promise<void> {
+    this.#latencies.set(origin, pending);
     const ms = await this.#roundTripMs(origin).catch(() => Infinity);
-    if (this.#distances.get(origin) === pending) {
-      this.#distances.set(origin, {
+    if (this.#latencies.get(origin) === pending) {
+      this.#latencies.set(origin, {
         ms,
         dueAt: now() + (ms === Infinity ? MEASUREMENT_RETRY_DELAY_MS : MEASUREMENT_INTERVAL_MS),
       });

@@ -13,8 +13,8 @@ import type { Tenant } from "../../src/index.js";
 import { jetonAdapter, refreshGrace } from "../../src/oidc-provider/index.js";
 import { Cluster } from "../support/nodes.js";
 import { authorization, Browser, codeFrom, post, REDIRECT } from "../support/providers.js";
-import type { Answered } from "../support/providers.js";
-import { Waves } from "../support/waves.js";
+import type { JsonResponse } from "../support/providers.js";
+import { RoundTripCounter } from "../support/round-trip-counter.js";
 
 const API = "https://api.example.com";
 const server = createServer();
@@ -22,8 +22,11 @@ let cluster: Cluster;
 let tenant: Tenant;
 let provider: Provider;
 let issuer: string;
-let waves: Waves;
-/** The storage of another replica, which has no middleware and so writes what release 0.2.0 wrote. */
+let roundTrips: RoundTripCounter;
+/**
+ * The adapter of another provider process. It runs without the middleware, so it stores grants without a token index
+ * key, as release 0.2.0 did.
+ */
 let other: ReturnType<typeof jetonAdapter>;
 let grantId: string;
 
@@ -34,7 +37,7 @@ before(async () => {
   tenant = (await cluster.client()).tenant(name);
   other = jetonAdapter(tenant, options);
   const counted = (await cluster.client()).tenant(name).strict();
-  waves = new Waves(counted);
+  roundTrips = new RoundTripCounter(counted);
   await once(server.listen(0, "127.0.0.1"), "listening");
   issuer = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
   provider = new Provider(issuer, {
@@ -58,7 +61,7 @@ before(async () => {
   server.on("request", (request, response) => {
     void (request.url?.startsWith("/interaction/") ? interact : result)(request, response);
   });
-  // The first call of a process also checks its secret.
+  // Warm up with one login, because an adapter's first call needs extra round trips to verify its secret.
   await codeFrom(issuer);
 });
 
@@ -78,46 +81,46 @@ async function interact(request: IncomingMessage, response: ServerResponse): Pro
   await provider.interactionFinished(request, response, result);
 }
 
-async function redeem(code: Record<string, string>): Promise<Answered> {
+async function redeem(code: Record<string, string>): Promise<JsonResponse> {
   return await post(`${issuer}/token`, {
     ...{ grant_type: "authorization_code", client_id: "web", ...code },
   });
 }
 
-async function refresh({ body }: Answered, more = {}): Promise<Answered> {
+async function refresh({ body }: JsonResponse, more = {}): Promise<JsonResponse> {
   const form = { client_id: "web", refresh_token: String(body["refresh_token"]), ...more };
   return await post(`${issuer}/token`, { grant_type: "refresh_token", ...form });
 }
 
-function outcomeOf({ status, body }: Answered): unknown {
+function outcomeOf({ status, body }: JsonResponse): unknown {
   return status === 200 ? "tokens" : `${String(status)} ${String(body["error"])}`;
 }
 
-async function isActive({ body }: Answered): Promise<boolean> {
+async function isActive({ body }: JsonResponse): Promise<boolean> {
   return (await provider.AccessToken.find(String(body["access_token"]))) !== undefined;
 }
 
 /** A login whose access tokens are JWTs, which the provider doesn't store. */
-async function withJwts(): Promise<Answered> {
+async function logInWithJwts(): Promise<JsonResponse> {
   const more = { scope: "openid offline_access api", resource: API };
   return await redeem(await codeFrom(issuer, undefined, more));
 }
 
 test("a login takes 8 round trips, a code exchange 3, and a refresh 2", async () => {
-  const [code, login] = await waves.count(() => codeFrom(issuer));
-  const [first, exchange] = await waves.count(() => redeem(code));
-  const [second, rotation] = await waves.count(() => refresh(first));
-  const [third, next] = await waves.count(() => refresh(second));
+  const [code, login] = await roundTrips.count(() => codeFrom(issuer));
+  const [first, exchange] = await roundTrips.count(() => redeem(code));
+  const [second, rotation] = await roundTrips.count(() => refresh(first));
+  const [third, next] = await roundTrips.count(() => refresh(second));
   assert.deepEqual([login, exchange, rotation, next], [8, 3, 2, 2]);
   assert(await isActive(third));
 });
 
-test("a grant that another replica has rewritten costs one more call, once", async () => {
+test("a grant that another replica has rewritten needs an extra round trip only the first time", async () => {
   const first = await redeem(await codeFrom(issuer));
   const grant = await other("Grant").find(grantId);
   await other("Grant").upsert(grantId, { ...grant, openid: { scope: "offline_access" } }, 60);
-  const [second, without] = await waves.count(() => refresh(first));
-  const [third, again] = await waves.count(() => refresh(second));
+  const [second, without] = await roundTrips.count(() => refresh(first));
+  const [third, again] = await roundTrips.count(() => refresh(second));
   assert.deepEqual([without, again], [3, 2]);
   assert.deepEqual([second.body["scope"], third.body["scope"]], Array(2).fill("offline_access"));
 });
@@ -128,18 +131,18 @@ test("an ended grant is not prefetched", async () => {
   assert.equal(outcomeOf(await refresh(first)), "400 invalid_grant");
 });
 
-const ENDS = {
+const LOGIN_ENDING_ACTIONS = {
   logout: () => tenant.logOut("alice"),
   revocation: () =>
     Promise.all([other("Grant").destroy(grantId), other("AccessToken").revokeByGrantId(grantId)]),
 };
-for (const [name, end] of Object.entries(ENDS)) {
-  test(`a ${name} before any call of a code or a refresh leaves nothing active`, async () => {
+for (const [name, end] of Object.entries(LOGIN_ENDING_ACTIONS)) {
+  test(`a ${name} at any point during a code exchange or a refresh leaves no token active`, async () => {
     for (const [flow, calls] of [["code", 6] as const, ["refresh", 5] as const]) {
       for (let call = 0; call < calls; call++) {
         const code = await codeFrom(issuer);
         const first = flow === "refresh" ? await redeem(code) : undefined;
-        const ended = waves.before(call, end);
+        const ended = roundTrips.before(call, end);
         const raced = await (first ? refresh(first) : redeem(code));
         await ended;
         assert.match(String(outcomeOf(raced)), /^(tokens|400 invalid_grant)$/u);
@@ -151,18 +154,18 @@ for (const [name, end] of Object.entries(ENDS)) {
   });
 }
 
-test("a failed early write causes a server error, and ends no login", async () => {
+test("a failed pipelined write causes a server error, and ends no login", async () => {
   const errors: unknown[] = [];
   provider.on("server_error", (_, error) => errors.push(error));
   const outage = (): Promise<never> => Promise.reject(new Error("the cluster is unreachable"));
   for (const more of [{}, { resource: API }]) {
-    const first = await withJwts();
-    void waves.before(2, outage);
+    const first = await logInWithJwts();
+    void roundTrips.before(2, outage);
     assert.equal(outcomeOf(await refresh(first, more)), "500 server_error");
     assert.equal(outcomeOf(await refresh(first, more)), "tokens");
   }
   // The ninth call of a login stores its code.
-  void waves.before(8, outage);
+  void roundTrips.before(8, outage);
   const responses: ServerResponse[] = [];
   server.on("request", (_, response) => responses.push(response));
   await new Browser().open(authorization(issuer).url, REDIRECT);
@@ -171,12 +174,12 @@ test("a failed early write causes a server error, and ends no login", async () =
 });
 
 test("with JWTs as access tokens, the response still waits for the exchange", async () => {
-  const first = await withJwts();
+  const first = await logInWithJwts();
   const both = await Promise.all([0, 1].map(() => refresh(first, { resource: API })));
   assert.equal(new Set(both.map(({ body }) => body["refresh_token"])).size, 1);
-  const [last, calls] = await waves.count(() => refresh(both[0] ?? first, { resource: API }));
+  const [last, calls] = await roundTrips.count(() => refresh(both[0] ?? first, { resource: API }));
   assert.match(String(last.body["access_token"]), /^ey/u);
   assert(calls <= 3);
-  void waves.before(2, ENDS.revocation);
+  void roundTrips.before(2, LOGIN_ENDING_ACTIONS.revocation);
   assert.equal(outcomeOf(await refresh(last, { resource: API })), "400 invalid_grant");
 });
