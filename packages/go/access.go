@@ -13,14 +13,14 @@ import (
 // alone. A missing claim matches no revocation, so set every claim that the token has. A [View] needs all of them, and
 // is exact only with Position. See docs/reference/access.md for the claims to put into access tokens.
 type Claims struct {
-	ID       string    // `jti`; needs Client.
-	Subject  string    // `sub`
-	Client   string    // `client_id`
-	Device   string    // The device that it was issued to.
-	Session  string    // `sid`
-	Family   FamilyID  // `jeton_family`: the family of refresh tokens that it was issued with.
-	Position uint64    // `jpos`: [IssuedToken.Position] of the response that it was issued with.
-	IssuedAt time.Time // `iat`
+	ID       string    // The token's id (`jti`). Requires Client, because ids are compared per client.
+	Subject  string    // The user (`sub`).
+	Client   string    // The OAuth client (`client_id`).
+	Device   string    // The device that the token was issued to.
+	Session  string    // The session that the token was issued in (`sid`).
+	Family   FamilyID  // The refresh token family that the token belongs to (`jeton_family`).
+	Position uint64    // [IssuedToken.Position] of the login or refresh that produced the token (`jpos`).
+	IssuedAt time.Time // The issue time (`iat`).
 }
 
 func (c Claims) toProto() *pb.AccessClaims {

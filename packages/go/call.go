@@ -96,7 +96,7 @@ func consistency(options []ReadOption) *pb.Consistency {
 		consistency := new(pb.Consistency)
 		option(consistency)
 		if last != nil && reflect.TypeOf(consistency.Level) != reflect.TypeOf(last.Level) {
-			return nil // A request can carry only one bound. The default satisfies both.
+			return nil // A request can't carry both AtLeast and MaxAge. A linearizable read satisfies both.
 		}
 		last = consistency
 	}

@@ -80,7 +80,7 @@ func streamFailure(err error) *failure {
 	}
 	attemptErr := &failure{code: status.Code(), message: status.Message()}
 	for _, detail := range status.Details() {
-		value, _ := detail.Value() // Without a detail, the status itself is still valid.
+		value, _ := detail.Value() // Ignore a malformed detail, because the status is usable without it.
 		switch typed := value.(type) {
 		case *errdetails.ErrorInfo:
 			attemptErr.reason = Code(typed.Reason)

@@ -24,8 +24,8 @@ type Family struct {
 	IP string
 	// Attributes holds the application-defined attributes.
 	Attributes map[string]string
-	Payload    []byte // Omitted from listings.
-	Version    uint64 // Pass it to [Tenant.UpdateFamily].
+	Payload    []byte // Application-defined data. Omitted from listings.
+	Version    uint64 // The version to pass to [Tenant.UpdateFamily].
 	Generation uint64 // Generation of the newest token.
 	// CreatedPosition is the position of the write that created the family.
 	CreatedPosition uint64

@@ -63,7 +63,7 @@ func (r *router) newNode(ctx context.Context, origin string) (*node, error) {
 		if err != nil {
 			return nil, err
 		}
-		n.transport.TLSClientConfig = settings.Clone() // The transport changes it.
+		n.transport.TLSClientConfig = settings.Clone() // The transport modifies its TLS configuration.
 	}
 	n.ctx, n.close = context.WithCancel(ctx)
 	return n, nil

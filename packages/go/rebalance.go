@@ -98,7 +98,7 @@ func (r *router) startMeasurements() {
 			measured := r.measure(origin)
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			if r.latencies[origin] == before { // Otherwise the client has left the node meanwhile.
+			if r.latencies[origin] == before { // Discard the result if the node failed during the measurement.
 				r.latencies[origin] = measured
 			}
 		}()

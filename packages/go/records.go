@@ -185,14 +185,14 @@ type Record struct {
 	Key Digest
 	// Value is empty once the record is consumed, unless [Consumption.KeepValue] was set.
 	Value   []byte
-	Version uint64 // Pass it to the next conditional write.
+	Version uint64 // The version to pass to the next conditional write.
 	// CreatedPosition is the position of the write that created the record.
 	CreatedPosition uint64
 	// CreatedAt is when the record was created.
 	CreatedAt      time.Time
 	OriginPosition uint64    // Revocations after this position apply.
 	ExpiresAt      time.Time // Zero if the record never expires.
-	Expired        bool      // Only for kinds that keep expired records.
+	Expired        bool      // True if the record has expired, but its kind retains expired records.
 	ConsumedAt     time.Time // Zero if the record is not consumed.
 	// IndexKeys holds the digests of the record's secondary keys.
 	IndexKeys []Digest

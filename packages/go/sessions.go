@@ -136,20 +136,20 @@ type Session struct {
 	ID, Subject, Device string
 	// Attributes holds the application-defined attributes.
 	Attributes map[string]string
-	Payload    []byte // Omitted from listings.
-	Version    uint64 // Pass it to [Tenant.TouchSession].
+	Payload    []byte // Application-defined data. Omitted from listings.
+	Version    uint64 // The version to pass to [Tenant.TouchSession].
 	// Clients is the number of distinct OAuth clients that joined the session. [Tenant.ListSessionClients] lists them.
 	Clients int
 	// CreatedPosition is the position of the write that created the session.
 	CreatedPosition uint64
 	// CreatedAt is when the session was created.
 	CreatedAt       time.Time
-	AuthenticatedAt uint64 // Revocations after this position apply.
+	AuthenticatedAt uint64 // Position at which the user's credentials were checked. Later revocations apply.
 	// TouchedAt is when the session was last used.
 	TouchedAt time.Time
 	// ExpiresAt and IdleExpiresAt are when the session's absolute and idle lifetimes end.
 	ExpiresAt, IdleExpiresAt time.Time
-	SignIn                   *SignIn // Nil if unknown.
+	SignIn                   *SignIn // How the user authenticated, or nil if unknown.
 	// Dead is the reason why the session is not active, or nil if it is active.
 	Dead *Refusal
 }

@@ -73,7 +73,7 @@ func parseNative(token Token) (native nativeToken, ok bool) {
 }
 
 func (t nativeToken) text() Token {
-	bytes, _ := binary.Append(nil, binary.BigEndian, t) // All its fields have fixed sizes.
+	bytes, _ := binary.Append(nil, binary.BigEndian, t) // Encoding a struct of fixed-size fields can't fail.
 	return Token(tokenPrefix + base64.RawURLEncoding.EncodeToString(bytes))
 }
 

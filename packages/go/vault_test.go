@@ -18,7 +18,7 @@ func TestRevocationDuringFirstRefreshEndsGrant(t *testing.T) {
 	for name, criterion := range map[string]jeton.Criterion{
 		"subject": jeton.WhereSubject("subject"), "grant": jeton.WhereGrant("grant"), "kept": jeton.WhereSubject("another"),
 	} {
-		for _, isEnded := range []bool{name != "kept", false} { // A later login is stored again.
+		for _, isEnded := range []bool{name != "kept", false} { // The second round checks that a new grant can be stored.
 			_, err := vault.Get(t.Context(), name, func(ctx context.Context, _ *jeton.Grant) (_ *jeton.Grant, err error) {
 				if isEnded || name == "kept" {
 					_, err = tenant.RevokeWhere(ctx, criterion)

@@ -268,7 +268,7 @@ func (w *watcher) watchNode(n *node, receive func(feedUpdate) bool) error {
 		}
 	}()
 	for {
-		timer := time.AfterFunc(w.receiveTimeout, n.close) // Time spent in receive doesn't count.
+		timer := time.AfterFunc(w.receiveTimeout, n.close) // Time only the node's silence, not the receive callback.
 		response, err := stream.Receive()
 		if !timer.Stop() {
 			return errors.New("the watch timed out waiting for a message")

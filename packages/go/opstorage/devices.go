@@ -91,7 +91,7 @@ func (s *Storage) GetDeviceAuthorizatonState(
 // redeemed. Rate-limit each user's attempts.
 func (s *Storage) Device(ctx context.Context, userCode string) (*Device, error) {
 	if _, err := s.signingKeys(ctx); err != nil {
-		return nil, err // With a wrong secret, no code would be found.
+		return nil, err // Report a wrong secret, which would otherwise look like an unknown code.
 	}
 	var record jeton.Record
 	err := error(jeton.ErrNotFound)

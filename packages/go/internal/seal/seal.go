@@ -67,7 +67,7 @@ func appendString(dst []byte, text string) []byte {
 func deriveKey(secret, salt []byte, purpose string) []byte {
 	key, err := hkdf.Key(sha256.New, secret, salt, purpose, chacha20poly1305.KeySize)
 	if err != nil {
-		panic(err) // Only for keys of more than 8,160 bytes.
+		panic(err) // HKDF fails only for keys of more than 8,160 bytes.
 	}
 	return key
 }
@@ -76,7 +76,7 @@ func deriveKey(secret, salt []byte, purpose string) []byte {
 func encrypt(dst, key, nonce, aad, content []byte) []byte {
 	cipher, err := chacha20poly1305.NewX(key)
 	if err != nil {
-		panic(err) // Only for keys of another length.
+		panic(err) // The cipher fails only if the key is not 32 bytes long.
 	}
 	return cipher.Seal(append(dst, nonce...), nonce, content, aad)
 }
