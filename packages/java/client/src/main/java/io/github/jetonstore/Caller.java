@@ -105,10 +105,12 @@ final class Caller implements AutoCloseable {
         // for.
         return attempt(call, retry, startedAt);
       }
+
       if (!permits.tryAcquire(call.timeoutMs(), TimeUnit.MILLISECONDS)) {
         String message = IN_FLIGHT_MAX + " calls of this client are already in flight";
         throw new JetonException("OVERLOADED", message, true, true);
       }
+
       try {
         return attempt(call, retry, startedAt);
       } finally {
@@ -126,8 +128,10 @@ final class Caller implements AutoCloseable {
       if (closed) {
         throw retry.cancellationError("CLOSED", "the client was closed");
       }
+
       URI node = nodes.current(this::run);
-      // Cap the attempt's timeout, so that even a short call can try a second node.
+      // Limit the first attempt to 60 % of the call's timeout, so that time remains to try a second
+      // node.
       long baseTimeoutMs = Math.min(attemptTimeoutMs, call.timeoutMs() * 3 / 5) + call.waitMs();
       long ms = Math.max(1, Math.min(retry.begin(baseTimeoutMs), deadline - MonotonicClock.now()));
       byte[] body = call.body().apply(MonotonicClock.now() - startedAt);
@@ -135,10 +139,12 @@ final class Caller implements AutoCloseable {
       if (reply.status() == 200) {
         return reply.body();
       }
+
       if (reply.status() == 401 && nodes.transport.renewCredentials()) {
         continue;
       }
       URI leader = nodes.endpoint(reply.body().object("metadata").text("leader"));
+
       // Fail over only if the node is unavailable. Other errors would recur at every node.
       if (reply.status() >= 502 && !closed) {
         // Fail over even after the last attempt, so that the next call avoids this node.

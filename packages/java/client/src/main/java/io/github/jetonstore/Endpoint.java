@@ -28,6 +28,7 @@ final class Endpoint {
       throw new IllegalArgumentException(
           "the endpoint '" + address + "' is invalid: write host:port, and IPv6 in brackets");
     }
+
     String scheme = encrypted ? "https" : "http";
     if (parts.group(1) != null && !parts.group(1).equalsIgnoreCase(scheme)) {
       throw new IllegalArgumentException(
@@ -57,6 +58,7 @@ final class Endpoint {
       throw new UnknownHostException(
           "Java can't verify the certificate of a host with an underscore: use an alias");
     }
+
     String[] hostAndPort = endpoint.getAuthority().split(":");
     String ip = InetAddress.getByName(hostAndPort[0]).getHostAddress();
     return of((ip.contains(":") ? "[" + ip + "]" : ip) + ":" + hostAndPort[1], false);

@@ -58,11 +58,13 @@ final class EventStream implements AutoCloseable, Flow.Subscriber<String> {
       if (line == null || line.equals(END_OF_STREAM)) {
         return null;
       }
+
       subscription.request(1);
       if (status != 200) {
         // An error response contains one JSON object instead of events.
         return event("problem", "", line);
       }
+
       int colon = line.indexOf(':');
       String value = colon < 0 ? "" : line.substring(colon + 1).stripLeading();
       switch (colon < 0 ? line : line.substring(0, colon)) {

@@ -219,10 +219,12 @@ public final class JetonClient implements AutoCloseable {
       if (endpoints.isEmpty()) {
         throw new IllegalArgumentException("no endpoints: give the nodes' addresses, host:port");
       }
+
       boolean isSecure = endpoints.stream().anyMatch(Endpoint::isSecure);
       if (isSecure && tls == null && context == null) {
         tls = new Tls(null, null, null);
       }
+
       boolean encrypted = tls != null || context != null;
       List<URI> nodes =
           endpoints.stream().map(text -> Endpoint.of(text, encrypted)).distinct().toList();
@@ -230,6 +232,7 @@ public final class JetonClient implements AutoCloseable {
         throw new IllegalArgumentException(
             "set only one form of tls, and either apiKey or apiKeyFile");
       }
+
       Credentials credentials = new Credentials(tls, context, apiKey, apiKeyFile);
       if (!nodes.stream().allMatch(credentials::maySendTo)) {
         throw new IllegalArgumentException("the API key would be sent unencrypted: set tls, too");

@@ -17,7 +17,10 @@ import java.util.List;
  * <p>The holder counts from when it <em>sent</em> the request, by its own monotonic clock.
  */
 public final class Lease implements AutoCloseable {
-  /** The allowance for the combined drift of the holder's and the leader's monotonic clocks. */
+  /**
+   * The fraction of the TTL by which the holder treats its lease as expired early. This allows for
+   * drift between the holder's and the leader's monotonic clocks.
+   */
   private static final double CLOCK_DRIFT_MARGIN = 0.04;
 
   /** The longest interval between expiry checks. Timers stop while the machine is suspended. */
@@ -108,6 +111,7 @@ public final class Lease implements AutoCloseable {
     if (!end() || !wasHeld) {
       return false;
     }
+
     JsonObject request = new JsonObject().put("lease", identity);
     Answer<Done> answer;
     try {
@@ -117,6 +121,7 @@ public final class Lease implements AutoCloseable {
         // An interrupted thread can't send requests, so release the lock in the background.
         scope.caller().run(() -> scope.change("LockService/Release", request, Duration.ZERO));
       }
+
       throw e;
     }
     return !answer.isRefusedWith(Refusal.Code.LOST) && answer.orElseThrow() == Done.DONE;
@@ -147,6 +152,7 @@ public final class Lease implements AutoCloseable {
       if (ended) {
         return;
       }
+
       next = Math.min(renewAt, expiresAt) - now;
     }
     if (next > 0) {
@@ -166,8 +172,10 @@ public final class Lease implements AutoCloseable {
       if (!renewWith(scope.withTimeout(remaining().plusMillis(1)))) {
         return false;
       }
+
       synchronized (this) {
-        // A late response must not revive the lease.
+        // Throw if the lease expired while the renewal was in flight. The holder may already have
+        // seen the loss, so the lease must not become valid again.
         check();
         recordRenewal(sentAt);
       }

@@ -61,6 +61,7 @@ public final class Locks {
         answer =
             new Answer.Refused<>(new Refusal.Other(Refusal.Code.LOST, message), answer.position());
       }
+
       if (!answer.isRefusedWith(Refusal.Code.LOST) || MonotonicClock.now() >= deadline) {
         return answer;
       }
@@ -100,11 +101,15 @@ public final class Locks {
       if (acquired instanceof Answer.Accepted<Lease> granted) {
         return runAndPublish(flight, granted.value(), work);
       }
+
       if (!acquired.isRefusedWith(Refusal.Code.HELD)) {
         acquired.orElseThrow();
       }
       JsonObject state =
           await(flight, Duration.ofMillis(Math.max(0, deadline - MonotonicClock.now())));
+
+      // "landed" means that a result was published, and "flying" that the lock is still held.
+      // Otherwise the lock is free without a result, and the loop tries to acquire it.
       if (state.has("landed")) {
         return open(flight, state);
       }
@@ -121,12 +126,16 @@ public final class Locks {
    */
   private Lease lease(NewLease wanted, JsonObject granted, long sentAt) {
     long ttlMs = granted.number("ttlMs");
-    // After a wait, the remaining lease time is unknown, so renew the lease first.
+    // If the request was queued or slow, the client can't know when the lease began. Renew the
+    // lease first, and count its TTL from the renewal.
     long now = MonotonicClock.now();
-    boolean isOld = granted.flag("waited") || now - sentAt > ttlMs / SLOW_ACQUIRE_TTL_DIVISOR;
-    Lease lease = new Lease(scope, wanted, granted.number("fence"), ttlMs, isOld ? now : sentAt);
+    boolean needsRenewal =
+        granted.flag("waited") || now - sentAt > ttlMs / SLOW_ACQUIRE_TTL_DIVISOR;
+    Lease lease =
+        new Lease(scope, wanted, granted.number("fence"), ttlMs, needsRenewal ? now : sentAt);
+
     try {
-      if (isOld && !lease.renewWith(scope)) {
+      if (needsRenewal && !lease.renewWith(scope)) {
         return null;
       }
     } catch (JetonException e) {
@@ -163,6 +172,7 @@ public final class Locks {
       if (publication.has("landed")) {
         return open(flight, publication);
       }
+
       byte[] result = work.run(lease);
       lease.clearListeners();
       // Publish even if the lease has expired locally: it may still be valid in the cluster.
@@ -179,6 +189,7 @@ public final class Locks {
       } else if (e != null && isLate) {
         lease.check();
       }
+
       return new Result(result, lease.fence(), false);
     } finally {
       if (publishing == null) {

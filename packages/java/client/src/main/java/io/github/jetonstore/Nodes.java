@@ -54,13 +54,17 @@ final class Nodes {
     this.current = endpoints.get(ThreadLocalRandom.current().nextInt(endpoints.size()));
   }
 
-  /** Returns the node to call, and starts any due status poll or measurement in the background. */
+  /**
+   * Returns the node to call. Also starts a status poll and latency measurements in the background,
+   * if their intervals have elapsed.
+   */
   synchronized URI current(Executor background) {
     long now = MonotonicClock.now();
     if (now - polledAt >= STATUS_POLL_INTERVAL_MS && (endpoints.size() > 1 || !onlyEndpoints)) {
       polledAt = now;
       URI polledNode = current;
       background.execute(() -> applyStatus(polledNode, status(polledNode)));
+
       // Skip latency measurements if the client is already using its only endpoint.
       if (!endpoints.equals(List.of(current))) {
         endpoints.stream()
@@ -87,10 +91,14 @@ final class Nodes {
     }
   }
 
-  /** Returns the next node. Endpoints come first, since a discovered address may be unreachable. */
+  /**
+   * Returns the node to try after {@code node} has failed. Configured endpoints are preferred over
+   * discovered members, whose addresses may be unreachable from this client.
+   */
   private URI nextNode(URI node) {
     List<URI> candidates = new ArrayList<>(endpoints);
     members.stream().filter(member -> !endpoints.contains(member)).forEach(candidates::add);
+    // Start the list just after the failed node, so that the nodes are tried round-robin.
     Collections.rotate(candidates, -1 - candidates.indexOf(node));
     return candidates.stream()
         .filter(next -> !avoidedUntil.containsKey(next))
@@ -98,7 +106,10 @@ final class Nodes {
         .orElse(candidates.get(0));
   }
 
-  /** Returns the configured endpoint with this address, or null. Leader hints are not trusted. */
+  /**
+   * Returns the configured endpoint with this address, or null. A leader address in an error
+   * response is followed only if it is a configured endpoint.
+   */
   URI endpoint(String address) {
     return endpoints.stream()
         .filter(endpoint -> endpoint.getAuthority().equalsIgnoreCase(address))
@@ -154,6 +165,7 @@ final class Nodes {
         // This member has no usable address.
       }
     }
+
     if (!onlyEndpoints && !reportedMembers.isEmpty()) {
       // Require discovered nodes to belong to this cluster, because their addresses may later be
       // reassigned to another cluster.
@@ -161,6 +173,7 @@ final class Nodes {
           node -> Optional.of(id).filter(clusterId -> !endpoints.contains(node));
       members = reportedMembers.stream().filter(transport.credentials::maySendTo).toList();
     }
+
     // Ignore the leader if the client has failed over since it requested this status.
     if (current.equals(polledNode)) {
       boolean isForced = leader != null && preferLeader == PreferLeader.ALWAYS;

@@ -11,8 +11,8 @@ public final class Opener {
   }
 
   /**
-   * {@return an opener for a key that can't be guessed} For guessable keys, use {@link
-   * Pepper#opener}.
+   * {@return a decryption key made from a secret that can't be guessed} For guessable secrets, use
+   * {@link Pepper#opener}.
    *
    * @param key the secret key
    * @throws IllegalArgumentException if the key has an unpaired surrogate

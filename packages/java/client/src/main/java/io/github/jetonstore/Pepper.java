@@ -51,13 +51,14 @@ public final class Pepper {
   }
 
   /**
-   * {@return the opener for values that are sealed for a key}
+   * {@return a key for {@link Records#seal} and {@link Records#open}, derived from this pepper and
+   * a guessable string}
    *
    * @param key the guessable key
    * @throws IllegalArgumentException if the key has an unpaired surrogate
    */
   public Opener opener(String key) {
-    // The prefix separates the opener from the digest, which the cluster knows.
+    // Without the prefix, the decryption key would begin with the digest, which the cluster stores.
     return new Opener(derive("open:" + key));
   }
 

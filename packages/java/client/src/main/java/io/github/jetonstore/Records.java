@@ -204,6 +204,7 @@ public final class Records {
       if (!(read instanceof Answer.Accepted<StoredRecord> found)) {
         return read;
       }
+
       StoredRecord stored = found.value();
       if (stored.consumedAt().isPresent() || stored.expired()) {
         return new Answer.Refused<>(stored.endRefusal(), read.position());

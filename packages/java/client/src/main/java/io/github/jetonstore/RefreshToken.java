@@ -38,6 +38,7 @@ public final class RefreshToken extends Token {
     try {
       RefreshToken token =
           new RefreshToken(Base64.getUrlDecoder().decode(text.substring(PREFIX.length())));
+
       // Require the canonical encoding, because the decoder also accepts others.
       boolean isValid = token.bytes[0] == VERSION && token.expose().equals(text);
       return isValid ? Optional.of(token) : Optional.empty();

@@ -40,8 +40,9 @@ final class Retry {
   }
 
   /**
-   * Starts an attempt, and returns its timeout. The timeout doubles only after a timeout, so that
-   * after quick failures an unresponsive node can't use up the whole deadline.
+   * Starts an attempt, and returns its timeout. The timeout doubles for each earlier attempt that
+   * timed out. Other failures don't raise it, or one unresponsive node could use up the call's
+   * remaining time.
    */
   long begin(long baseTimeoutMs) {
     attempts++;
@@ -62,6 +63,7 @@ final class Retry {
     String reason = failure.body().text("reason");
     String detail = failure.body().text("detail");
     boolean notExecuted = failure.body().flag("notExecuted");
+
     // Status 504 counts as a timeout, because nodes send it just before the attempt's deadline.
     boolean isTimeout = failure.status() == 504;
     timeouts += isTimeout || MonotonicClock.now() >= attemptDeadline ? 1 : 0;
@@ -74,7 +76,9 @@ final class Retry {
     if (!isTransient && !overloaded && !(isRateLimited && isOutcomeUnknown)) {
       throw error(failure, reason, detail, failure.status() == 429);
     }
-    // retryAfterMs applies only to retries at the same node.
+
+    // When following a redirect to the leader, ignore retryAfterMs, which applies only to the node
+    // that sent it. The first redirect is followed without any backoff.
     boolean isRedirect = isTransient && leader && redirects++ < REDIRECTS_MAX;
     long delayMs =
         !isRedirect

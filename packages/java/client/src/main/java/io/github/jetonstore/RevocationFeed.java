@@ -91,11 +91,13 @@ final class RevocationFeed implements AutoCloseable {
         node = nodes.current(scope.caller()::run);
         stream = new EventStream(nodes.transport, node, path());
       }
+
       EventStream.Event event = stream.next(STREAM_IDLE_TIMEOUT_MS);
       if (event == null) {
         failOver(stream.endReason);
         continue;
       }
+
       Update update = handleEvent(event);
       if (update != null) {
         failures = 0;
@@ -118,6 +120,7 @@ final class RevocationFeed implements AutoCloseable {
     if (!event.id().isEmpty()) {
       cursor = event.id();
     }
+
     switch (event.name()) {
       case "snapshot" -> snapshot = new ArrayList<>();
       case "revocation" -> {
@@ -125,6 +128,7 @@ final class RevocationFeed implements AutoCloseable {
           RevocationNotice notice = RevocationNotice.of(data, Snapshot.NONE, cursor);
           return new Update(List.of(notice), notice.position(), notice.at(), false, null);
         }
+
         snapshot.add(data);
       }
       case "complete" -> {
@@ -148,6 +152,7 @@ final class RevocationFeed implements AutoCloseable {
           String reason = data.text("reason").replace("NOT_FOUND", "TENANT_UNKNOWN");
           throw new JetonException(reason, data.text("detail"), false, true);
         }
+
         failOver(data.text("detail"));
       }
       case "end" -> failOver(data.text("detail"));
@@ -169,9 +174,11 @@ final class RevocationFeed implements AutoCloseable {
       JsonObject at = new JsonObject().put("position", position).put("atUnixMs", cursorTime());
       snapshot.add(new JsonObject().put("at", at));
     }
+
     List<RevocationNotice> notices = new ArrayList<>();
     for (JsonObject event : snapshot) {
-      // Resuming in the middle of a snapshot would miss revocations, so restart the snapshot.
+      // Only the snapshot's last notice gets the real cursor. A watch that resumes from an earlier
+      // notice must fetch the snapshot again, or it would miss the remaining revocations.
       String next = notices.size() == snapshot.size() - 1 ? cursor : SNAPSHOT;
       notices.add(
           RevocationNotice.of(event, notices.isEmpty() ? Snapshot.FIRST : Snapshot.MORE, next));

@@ -82,8 +82,8 @@ final class RevocationIndex {
 
   private void put(
       RevocationNotice notice, RevocationChange change, RevocationCause cause, Object... key) {
-    // A suspension never expires, except that of a family: a suspended family issues no tokens, and
-    // its earlier tokens expire before the notice does.
+    // Keep a suspension until it is lifted. A family's suspension can be dropped when its notice
+    // expires: the family issues no new tokens, and its earlier access tokens have expired by then.
     boolean neverExpires =
         change instanceof Suspended match && !(match.what() instanceof Suspendable.OneFamily);
     Optional<Instant> until = neverExpires ? Optional.empty() : notice.until();

@@ -52,6 +52,7 @@ public record RevocationNotice(
       return new RevocationChange.FamilyRevoked(
           family.hex("familyId"), family.constant("cause", RevocationCause.class, "CAUSE_"));
     }
+
     if (json.has("sessionEnded")) {
       return new RevocationChange.SessionEnded(json.text("sessionEnded"));
     }
@@ -65,6 +66,7 @@ public record RevocationNotice(
           cutoff.listOfHex("exceptFamilyIds"),
           cutoff.texts("exceptSessions"));
     }
+
     if (json.has("reauthenticationOf")) {
       return new RevocationChange.ReauthenticationRequired(json.text("reauthenticationOf"));
     }
@@ -72,6 +74,7 @@ public record RevocationNotice(
       JsonObject token = json.object("accessTokenRevoked");
       return new RevocationChange.AccessTokenRevoked(token.text("jti"), token.text("client"));
     }
+
     boolean resumed = json.has("resumed");
     Suspendable what = SuspendableFormat.read(json.object(resumed ? "resumed" : "suspended"));
     if (what == null) {

@@ -8,14 +8,14 @@ import java.util.Optional;
 /**
  * An in-memory copy of a tenant's revocations, with which {@link #check} needs no network call.
  *
- * <p>Twice a second, the view probes the cluster's position. Once the feed has reached that
- * position, the view's age is the time since the probe was sent, by the local monotonic clock. The
- * view thus detects a partitioned node or a paused process.
+ * <p>Twice a second, the view requests the cluster's log position. Once it has received all
+ * revocations up to that position, its age is the time since that request was sent, by the local
+ * monotonic clock. The view thus detects a partitioned node or a paused process.
  */
 public final class RevocationView implements AutoCloseable {
-  private static final long PROBE_INTERVAL_MS = 500;
+  private static final long POLL_INTERVAL_MS = 500;
   private static final long PRUNE_INTERVAL_MS = 60_000;
-  private static final int PROBES_MAX = 32;
+  private static final int PENDING_POLLS_MAX = 32;
 
   /**
    * The age that a healthy view can reach when no revocations occur, because heartbeats arrive only
@@ -25,7 +25,7 @@ public final class RevocationView implements AutoCloseable {
 
   private final Scope scope;
   private final Duration maxStaleness;
-  private final Deque<Probe> probes = new ArrayDeque<>();
+  private final Deque<PositionPoll> pendingPolls = new ArrayDeque<>();
   private volatile RevocationIndex index = new RevocationIndex();
   private volatile RevocationFeed feed;
   private long confirmedAt = -1;
@@ -34,20 +34,24 @@ public final class RevocationView implements AutoCloseable {
   /** The latest heartbeat, or null if none has arrived. A view without a heartbeat is stale. */
   private volatile RevocationFeed.Heartbeat heartbeat;
 
-  // The position and arrival time of the latest heartbeat that reported no running sweep. A notice
-  // can't prove that the view is complete, because more notices of the same sweep may follow.
+  // The position and arrival time of the latest heartbeat that reported no running sweep. The view
+  // has all revocations up to that position. A revocation notice gives no such guarantee, because
+  // its sweep may still produce more notices.
   private long completePosition;
   private long completeAt = Long.MIN_VALUE;
   private JetonException failure;
   private volatile boolean closed;
 
-  /** The cluster's position, and the time at which it was requested. */
-  private record Probe(long sentAt, long position) {}
+  /**
+   * The result of one poll of the cluster's log position, and the local time at which the request
+   * was sent.
+   */
+  private record PositionPoll(long sentAt, long position) {}
 
   RevocationView(Scope scope, Duration maxStaleness) {
     this.scope = scope;
     this.maxStaleness = maxStaleness;
-    scope.caller().run(this::probe);
+    scope.caller().run(this::pollPosition);
     scope.caller().run(this::followFeed);
   }
 
@@ -72,6 +76,7 @@ public final class RevocationView implements AutoCloseable {
     if (!access.isActive()) {
       return access;
     }
+
     if (!isFresh(currentIndex, age)) {
       return new Access.Stale(staleness());
     }
@@ -142,6 +147,7 @@ public final class RevocationView implements AutoCloseable {
       if (failure != null) {
         throw failure;
       }
+
       if (remainingMs <= 0) {
         throw new JetonException("DEADLINE_EXCEEDED", "the view has no fresh data", true, true);
       }
@@ -159,21 +165,22 @@ public final class RevocationView implements AutoCloseable {
         && staleness.filter(age -> age.compareTo(maxStaleness) <= 0).isPresent();
   }
 
-  private void probe() {
+  private void pollPosition() {
     long sentAt = MonotonicClock.now();
     try {
       long clusterPosition = new Tenant(scope.withTimeout(maxStaleness)).position();
       synchronized (this) {
-        if (probes.size() < PROBES_MAX) {
-          probes.add(new Probe(sentAt, clusterPosition));
+        if (pendingPolls.size() < PENDING_POLLS_MAX) {
+          pendingPolls.add(new PositionPoll(sentAt, clusterPosition));
         }
-        confirmProbes();
+
+        updateFreshness();
       }
     } catch (JetonException e) {
-      // The view ages until a later probe succeeds.
+      // Ignore the failure. The view's age keeps growing until a later poll succeeds.
     }
     if (!closed) {
-      scope.caller().schedule(PROBE_INTERVAL_MS, this::probe);
+      scope.caller().schedule(POLL_INTERVAL_MS, this::pollPosition);
     }
   }
 
@@ -183,6 +190,7 @@ public final class RevocationView implements AutoCloseable {
       feed = newFeed;
       for (var update = newFeed.next(); update != null && !closed; update = newFeed.next()) {
         apply(update);
+
         // Prune only by a heartbeat's time, which the cluster has confirmed. A revocation's time
         // may come from a clock that jumped ahead.
         if (update.notices().isEmpty() && MonotonicClock.now() > pruneAt) {
@@ -199,6 +207,7 @@ public final class RevocationView implements AutoCloseable {
     } catch (InterruptedException e) {
       closed = true;
     }
+
     if (!closed) {
       // Retry even if the tenant doesn't exist, because it may be created later.
       scope.caller().schedule(1_000, this::followFeed);
@@ -207,12 +216,16 @@ public final class RevocationView implements AutoCloseable {
 
   private synchronized void apply(RevocationFeed.Update update) {
     if (update.isSnapshot()) {
-      // Pending probes may hold another cluster's positions, which this feed never reaches.
-      probes.clear();
-      // Only the next heartbeat reports how far back the snapshot's revocations reach.
+      // Discard the positions polled so far. After a restore they may belong to the previous
+      // cluster, and the new feed might never reach them.
+      pendingPolls.clear();
+
+      // Treat the view as stale until the next heartbeat, which reports how old a token the new
+      // snapshot can check.
       completeAt = Long.MIN_VALUE;
       confirmedAt = -1;
     }
+
     RevocationIndex updatedIndex = update.isSnapshot() ? new RevocationIndex() : index;
     update
         .notices()
@@ -229,20 +242,23 @@ public final class RevocationView implements AutoCloseable {
       }
     }
     failure = null;
-    confirmProbes();
+    updateFreshness();
   }
 
   /**
-   * Advances the view's freshness to the latest probe whose position the feed has reached. A
-   * heartbeat must also have arrived since the probe was sent, or the position may be another
-   * cluster's. If maxStaleness is too short to wait for one, a slightly earlier heartbeat suffices.
+   * Updates the time as of which the view is known to be complete. Once the feed reaches a polled
+   * position, the view has every revocation from before that poll was sent.
+   *
+   * <p>A heartbeat must also have arrived since the poll was sent, because the position could
+   * otherwise come from a different cluster than the feed. If maxStaleness is too short to wait for
+   * the next heartbeat, a slightly earlier heartbeat suffices.
    */
-  private synchronized void confirmProbes() {
+  private synchronized void updateFreshness() {
     long sentBy = completeAt + Math.max(0, IDLE_AGE_MS - maxStaleness.toMillis());
-    while (!probes.isEmpty()
-        && probes.peek().sentAt() <= sentBy
-        && Long.compareUnsigned(probes.peek().position(), completePosition) <= 0) {
-      confirmedAt = Math.max(confirmedAt, probes.remove().sentAt());
+    while (!pendingPolls.isEmpty()
+        && pendingPolls.peek().sentAt() <= sentBy
+        && Long.compareUnsigned(pendingPolls.peek().position(), completePosition) <= 0) {
+      confirmedAt = Math.max(confirmedAt, pendingPolls.remove().sentAt());
     }
     notifyAll();
   }

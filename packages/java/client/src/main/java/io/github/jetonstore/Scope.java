@@ -22,7 +22,10 @@ record Scope(
     JsonObject consistency) {
   static final int ID_BYTES = 16;
 
-  /** The start of 2001. An earlier timestamp indicates a wrong unit. */
+  /**
+   * The start of 2001, in Unix milliseconds. A smaller timestamp was probably given in seconds by
+   * mistake.
+   */
   static final long UNIX_MS_MIN = 978_307_200_000L;
 
   /** Refusals that indicate an error of the application, not of its user. */

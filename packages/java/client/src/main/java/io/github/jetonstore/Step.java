@@ -277,7 +277,10 @@ public final class Step<T> {
         "SessionService/EndSession", request, json -> SessionEnd.of(outcome(json, "ended")));
   }
 
-  /** Builds the request with its secrets. A retry under the same request id reuses the request. */
+  /**
+   * Builds the step's request, generating any token secrets. A retry under the same request id gets
+   * the cached request, so that it sends the same secrets.
+   */
   synchronized Plan<T> plan(Scope scope) {
     if (scope.requestId() == null) {
       return plan.apply(scope);
@@ -361,6 +364,7 @@ public final class Step<T> {
     if (response.has("superseded")) {
       return new Rotation.Superseded<>(response.object("superseded").number("headGeneration"));
     }
+
     if (!response.has("replayed")) {
       boolean adopted = request.has("losers") && response.has("adopted");
       return new Rotation.Next<>(
@@ -368,6 +372,7 @@ public final class Step<T> {
           decodeIssuedToken(
               response, adopted ? "adopted" : "rotated", issued -> next.apply(secret, issued)));
     }
+
     JsonObject replay = response.object("replayed").put("position", response.number("position"));
     byte[] successorSecret =
         seal.open(replay.bytes("seal"))

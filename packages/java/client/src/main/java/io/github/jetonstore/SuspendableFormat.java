@@ -15,6 +15,7 @@ final class SuspendableFormat {
     } else if (target instanceof Suspendable.OneFamily variant) {
       return json.putHex("familyId", variant.familyId());
     }
+
     // Reject null, which would otherwise select the whole tenant.
     JsonObject.requireNonNull("what", target);
     return json.put("wholeTenant", true);

@@ -98,6 +98,7 @@ public record Tls(Path ca, Path certificate, Path key) {
       throw new GeneralSecurityException(
           key + " has no \"BEGIN PRIVATE KEY\": convert it with openssl pkcs8 -topk8 -nocrypt");
     }
+
     byte[] encoded = Base64.getMimeDecoder().decode(pem.group(1));
     PrivateKey secret =
         KeyFactory.getInstance(chain[0].getPublicKey().getAlgorithm())

@@ -82,12 +82,14 @@ public final class Transaction {
       Refusal refusal = RefusalReader.read(response.object("refusal"));
       return new TransactionResult.Stopped(refusal, null, unmet, position);
     }
+
     if (response.has("stopped")) {
       JsonObject stopped = response.object("stopped");
       PlannedStep refusedStep = branch.get((int) stopped.number("operation"));
       Refusal refusal = refusal(refusedStep.answer(stopped.object("answer"), position));
       return new TransactionResult.Stopped(refusal, refusedStep.step(), unmet, position);
     }
+
     List<JsonObject> answers = Step.outcome(response, "done").objects("answers");
     if (answers.size() != branch.size()) {
       throw JetonException.malformed("not every step of the transaction was answered");

@@ -69,10 +69,12 @@ final class Transport {
   Reply post(URI node, String path, byte[] body, long ms) throws InterruptedException {
     HttpRequest.Builder request = postRequest(body, ms);
     ByteArrayInputStream unsent = new ByteArrayInputStream(body);
+    // Stream an oversized body, so that the unread bytes show whether the node aborted the upload.
     if (body.length > REQUEST_BYTES_MAX) {
       request.POST(
           BodyPublishers.fromPublisher(BodyPublishers.ofInputStream(() -> unsent), body.length));
     }
+
     CallerSpan.addTo(request);
     CompletableFuture<HttpResponse<byte[]>> pendingResponse =
         send(node, path, request, BodyHandlers.ofByteArray());
@@ -89,13 +91,17 @@ final class Transport {
         String detail = node + " stopped reading a request of " + body.length + " bytes: send less";
         return new Reply(413, new JsonObject().put("reason", "TOO_LARGE").put("detail", detail));
       }
+
       return unreachable(node, e instanceof ExecutionException ? e.getCause() : e);
     } finally {
       pendingResponse.cancel(true);
     }
   }
 
-  /** Closes an idle connection. The JDK does that only if a request on it is cancelled. */
+  /**
+   * Closes an idle connection to a node. The JDK has no method for this, so send a request and
+   * cancel it when the response begins, which makes the JDK close the connection.
+   */
   void closeIdleConnection(URI node, String path, long ms) {
     HttpRequest.Builder request = postRequest(new JsonObject().write(), ms);
     CompletableFuture<Void> responded = new CompletableFuture<>();
@@ -124,6 +130,7 @@ final class Transport {
     } catch (UnknownHostException e) {
       return CompletableFuture.failedFuture(e);
     }
+
     expectedCluster.apply(node).ifPresent(id -> request.header("Jeton-Cluster", id));
     credentials.apiKey().ifPresent(key -> request.header("Authorization", "Bearer " + key));
     CompletableFuture<HttpResponse<T>> pendingResponse = http.sendAsync(request.build(), body);
@@ -177,6 +184,7 @@ final class Transport {
     if (cause instanceof SSLException) {
       renewCredentials();
     }
+
     if (cause instanceof CancellationException) {
       return Reply.unreachable("the client was closed", true);
     }

@@ -30,7 +30,10 @@ import java.util.function.Supplier;
 public final class Vault {
   private static final String KIND = "vault";
 
-  /** The name of the marker record, which shows that a secret is in use. */
+  /**
+   * The name of an empty marker record that is stored once per vault secret. The markers show which
+   * secrets are in use, so that a vault can warn if its own secret is not among them.
+   */
   private static final String MARKER_NAME = "\0marker";
 
   private static final RecordKey MARKER_INDEX = RecordKey.of(KIND, "jeton/vault/1/marker");
@@ -136,6 +139,7 @@ public final class Vault {
       if (entry.isUsable(refusedAccessToken)) {
         return entry.tokens();
       }
+
       Supplier<VaultEntry> flight = () -> refreshOrWait(name, refresh, refusedAccessToken, entry);
       // Callers with the same id share one refresh. The id includes the fence, so that a caller
       // that found the entry revoked doesn't join a refresh from before the revocation.
@@ -148,6 +152,7 @@ public final class Vault {
       pendingRefresh.whenComplete((update, error) -> pendingRefreshes.remove(id, pendingRefresh));
       VaultEntry update =
           pendingRefresh.get(deadline - MonotonicClock.now(), TimeUnit.MILLISECONDS);
+
       // If this caller found no entry, the entry may have been revoked after the shared refresh
       // stored it. Read it again to find out.
       boolean mayBeOld = entry.fence() == 0 && !update.roots().equals(Roots.NONE);
@@ -220,8 +225,9 @@ public final class Vault {
   }
 
   /**
-   * Deletes the entry under all secrets, and then runs {@code put}. An overwritten record would
-   * keep its origin position, so earlier revocations would apply to the new tokens.
+   * Atomically deletes the entry's record for the primary secret and for each other secret, and
+   * runs the steps in {@code put}. The record is deleted rather than overwritten, because it would
+   * otherwise keep its origin position, and earlier revocations would apply to the new tokens.
    */
   private void replace(String name, Step<?>... put) {
     Transaction transaction = new Transaction().then(Step.deleteRecord(key(name))).then(put);
@@ -241,6 +247,7 @@ public final class Vault {
       if (valueIfFound(records.get(old)).isEmpty()) {
         continue;
       }
+
       try (Lease oldLease =
           new Locks(scope)
               .acquire(new NewLease(lock(old)).waiting(REFRESH_TIMEOUT))
@@ -263,6 +270,7 @@ public final class Vault {
     if (last == null || !last.entry().isUsable(refusedAccessToken)) {
       return load(key, scope);
     }
+
     try {
       boolean isRecent = MonotonicClock.now() - last.at() < CACHE_TTL_MS;
       return isRecent ? last.entry() : load(key, scope.withTimeout(REVALIDATE_TIMEOUT));
@@ -291,6 +299,7 @@ public final class Vault {
     while (true) {
       CompletableFuture<Void> completion = new CompletableFuture<>();
       Flight.Result result;
+
       try {
         result =
             locks.singleFlight(
@@ -302,10 +311,12 @@ public final class Vault {
           // unsaved ones.
           continue;
         }
+
         throw e;
       } finally {
         completion.complete(null);
       }
+
       VaultEntry.throwIfFailed(result.content());
       // Read the entry again, because one of its roots may have been revoked since.
       VaultEntry entry = load(key(name), scope);
@@ -326,16 +337,19 @@ public final class Vault {
       CompletableFuture<Void> completion) {
     RecordKey key = key(name);
     scope.caller().refreshes.begin(entryId(key), completion).ifPresent(CompletableFuture::join);
+
     try {
       Optional<StoredRecord> stored = readNewest(key);
       if (stored.isEmpty() && !otherVaults.isEmpty()) {
         migrate(name, lease);
         stored = valueIfFound(records.get(key));
       }
+
       if (stored.isEmpty()) {
         tryOnce(hasCheckedSecret, this::checkSecret);
         requireMissing(name);
       }
+
       VaultEntry entry = stored.map(this::open).orElse(VaultEntry.NONE);
       return (entry.isUsable(refusedAccessToken) ? entry : refresh(key, refresh, stored, lease))
           .write();
@@ -344,7 +358,8 @@ public final class Vault {
     } catch (RuntimeException | InterruptedException | TimeoutException e) {
       return VaultEntry.failed(e);
     } finally {
-      // Don't publish a lost lease as a failure: throw, so that the caller starts another flight.
+      // If the lease was lost, throw LEASE_LOST instead of returning a result to publish.
+      // refreshOrWait then acquires the lock again and retries.
       lease.check();
     }
   }
@@ -371,8 +386,10 @@ public final class Vault {
             issued.completeExceptionally(e);
           }
         };
-    // Save even a late response, and even without the lease: it holds the only copy of the new
-    // refresh token. The saving thread is never interrupted by the timeout.
+
+    // Save the upstream response even after the timeout or the loss of the lease, because it has
+    // the only copy of the new refresh token. Saving runs in a separate thread, which the timeout
+    // doesn't interrupt.
     CompletableFuture<Optional<VaultEntry>> saved =
         issued
             .thenApply(tokens -> old.orElse(VaultEntry.NONE).after(tokens, lease.fence()))
@@ -382,6 +399,7 @@ public final class Vault {
     thread.setDaemon(true);
     lease.check();
     thread.start();
+
     try {
       UpstreamTokens tokens = issued.get(REFRESH_TIMEOUT.toMillis(), TimeUnit.MILLISECONDS);
       return saved
@@ -413,6 +431,7 @@ public final class Vault {
       unsaved.remove(entryId(key), update);
       return valueIfFound(records.get(key)).map(this::open);
     }
+
     put.orElseThrow();
     unsaved.remove(entryId(key), update);
     storeMarker();
@@ -439,7 +458,9 @@ public final class Vault {
     }
   }
 
-  /** Stores the marker record, with which other vaults detect a possibly wrong secret. */
+  /**
+   * Stores an empty record to show that this vault's secret is in use. See {@link #checkSecret}.
+   */
   private void storeMarker() {
     tryOnce(
         hasStoredMarker,
@@ -447,7 +468,9 @@ public final class Vault {
   }
 
   /**
-   * Warns if only other secrets are in use. It doesn't fail, since applications may share a tenant.
+   * Logs a warning if the tenant's vault entries were all stored with secrets that this vault
+   * doesn't have. This is not an error, because applications with different secrets may share a
+   * tenant.
    */
   private void checkSecret() {
     List<RecordKey> markers = records.find(MARKER_INDEX).map(StoredRecord::key).toList();
@@ -502,13 +525,17 @@ public final class Vault {
     return new EntryId(scope.tenant(), key);
   }
 
-  /** Caches an entry, unless it has roots and could be revoked at any time. */
+  /**
+   * Caches an entry. An entry with roots is cached as missing, so that every call reads it from the
+   * cluster and sees a revocation immediately.
+   */
   private void putInCache(RecordKey key, VaultEntry entry, long at) {
     if (cache.size() >= CACHE_ENTRIES_MAX) {
       cache.clear();
     }
     CachedEntry candidate =
         new CachedEntry(entry.roots().equals(Roots.NONE) ? entry : VaultEntry.NONE, at);
+
     // A slow read must not overwrite the cached result of a later put or delete. If the order is
     // unclear, the next call reads from the cluster again.
     cache.merge(

@@ -36,7 +36,8 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
   }
 
   /**
-   * Returns whether a field is serializable. Others are dropped, so that the tokens can be saved.
+   * Returns whether an extra field of the token response can be stored as JSON. Fields that can't
+   * are dropped, so that they don't prevent saving the tokens.
    */
   private static boolean isJson(Map.Entry<String, Object> member) {
     try {
@@ -76,12 +77,14 @@ record VaultEntry(UpstreamTokens tokens, long fence, Roots roots) {
     Optional<String> refreshToken = issued.refreshToken().or(tokens::refreshToken);
     if (issued.accessToken().isEmpty()) {
       issued.refreshToken().orElseThrow(() -> new IllegalStateException("the response is empty"));
-      // Keep the old fence. Other callers wait for a result newer than the entry's fence, so they
-      // receive the failure of this refresh.
+      // The response has only a refresh token, so store that token, but treat the refresh as
+      // failed. Keep the old fence: other callers accept only results newer than the entry's fence,
+      // and must receive this failure.
       Optional<Instant> expired = Optional.of(Instant.EPOCH);
       var spent = new UpstreamTokens(tokens.accessToken(), expired, refreshToken, tokens.rest());
       return new VaultEntry(spent, fence, roots);
     }
+
     var merged =
         new UpstreamTokens(issued.accessToken(), issued.expiresAt(), refreshToken, issued.rest());
     return new VaultEntry(merged, newFence, roots);

@@ -28,13 +28,14 @@ final class VaultRefreshes {
     if (closed) {
       throw new JetonException("CLOSED", "the client was closed", false, true);
     }
+
     try {
       Runtime.getRuntime().addShutdownHook(hook);
     } catch (IllegalStateException e) {
       throw new JetonException("CLOSED", "the process is ending: it starts no refresh", true, true);
     }
     completion.thenRun(() -> running.remove(id, completion));
-    // This fails harmlessly if the hook is running.
+    // Removing the hook throws if the JVM is already shutting down. That exception is ignored.
     completion.thenRun(() -> Runtime.getRuntime().removeShutdownHook(hook));
     return Optional.ofNullable(running.put(id, completion));
   }

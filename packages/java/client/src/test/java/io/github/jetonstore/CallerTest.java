@@ -63,9 +63,11 @@ class CallerTest {
                             .formatted(leader.address())));
         JetonClient client = client(follower, leader).build()) {
       for (int call = 0; call < 3; call++) {
-        // retryAfterMs applies only to retries at the same node.
+        // The call would time out if the client waited for the follower's retryAfterMs of 60 s
+        // before trying the leader.
         assertEquals(1, put(client).orElseThrow());
       }
+
       assertEquals(3, leader.requests.size());
       assertTrue(follower.requests.size() <= 1, "it stays with the leader");
     }
@@ -104,6 +106,7 @@ class CallerTest {
               () -> acme.access().check(AccessClaims.of("alice", "web")),
               () -> acme.locks().acquire("nightly"),
               () -> acme.revocations().waitForAll(7, Duration.ZERO));
+
       for (Executable call : calls) {
         assertEquals("MALFORMED_RESPONSE", assertThrows(JetonException.class, call).reason());
       }
@@ -121,6 +124,7 @@ class CallerTest {
         Tenant idempotent = client.tenant("acme").withRequestId(id);
         assertThrows(JetonException.class, () -> idempotent.transact(both));
       }
+
       assertEquals(node.requests.get(0).list("then"), node.requests.get(1).list("then"));
       assertNotEquals(node.requests.get(0).list("then"), node.requests.get(2).list("then"));
     }
@@ -165,6 +169,7 @@ class CallerTest {
       assertEquals("DEADLINE_EXCEEDED", error.reason());
       assertTrue(error.retriable());
       assertFalse(error.outcomeKnown());
+
       Records records = client.tenant("acme").records();
       assertTrue(assertThrows(JetonException.class, () -> records.get(KEY)).outcomeKnown());
       testFinished.countDown();
@@ -220,6 +225,7 @@ class CallerTest {
         JetonClient client = client(node).apiKeyFile(file).build()) {
       JetonException error = assertThrows(JetonException.class, () -> put(client));
       assertEquals("UNAUTHENTICATED", error.reason());
+
       accepts.set(true);
       put(client).orElseThrow();
     }
@@ -250,6 +256,7 @@ class CallerTest {
     try (FakeNode node = new FakeNode(request -> DONE);
         JetonClient client = client(node).build()) {
       put(client).orElseThrow();
+
       try (io.opentelemetry.context.Scope scope = span.makeCurrent()) {
         put(client).orElseThrow();
       }
@@ -303,6 +310,7 @@ class CallerTest {
     AtomicBoolean renewed = new AtomicBoolean();
     Reply renewal = new Reply(200, "{\"position\":\"1\",\"lost\":[]}");
     Reply lost = new Reply(200, "{\"position\":\"1\",\"lost\":[0]}");
+
     try (FakeNode node =
             new FakeNode(
                 request ->
@@ -342,6 +350,7 @@ class CallerTest {
           Thread.currentThread().interrupt();
           return new byte[1];
         };
+
     try (FakeNode node = lockGrantingNode();
         JetonClient client = client(node).build()) {
       client.tenant("acme").locks().singleFlight(new Flight("l", new byte[16]), work);

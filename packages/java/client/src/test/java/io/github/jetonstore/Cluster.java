@@ -23,6 +23,7 @@ public final class Cluster implements AutoCloseable {
       String key = setting.getKey().replaceFirst("^JETON_", "").toLowerCase(Locale.ROOT);
       flags.add("--set=" + key + "=" + setting.getValue());
     }
+
     process = new DevProcess(flags);
     process.nodes().forEach(node -> endpoints.add(node.text("address")));
     ProcessBuilder builder = DevProcess.jeton("tenant", "create", "acme", "--rotations-per-s=0");

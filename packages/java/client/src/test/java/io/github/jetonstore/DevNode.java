@@ -19,6 +19,7 @@ public final class DevNode implements AutoCloseable {
 
   /** Pauses the node with SIGSTOP, and resumes it in the background after the given time. */
   public void freeze(int seconds) throws IOException {
+    // The script prints a line after sending SIGSTOP, and the read below waits for that line.
     String script = "kill -STOP $0; echo; sleep " + seconds + "; kill -CONT $0";
     String pid = String.valueOf(process.nodes().get(0).number("pid"));
     new ProcessBuilder("sh", "-c", script, pid).start().getInputStream().read();

@@ -23,7 +23,10 @@ final class DevProcess implements AutoCloseable {
     nodes = readResponse().objects("nodes");
   }
 
-  /** Prepares a command that ignores the tests' JETON variables. */
+  /**
+   * Prepares a {@code jeton} command. All JETON* environment variables are removed, so that they
+   * can't change its settings.
+   */
   static ProcessBuilder jeton(String... arguments) {
     ProcessBuilder builder = new ProcessBuilder(System.getenv("JETON"));
     builder.command().addAll(List.of(arguments));

@@ -73,6 +73,7 @@ final class Driver {
       if (question.has("request_id")) {
         tenant = tenant.withRequestId(question.text("request_id").getBytes(UTF_8));
       }
+
       question.withDuration("timeout_ms", timeout -> tenant = tenant.withTimeout(timeout));
       return question.has("misspelt") ? "untypable" : runTokenOperation(question.text("do"));
     } catch (Question.Untypable e) {
@@ -183,6 +184,7 @@ final class Driver {
           yield outcomeWithPosition(
               "first", records.seenOnce(question.key("key"), question.text("issuer"), end, issued));
         }
+
         yield outcomeWithPosition(
             "first", records.seenOnce(question.key("key"), question.text("issuer"), end));
       }
@@ -201,6 +203,7 @@ final class Driver {
         if (question.has("absent")) {
           all.when(When.recordAbsent(new Question(json.object("absent")).key("key")));
         }
+
         yield tenant.transact(all).orElseThrow().unmet().isEmpty() ? "done" : "unmet";
       }
       default -> runRevocationOperation(verb);
@@ -330,6 +333,7 @@ final class Driver {
         if (handle(Object.class) instanceof AutoCloseable open) {
           open.close();
         }
+
         yield "closed";
       }
       case "cancel" -> {
@@ -343,6 +347,7 @@ final class Driver {
         if (question.json().flag("unloaded")) {
           yield "opened";
         }
+
         view.awaitFresh(WAIT_TIMEOUT);
         yield "fresh";
       }
@@ -355,6 +360,7 @@ final class Driver {
       case "next" -> {
         var notices = handle(RevocationWatch.class).iterator();
         RevocationNotice notice = notices.next();
+
         while (notice.place().equals("snapshot")) {
           notice = notices.next();
         }

@@ -14,7 +14,10 @@ import org.junit.jupiter.api.Timeout;
 
 @Timeout(60)
 class LeaseTest {
-  /** A renewal's timeout is the remaining lease time, which here exceeds the maximum timeout. */
+  /**
+   * The client uses the remaining lease time as the timeout of a renewal. For a long lease, it must
+   * cap that timeout at the maximum of 10 minutes.
+   */
   @Test
   void aLeaseOfAnHourIsRenewed() throws Exception {
     CompletableFuture<JsonObject> renewal = new CompletableFuture<>();
@@ -27,12 +30,15 @@ class LeaseTest {
                 JsonObject.read(exchange.getRequestBody().readAllBytes()).put("ms", ms));
             FakeNode.respond(exchange, "{\"position\":\"1\"}");
           });
+
       Transport transport =
           new Transport(new Credentials(null, null, null, null), Duration.ofSeconds(30));
       List<URI> endpoints = List.of(Endpoint.of(node.address(), false));
       Nodes nodes = new Nodes(endpoints, Nodes.PreferLeader.NEVER, true, transport);
       try (Caller caller = new Caller(nodes, Duration.ofHours(1))) {
         Scope scope = new Scope(caller, "acme", true, Duration.ofSeconds(30), null, null);
+
+        // More than a third of the TTL has passed, so keepAlive renews the lease immediately.
         long grantedAt = MonotonicClock.now() - Duration.ofMinutes(21).toMillis();
         Lease lease = new Lease(scope, new NewLease("nightly"), 7, 3_600_000, grantedAt);
         lease.keepAlive();

@@ -77,9 +77,12 @@ class NodesTest {
             FakeNode.respond(exchange, status);
             statusRequests.incrementAndGet();
           });
+
       JetonClient.Builder builder = JetonClient.builder(near.address(), far.address());
       try (JetonClient client = (prefersLeader ? builder.preferLeader(true) : builder).build()) {
-        // Measuring a node takes four status requests.
+        // Each stub node returns a different position, which shows where the call went. Wait until
+        // the client uses the expected node, and the slow node has served the four status requests
+        // of a latency measurement.
         while (client.tenant("acme").position() != (prefersLeader ? 2 : 1)
             || statusRequests.get() < 4) {
           Thread.sleep(20);

@@ -67,6 +67,7 @@ class OperationsTest {
             System.getenv("JETON"), "record", "kind", "set", "kept", "--keep-expired");
     keep.environment().put("JETON_ENDPOINTS", node.address());
     assertEquals(0, keep.start().waitFor());
+
     RecordKey old = RecordKey.of("kept", "old");
     records.put(new NewRecord(old).lifetime(Duration.ofSeconds(1))).orElseThrow();
     while (!records.get(old).orElseThrow().expired()) {
@@ -103,6 +104,7 @@ class OperationsTest {
                     .cap(new FamilyCap(3, FamilyCap.Scope.SUBJECT, FamilyCap.Policy.EVICT_OLDEST)))
             .orElseThrow();
     List<CompletableFuture<RefreshToken>> callers = new ArrayList<>();
+
     for (int caller = 0; caller < 20; caller++) {
       String presented = login.token().expose();
       callers.add(
@@ -204,6 +206,7 @@ class OperationsTest {
     NewRecord record = new NewRecord(key).value(sealed).indexKey("example.com").expiresAt(end);
     assertEquals(1, records.put(record.ifAbsent()).orElseThrow());
     assertEquals(Refusal.Code.ALREADY_EXISTS, refusalCode(records.put(record)));
+
     RecordKey index = RecordKey.of("client", "example.com");
     StoredRecord found = records.newest(index).orElseThrow();
     assertEquals(key, found.key());
@@ -244,6 +247,7 @@ class OperationsTest {
     assertEquals(List.of("pwd", "otp"), read.signIn().orElseThrow().methods());
     assertEquals(2, read.clients());
     assertEquals(2, sessions.clients("a session's id").count());
+
     SessionEnd end = sessions.end("a session's id", "logout").orElseThrow();
     assertEquals(RevocationResult.REVOKED, end.result());
     assertEquals(2, end.clients().size());
@@ -280,21 +284,26 @@ class OperationsTest {
         RevocationWatch watch = tenant.watch()) {
       view.awaitFresh(Duration.ofSeconds(30));
       assertTrue(view.check(claims).isActive());
+
       Iterator<RevocationNotice> notices = watch.iterator();
       // The watch connects when iteration begins.
       CompletableFuture<RevocationNotice> first = CompletableFuture.supplyAsync(notices::next);
       RevokeWhere where = new RevokeWhere().subject("grace").reason("logout");
       assertEquals(1, tenant.revocations().count(where).orElseThrow().families());
+
       long position = 0;
       while (!first.isDone()) {
-        // The watch misses revocations until it has connected.
+        // Repeat the revocation until the watch reports it, because the watch may not have
+        // connected yet.
         position = tenant.revocations().revoke(where).position();
         Thread.onSpinWait();
       }
+
       RevocationNotice notice = first.join();
       RevocationChange.Cutoff cutoff =
           assertInstanceOf(RevocationChange.Cutoff.class, notice.changes().get(0));
       assertEquals("grace", cutoff.subject());
+
       view.awaitFresh(position, Duration.ofSeconds(30));
       Access.Denied denied = assertInstanceOf(Access.Denied.class, view.check(claims));
       assertEquals(Access.Basis.POSITION, denied.basis());
@@ -321,16 +330,19 @@ class OperationsTest {
       RevokeWhere where = new RevokeWhere().subject(subject);
       missing.add(tenant.revocations().revoke(where).position());
     }
+
     String place;
     try (RevocationWatch watch = tenant.watch(RevocationFeed.SNAPSHOT)) {
       RevocationNotice first = watch.iterator().next();
       assertEquals(RevocationNotice.Snapshot.FIRST, first.snapshot());
+
       missing.remove(first.position());
       place = first.place();
     }
     try (RevocationWatch watch = tenant.watch(place)) {
-      // A final revocation ensures that the loop terminates.
+      // Revoke one more user. That notice arrives last, and ends the loop below.
       long last = tenant.revocations().revoke(new RevokeWhere().subject("kim")).position();
+
       for (RevocationNotice notice : watch) {
         missing.remove(notice.position());
         if (notice.position() == last) {
@@ -347,6 +359,7 @@ class OperationsTest {
     try (Lease lease = locks.acquire("nightly").orElseThrow()) {
       assertEquals(Refusal.Code.HELD, refusalCode(locks.acquire("nightly")));
       assertEquals(lease.fence(), locks.get("nightly").orElseThrow().fence());
+
       NewLease blockingRequest = new NewLease("nightly").waiting(Duration.ofSeconds(30));
       CompletableFuture<Lease> waiting =
           CompletableFuture.supplyAsync(() -> locks.acquire(blockingRequest).orElseThrow());
@@ -354,6 +367,7 @@ class OperationsTest {
       lease.check();
       assertTrue(lease.release());
       assertThrows(JetonException.class, lease::check);
+
       try (Lease next = waiting.join()) {
         assertTrue(next.fence() > lease.fence());
         Step<Long> guarded = Step.putRecord(new NewRecord(RecordKey.of("plan", "p")).value("1"));
@@ -393,12 +407,15 @@ class OperationsTest {
           };
       UpstreamTokens expired = UpstreamTokens.of("a", Instant.now(), "r0");
       tenant.vault(old).put(name, expired, Roots.NONE.withGrant(name));
+
+      // Each phase lists the vault configurations that run side by side during a secret rotation.
       List<List<Vault>> phases =
           List.of(
               List.of(tenant.vault(old), tenant.vault(old, fresh)),
               List.of(tenant.vault(old, fresh), tenant.vault(fresh, old)),
               List.of(tenant.vault(fresh, old)),
               List.of(tenant.vault(fresh, old), tenant.vault(fresh)));
+
       for (List<Vault> together : phases) {
         together.stream()
             .map(vault -> CompletableFuture.supplyAsync(() -> vault.get(name, refresh)))
@@ -419,6 +436,7 @@ class OperationsTest {
             new RevokeWhere().attributes(Map.of("org", "a")).attributes(Map.of("org", "b")),
             new RevokeWhere().subject("mia").createdBefore(Instant.ofEpochMilli(1_900_000_000)))) {
       assertThrows(IllegalArgumentException.class, () -> strict.revoke(where));
+
       tenant.revocations().count(where).orElseThrow();
     }
     RevokeWhere where = new RevokeWhere().subject("mia").subject("mia").reason("a").reason("b");

@@ -84,6 +84,7 @@ record Question(JsonObject json) {
     if (fields.has("position")) {
       claims = claims.withPosition(fields.number("position"));
     }
+
     if (fields.has("issued_at_ms")) {
       claims = claims.withIssuedAt(Instant.ofEpochMilli(fields.number("issued_at_ms")));
     }

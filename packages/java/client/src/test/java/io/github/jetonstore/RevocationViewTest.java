@@ -30,18 +30,20 @@ class RevocationViewTest {
   private static final Duration WAIT_TIMEOUT = Duration.ofSeconds(30);
 
   private final AtomicLong position = new AtomicLong(1);
-  private final AtomicInteger probes = new AtomicInteger();
+  private final AtomicInteger positionRequests = new AtomicInteger();
   private final BlockingQueue<String> queries = new LinkedBlockingQueue<>();
   private final BlockingQueue<String> oneTimeEvents = new LinkedBlockingQueue<>();
   private final CountDownLatch disconnected = new CountDownLatch(1);
-  private final FakeNode node = new FakeNode(request -> respondToProbe());
+  private final FakeNode node = new FakeNode(request -> respondWithPosition());
   private final JetonClient client =
       JetonClient.builder(node.address()).onlyEndpoints(true).build();
 
-  /** The events that each stream sends first, and the events that it then repeats. */
-  private volatile String start = snapshot(1);
+  /**
+   * The events that each new stream sends once, before it starts sending {@link #repeatedEvents}.
+   */
+  private volatile String initialEvents = snapshot(1);
 
-  private volatile String repeated = heartbeatEvent(1);
+  private volatile String repeatedEvents = heartbeatEvent(1);
   private volatile long pauseMs = 50;
 
   RevocationViewTest() throws IOException {
@@ -56,13 +58,13 @@ class RevocationViewTest {
 
   @Test
   void anUnknownEventIsNotSkipped() throws Exception {
-    start = snapshot(1) + "event: later\nid: c.2.0\ndata: {}\n\n";
-    repeated = heartbeatEvent(2);
+    initialEvents = snapshot(1) + "event: later\nid: c.2.0\ndata: {}\n\n";
+    repeatedEvents = heartbeatEvent(2);
     position.set(2);
     try (RevocationView view = client.tenant("acme").view()) {
       queries.take();
       assertTrue(queries.take().endsWith("from=c.1.0"), "it continues before the event");
-      await(() -> probes.get() > 2);
+      await(() -> positionRequests.get() > 2);
       assertInstanceOf(Access.Stale.class, view.check(ALICE));
     }
   }
@@ -73,14 +75,14 @@ class RevocationViewTest {
     try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
       view.awaitFresh(WAIT_TIMEOUT);
       String event = "{\"at\":{\"position\":\"2\"},\"changes\":[" + change + "]}";
-      repeated = "event: revocation\nid: c.2.0\ndata: " + event + "\n\n";
+      repeatedEvents = "event: revocation\nid: c.2.0\ndata: " + event + "\n\n";
       await(() -> view.check(ALICE) instanceof Access.Stale);
     }
   }
 
   @Test
   void reconnectsWhenStreamHasOnlyComments() throws Exception {
-    repeated = ": no majority\n\n";
+    repeatedEvents = ": no majority\n\n";
     RevocationView view = client.tenant("acme").view();
     queries.take();
     queries.take();
@@ -91,10 +93,10 @@ class RevocationViewTest {
   void aViewRecoversAtARestoredClusterWithLowerPositions() throws Exception {
     position.set(1_000);
     try (RevocationView view = client.tenant("acme").view()) {
-      await(() -> probes.get() > 0);
+      await(() -> positionRequests.get() > 0);
       position.set(1);
-      int before = probes.get();
-      await(() -> probes.get() > before + 1);
+      int before = positionRequests.get();
+      await(() -> positionRequests.get() > before + 1);
       oneTimeEvents.add(snapshot(1));
       view.awaitFresh(WAIT_TIMEOUT);
     }
@@ -102,24 +104,26 @@ class RevocationViewTest {
 
   @Test
   void anotherClustersPositionDoesNotKeepAViewFresh() throws Exception {
-    start = snapshot(40);
-    repeated = heartbeatEvent(40);
+    initialEvents = snapshot(40);
+    repeatedEvents = heartbeatEvent(40);
     try (RevocationView view = client.tenant("acme").view()) {
       view.awaitFresh(WAIT_TIMEOUT);
-      // The probes get the lower position of a new cluster, and the feed gets nothing.
-      repeated = ": silence\n\n";
-      start = repeated;
+
+      // Simulate a replaced cluster: position requests still succeed, but return 1 instead of 40,
+      // and the stream sends no more heartbeats.
+      repeatedEvents = ": silence\n\n";
+      initialEvents = repeatedEvents;
       await(() -> view.check(ALICE) instanceof Access.Stale);
-      int before = probes.get();
-      await(() -> probes.get() > before + 1);
+      int before = positionRequests.get();
+      await(() -> positionRequests.get() > before + 1);
       assertInstanceOf(Access.Stale.class, view.check(ALICE));
     }
   }
 
   @Test
   void shortMaxStalenessDoesNotWaitForNextHeartbeat() {
-    start = snapshot(1) + heartbeatEvent(1);
-    repeated = ": silence\n\n";
+    initialEvents = snapshot(1) + heartbeatEvent(1);
+    repeatedEvents = ": silence\n\n";
     try (RevocationView view = client.tenant("acme").view(Duration.ofSeconds(1))) {
       view.awaitFresh(WAIT_TIMEOUT);
     }
@@ -127,20 +131,21 @@ class RevocationViewTest {
 
   @Test
   void viewCannotDecideOnTokenOlderThanItsRetainedRevocations() {
-    start = snapshot(1) + logout("bob", 2, 0);
+    initialEvents = snapshot(1) + logout("bob", 2, 0);
     String limits =
         """
         ,"horizonUnixMs":"4000","horizonPosition":"50","formedUnixMs":"5000"}""";
-    repeated = heartbeatEvent(2).replace("}", limits);
+    repeatedEvents = heartbeatEvent(2).replace("}", limits);
     try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
       view.awaitFresh(WAIT_TIMEOUT);
       AccessClaims before = ALICE.withPosition(49);
       AccessClaims after = ALICE.withPosition(50);
-      Instant horizon = Instant.ofEpochMilli(5_000);
+      Instant clusterFormedAt = Instant.ofEpochMilli(5_000);
       assertInstanceOf(Access.Stale.class, view.check(before));
-      assertInstanceOf(Access.Stale.class, view.check(after.withIssuedAt(horizon.minusMillis(1))));
+      assertInstanceOf(
+          Access.Stale.class, view.check(after.withIssuedAt(clusterFormedAt.minusMillis(1))));
       assertInstanceOf(Access.Active.class, view.check(after));
-      assertInstanceOf(Access.Active.class, view.check(before.withIssuedAt(horizon)));
+      assertInstanceOf(Access.Active.class, view.check(before.withIssuedAt(clusterFormedAt)));
       assertInstanceOf(Access.Active.class, view.check(ALICE));
       assertInstanceOf(
           Access.Active.class, view.check(ALICE.withIssuedAt(Instant.ofEpochMilli(4_000))));
@@ -153,13 +158,13 @@ class RevocationViewTest {
 
   @Test
   void aViewDoesNotBecomeFreshDuringASweep() throws Exception {
-    repeated = logout("bob", 2, 0) + heartbeatEvent(2).replace("}", ",\"incomplete\":true}");
+    repeatedEvents = logout("bob", 2, 0) + heartbeatEvent(2).replace("}", ",\"incomplete\":true}");
     try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
       await(() -> isDenied(view, "bob"));
-      int before = probes.get();
-      await(() -> probes.get() > before + 1);
+      int before = positionRequests.get();
+      await(() -> positionRequests.get() > before + 1);
       assertInstanceOf(Access.Stale.class, view.check(ALICE));
-      repeated = heartbeatEvent(2);
+      repeatedEvents = heartbeatEvent(2);
       view.awaitFresh(WAIT_TIMEOUT);
     }
   }
@@ -169,9 +174,9 @@ class RevocationViewTest {
     pauseMs = 1_000;
     try (RevocationView view = client.tenant("acme").view()) {
       view.awaitFresh(WAIT_TIMEOUT);
-      int before = probes.get();
-      await(() -> probes.get() > before + 7 || !view.check(ALICE).isActive());
-      assertTrue(probes.get() > before + 7, "it became stale");
+      int before = positionRequests.get();
+      await(() -> positionRequests.get() > before + 7 || !view.check(ALICE).isActive());
+      assertTrue(positionRequests.get() > before + 7, "it became stale");
     }
   }
 
@@ -186,18 +191,19 @@ class RevocationViewTest {
   @Test
   void revocationTimestampDoesNotTriggerPruning() throws Exception {
     long jumpedMs = Duration.ofDays(2).toMillis();
-    start = snapshot(1) + logout("alice", 2, 0);
-    repeated = logout("bob", 3, jumpedMs);
+    initialEvents = snapshot(1) + logout("alice", 2, 0);
+    repeatedEvents = logout("bob", 3, jumpedMs);
     try (RevocationView view = client.tenant("acme").view()) {
       await(() -> isDenied(view, "bob"));
+
       // The clock jump may make the stream time out, so a new stream must send the same events.
-      start = repeated;
+      initialEvents = repeatedEvents;
       advanceClock(Duration.ofSeconds(61));
-      repeated = logout("carol", 4, jumpedMs) + logout("dave", 5, jumpedMs);
+      repeatedEvents = logout("carol", 4, jumpedMs) + logout("dave", 5, jumpedMs);
       await(() -> isDenied(view, "dave"));
       assertTrue(isDenied(view, "alice"), "the cluster has not confirmed that time");
 
-      repeated = heartbeatEvent(5).replace("c.5.0", "c.5." + jumpedMs);
+      repeatedEvents = heartbeatEvent(5).replace("c.5.0", "c.5." + jumpedMs);
       await(() -> !isDenied(view, "alice"));
       assertTrue(isDenied(view, "dave"));
     }
@@ -243,9 +249,9 @@ class RevocationViewTest {
     return "event: fresh\nid: c.%d.0\ndata: {\"position\":\"%d\"}\n\n".formatted(at, at);
   }
 
-  private Reply respondToProbe() {
+  private Reply respondWithPosition() {
     Reply reply = new Reply(200, "{\"position\":\"" + position + "\"}");
-    probes.incrementAndGet();
+    positionRequests.incrementAndGet();
     return reply;
   }
 
@@ -253,9 +259,9 @@ class RevocationViewTest {
     queries.add(exchange.getRequestURI().getQuery());
     try (exchange) {
       exchange.sendResponseHeaders(200, 0);
-      for (String text = start;
+      for (String text = initialEvents;
           ;
-          text = oneTimeEvents.isEmpty() ? repeated : oneTimeEvents.remove()) {
+          text = oneTimeEvents.isEmpty() ? repeatedEvents : oneTimeEvents.remove()) {
         exchange.getResponseBody().write(text.getBytes());
         exchange.getResponseBody().flush();
         Thread.sleep(pauseMs);

@@ -37,7 +37,10 @@ class RevokeWhereTest {
     }
   }
 
-  /** Java lets a static method end a chain of calls, which then discards the criteria. */
+  /**
+   * Java allows calling a static method on an instance. A static factory at the end of a builder
+   * chain would silently discard the criteria set before it.
+   */
   @Test
   void allStaticFactoriesAreDeprecated() {
     List<Method> factories =
@@ -67,6 +70,7 @@ class RevokeWhereTest {
          "matched": {"families": "1", "sessions": "2", "exact": %b,
                      "records": "3", "redisKeys": "4", "othersExact": %b}}"""
             .formatted(exact, !exact);
+
     try (FakeNode node = new FakeNode(request -> new FakeNode.Reply(200, answer));
         JetonClient client = JetonClient.builder(node.address()).preferLeader(false).build()) {
       RevokeWhere alice = new RevokeWhere().subject("alice");

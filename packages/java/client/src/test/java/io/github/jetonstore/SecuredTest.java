@@ -61,6 +61,7 @@ class SecuredTest {
                     "--join",
                     peer))
             .start();
+
     try {
       Path admin = folder.resolve("admin");
       Map<String, String> operator =
@@ -69,6 +70,7 @@ class SecuredTest {
               "JETON_TLS_CA", admin.resolve("ca.pem").toString(),
               "JETON_TLS_CERT", admin.resolve("cert.pem").toString(),
               "JETON_TLS_KEY", admin.resolve("key.pem").toString());
+
       while (run(operator, "tenant", "create", "acme") != 0) {
         assertTrue(node.isAlive(), "the node has ended");
       }
@@ -90,6 +92,7 @@ class SecuredTest {
       try (JetonClient client = clientBuilder(address).tls(trust).apiKeyFile(key).build()) {
         client.tenant("acme").tokens().issue(new NewFamily("alice", "web")).orElseThrow();
       }
+
       Tls certified = trust.withCertificate(admin.resolve("cert.pem"), admin.resolve("key.pem"));
       try (JetonClient client = clientBuilder(address).tls(certified).build()) {
         assertTrue(client.tenant("acme").position() > 0);

@@ -36,6 +36,7 @@ class TokenTest {
       assertEquals(vector.text("family_id"), token.familyId());
       assertEquals(vector.number("generation"), token.generation());
       assertArrayEquals(hex(vector, "secret_digest"), token.toWireFormat().bytes("secretDigest"));
+
       RefreshToken rebuilt =
           RefreshToken.of(
               vector.text("tenant"),
@@ -46,6 +47,7 @@ class TokenTest {
               hex(vector, "mac"));
       assertEquals(token, rebuilt);
     }
+
     for (JsonObject vector : vectors.objects("malformed")) {
       assertTrue(RefreshToken.read(vector.text("text")).isEmpty(), vector.text("what"));
     }
@@ -57,6 +59,7 @@ class TokenTest {
     for (JsonObject vector : vectors.objects("digest")) {
       assertArrayEquals(hex(vector, "digest"), Digest.of(vector.text("text")).expose());
     }
+
     for (JsonObject vector : vectors.objects("peppered")) {
       Pepper pepper = new Pepper(hex(vector, "pepper"));
       assertArrayEquals(hex(vector, "digest"), pepper.digest(vector.text("text")).expose());
@@ -74,6 +77,7 @@ class TokenTest {
       assertArrayEquals(
           hex(vector, purpose), new Pepper(secret).derive("jeton/vault/1/" + purpose));
     }
+
     Digest name = new Pepper(hex(vector, "names")).digest(vector.text("name"));
     assertEquals(vector.text("key"), name.hex());
     VaultEntry entry = VaultEntry.read(vector.text("text").getBytes(), Roots.NONE);

@@ -108,6 +108,7 @@ final class AuthenticationTab implements AuthenticationSessionModel {
     if (Objects.equals(userId, data().user)) {
       return;
     }
+
     // Don't read the cluster's position for a service account, which can then usually get its
     // tokens without any call to the cluster.
     boolean isPerson = user != null && user.getServiceAccountClientLink() == null;

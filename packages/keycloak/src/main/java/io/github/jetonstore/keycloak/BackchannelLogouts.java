@@ -20,8 +20,9 @@ import org.keycloak.services.util.ResolveRelative;
 import org.keycloak.utils.StringUtil;
 
 /**
- * Sends back-channel logouts for logins that were revoked in Jeton rather than in Keycloak. The
- * first server that claims a family sends its logout. Like Keycloak, it doesn't retry.
+ * Sends back-channel logouts for logins that were revoked in Jeton rather than in Keycloak. Every
+ * server sees the revocation, but only the first server to store a claim record for the family
+ * sends the logout. As in Keycloak, a failed logout is not retried.
  */
 final class BackchannelLogouts {
   private static final Logger LOG = Logger.getLogger(BackchannelLogouts.class);
@@ -45,8 +46,8 @@ final class BackchannelLogouts {
   }
 
   /**
-   * Returns the family's payload: the issuer, which a logout token needs after the login is
-   * deleted.
+   * Returns the issuer URL, to be stored as the family's payload. A logout token must name the
+   * issuer, but the login's record may already be deleted when the token is built.
    */
   static byte[] payload(UserSessionData.Client clientSession) {
     return clientSession
@@ -83,9 +84,11 @@ final class BackchannelLogouts {
         || !SingleUseObjects.create(records, records.key(CLAIM_KIND, family.id()), CLAIM_TTL_S)) {
       return null;
     }
+
     byte[] payload = records.tenant().families().get(family.id()).orElseThrow().payload();
     String issuer = new String(payload, StandardCharsets.UTF_8);
     String sid = family.attributes().get(LoginMirrors.SID);
+    // Keycloak builds a logout token from a session, so recreate the ended session in memory.
     UserSessionModel login =
         job.sessions()
             .createUserSession(
@@ -103,7 +106,9 @@ final class BackchannelLogouts {
         job.sessions().createClientSession(realm, client, login);
     clientSession.setNote(OIDCLoginProtocol.ISSUER, issuer);
     String base = issuer.replaceFirst("realms/[^/]*$", "");
-    // Keycloak's public method needs a current HTTP request to resolve the URL.
+
+    // Resolve the URL here, and send the logout from a subclass. Keycloak's public method needs a
+    // current HTTP request to resolve the URL, and a background job has none.
     String address = ResolveRelative.resolveRelativeUri(base, base, client.getRootUrl(), url);
     return new ResourceAdminManager(job) {
       Response send() {

@@ -18,7 +18,10 @@ final class ClientSession implements AuthenticatedClientSessionModel {
   private final ClientModel client;
   private UserSessionData.Client last = new UserSessionData.Client();
 
-  /** Creates the model. {@code login} stores the data, and may differ from {@code userSession}. */
+  /**
+   * Creates the model. Changes are stored in {@code login}. Keycloak sees {@code userSession} as
+   * the parent session, which may be a wrapper or belong to a different login.
+   */
   ClientSession(UserSessionModel userSession, Login login, ClientModel client) {
     this.userSession = userSession;
     this.login = login;
@@ -46,8 +49,8 @@ final class ClientSession implements AuthenticatedClientSessionModel {
 
   /** Starts the client session with the given data. */
   ClientSession begin(UserSessionData.Client content) {
-    // An offline session need not wait here: it starts after its tokens are issued, and Redemption
-    // has waited before issuing them.
+    // A new client session must not start so soon that it accepts the tokens of an ended one. For
+    // an offline session, Redemption.prepare has already waited, before the tokens were issued.
     if (!document.lastValue().offline) {
       login.awaitSafeRestart();
     }
@@ -61,7 +64,10 @@ final class ClientSession implements AuthenticatedClientSessionModel {
     login.detach(client.getId(), reason);
   }
 
-  /** Returns whether Keycloak's reuse notes for this token may have been dropped. */
+  /**
+   * Returns whether the session notes in which Keycloak tracked this refresh token's use may have
+   * been deleted to save space. If so, it is unknown whether the token is spent.
+   */
   boolean hasDroppedReuseNotes(String reuseId, long issuedAt) {
     return issuedAt <= data().forgottenAt && getRefreshToken(reuseId) == null;
   }

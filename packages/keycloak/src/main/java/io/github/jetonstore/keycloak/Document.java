@@ -16,16 +16,20 @@ import org.keycloak.models.ModelDuplicateException;
 import org.keycloak.models.RealmModel;
 
 /**
- * An entity within one request. Changes are recorded as operations, so that they can be replayed
- * after a conflict with another request.
+ * One request's working copy of a stored entity. Each change is recorded as a function, so that it
+ * can be applied again if another request writes the entity first.
  */
 final class Document<T extends Entity> {
   /** Adds related writes to the transaction that stores the entity. */
   interface Companion<T> {
     /**
-     * Returns the transaction's steps. {@code before} and {@code after} may be null, and {@code
-     * after} may be modified until {@code record} is called. Steps beyond the first 32 go into a
-     * later transaction, so they must be steps that can't be refused.
+     * Returns the transaction steps that store the entity and its related data. Steps beyond the
+     * first 32 go into a later transaction, so they must be steps that can't be refused.
+     *
+     * @param before the stored entity, or null if there is none
+     * @param after the new entity, or null for a removal. It may be modified until {@code record}
+     *     is called
+     * @param record supplies the steps that write the entity's own record
      */
     List<Step<?>> steps(T before, T after, Supplier<List<Step<?>>> record);
 
@@ -226,6 +230,7 @@ final class Document<T extends Entity> {
     if (stored == null) {
       return List.of(Step.putRecord(record.ifAbsent()));
     }
+
     // Overwriting a record keeps its origin position. To store a later origin position, delete the
     // record and create it again.
     return after.hasOriginAfter(stored.originPosition())

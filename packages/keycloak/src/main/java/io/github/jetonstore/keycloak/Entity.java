@@ -19,7 +19,10 @@ abstract class Entity {
     return List.of(ofRealm(realm));
   }
 
-  /** Returns whether the entity's origin is later than the given position. */
+  /**
+   * Returns whether the entity's origin position, after which revocations apply to it, is later
+   * than {@code position}.
+   */
   boolean hasOriginAfter(long position) {
     return false;
   }

@@ -63,7 +63,10 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
     this.includesSuspended = includesSuspended;
   }
 
-  /** Returns whether the request also finds suspended logins, because it can only end them. */
+  /**
+   * Returns whether reads also return suspended logins. This is true only in requests that can't
+   * grant access, such as a logout.
+   */
   boolean includesSuspended() {
     return includesSuspended.getAsBoolean();
   }
@@ -89,7 +92,8 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
   }
 
   /**
-   * Remembers the origin of a one-time record, which may be a user's approval of a login (CIBA).
+   * Remembers the origin position of a single-use record for {@link #beginLogin}. In CIBA, such a
+   * record holds the user's approval of a login that is created later.
    */
   void recordApproval(StoredRecord record) {
     approval = record.originPosition();
@@ -251,6 +255,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
           throw new ModelException(
               "too many conflicts with other servers that update the same sessions");
         }
+
         for (Document<?> document : conflict.documents()) {
           document.refresh(reader(records.tenant()), conflict.refused());
         }
@@ -270,12 +275,14 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
       if (count > 0 && steps.size() + documentSteps.size() > STEPS_MAX) {
         break;
       }
+
       steps.addAll(documentSteps);
     }
     List<Document<?>> batch = changed.subList(0, count);
     // Don't retry a write that only stores a new login page. The user can reload the page, and
     // during an outage such retries would occupy all threads.
     boolean shouldRetry = !batch.stream().allMatch(Document::isUnique);
+
     for (int from = 0; from < steps.size(); from += STEPS_MAX) {
       Transaction transaction = new Transaction();
       steps.stream().skip(from).limit(STEPS_MAX).forEach(transaction::then);
@@ -289,6 +296,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
         if (!LifetimeLimit.isExceeded(e)) {
           throw e;
         }
+
         JetonStoreFactory.running().lifetimeLimit().lower();
         return new Conflict(List.of(), null);
       }
@@ -296,6 +304,7 @@ public final class JetonStore extends AbstractKeycloakTransaction implements Pro
           && CONFLICTS.contains(stopped.refusal().code())) {
         return new Conflict(List.copyOf(batch), stopped.step());
       }
+
       result.orElseThrow();
     }
     batch.clear();

@@ -92,11 +92,13 @@ public final class JetonStoreFactory implements ProviderFactory<JetonStore> {
               + Settings.PREFIX
               + "any-release=true");
     }
+
     if (Profile.isFeatureEnabled(Profile.Feature.TRANSIENT_USERS)) {
       throw new IllegalStateException(
           "jeton-keycloak can't store sessions of transient users: disable the feature"
               + " transient-users");
     }
+
     settings = Settings.of(config);
     client = Settings.connect(config);
     Tenant tenant = client.tenant(settings.tenant()).strict();

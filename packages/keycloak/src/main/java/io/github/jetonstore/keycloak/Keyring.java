@@ -42,10 +42,11 @@ final class Keyring {
   }
 
   /**
-   * Reads the record. The first call seals it for exactly the configured secrets. Later calls write
-   * it again if it is gone, as after a revocation of the whole tenant.
+   * Loads the secrets from the keyring record. The first call also re-encrypts the record, so that
+   * only the currently configured secrets decrypt it. Later calls recreate the record if it is
+   * missing, for example after a revocation of the whole tenant.
    *
-   * @param oldest chooses the oldest secret, if neither the cluster nor this server knows it
+   * @param oldest supplies the secret for hashing keys, if no keyring is stored or loaded yet
    */
   synchronized void load(Supplier<String> oldest) {
     while (true) {
@@ -56,6 +57,7 @@ final class Keyring {
       } else if (secrets.isEmpty()) {
         all.add(oldest.get());
       }
+
       all.addAll(secrets);
       all.addAll(configured);
       if (stored != null && !secrets.isEmpty() || store(all, stored)) {

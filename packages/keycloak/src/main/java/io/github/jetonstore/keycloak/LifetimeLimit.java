@@ -57,10 +57,12 @@ final class LifetimeLimit {
   }
 
   private boolean allows(long lifetimeS) {
-    // The probe names a session that doesn't exist, so no family is created.
-    NewFamily probe = new NewFamily("keycloak", "keycloak").session(UUID.randomUUID().toString());
+    // Request a family with this lifetime to see whether the cluster rejects the lifetime. The
+    // request names a session that doesn't exist, so no family is ever created.
+    NewFamily trialFamily =
+        new NewFamily("keycloak", "keycloak").session(UUID.randomUUID().toString());
     try {
-      tenant.tokens().issue(probe.lifetime(Duration.ofSeconds(lifetimeS)));
+      tenant.tokens().issue(trialFamily.lifetime(Duration.ofSeconds(lifetimeS)));
       return true;
     } catch (JetonException e) {
       if (isExceeded(e)) {

@@ -22,8 +22,9 @@ final class Login {
   private static final int CLAIMS_MAX = 256;
 
   /**
-   * For how many seconds CheckAccess alone is trusted to detect a revoked family. The cluster
-   * remembers the revocation for 24 hours.
+   * For this many seconds after a family's last renewal, CheckAccess is enough to detect its
+   * revocation. Afterwards the family itself is read, because the cluster remembers a revocation
+   * for only 24 hours.
    */
   private static final long REVOCATION_RETENTION_S = 12 * 60 * 60;
 
@@ -105,10 +106,14 @@ final class Login {
     if (data == null) {
       return false;
     }
+
+    // Release 0.2.0 stored no origin position in the login, so use the record's origin position.
     if (data.origin == 0) {
       long origin = document.origin();
       document.change(current -> current.adopt(origin));
     }
+
+    // Check the login and all its client sessions together. The first result is for the login.
     List<ClientModel> attachedClients =
         data.clients.keySet().stream().map(realm::getClientById).filter(Objects::nonNull).toList();
     List<AccessClaims> claims = new ArrayList<>();
@@ -121,15 +126,18 @@ final class Login {
         document.removeIf(current -> !isSuspended);
         return false;
       }
+
       mirrors.markSuspended();
     }
     clients.clear();
     for (ClientModel client : attachedClients) {
-      // Reload, because the family may only have been replaced by another request.
+      // The family may have ended only because another request replaced it. If the stored login has
+      // changed, verify the new version instead.
       if (removeIfEnded(data, client, answers.next()) && document.reload()) {
         return verify();
       }
     }
+
     document.removeIf(
         current -> current.isEmptyOfflineSession() && current.safeRestartTime() <= Entity.now());
     return document.value() != null;
@@ -157,6 +165,7 @@ final class Login {
       if (store.includesSuspended()) {
         suspendedClients.put(client.getId(), client);
       }
+
       return false;
     }
     String id = client.getId();
@@ -169,9 +178,12 @@ final class Login {
       if (clientData.mirror == null) {
         document.force();
       }
+
       return false;
     }
     mirrors.setEndReason(id, access.isActive() ? "timed out" : LoginMirrors.REVOKED);
+    // This change is replayed after a conflict. Compare the data, so that the replay doesn't remove
+    // a client session that another request has updated or restarted.
     byte[] ended = Json.write(clientData);
     document.change(
         current -> {

@@ -20,7 +20,8 @@ import org.keycloak.models.RealmModel;
 import org.keycloak.models.UserSessionModel.State;
 
 /**
- * Updates the {@link Mirror}s of a login in the same transaction as the login's record.
+ * Maintains the Jeton session and families that represent a Keycloak login, called its {@link
+ * Mirror}s. They are written in the same transaction as the login's record.
  *
  * <pre>
  * Keycloak                 Jeton
@@ -43,8 +44,8 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   static final String REVOKED = "its session or client was revoked";
 
   /**
-   * The number of transaction steps above which further families are deferred to the next write. It
-   * leaves room for the steps of one more family.
+   * Once this many steps are queued for a transaction, the remaining families are left for the
+   * login's next write. The limit leaves capacity for the steps of one more family.
    */
   private static final int STEPS_MAX = 26;
 
@@ -61,7 +62,8 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   private boolean isSuspended;
 
   /**
-   * Creates the updater. {@code clients} has the request's visible OAuth clients by Keycloak's ids.
+   * Creates the updater for one login. {@code clients} maps Keycloak's internal ids to the login's
+   * OAuth clients, except suspended and removed clients.
    */
   LoginMirrors(JetonStore store, RealmModel realm, Map<String, ClientModel> clients) {
     this.store = store;
@@ -96,6 +98,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     if (isSuspended && before != null && after != null) {
       return stepsWhileSuspended(before, after);
     }
+
     List<Step<?>> steps = new ArrayList<>();
     List<Step<?>> later = new ArrayList<>();
     if (after != null) {
@@ -106,6 +109,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
         }
       }
     }
+
     // Write the record before dependent steps, so that a race is reported as a version conflict.
     steps.addAll(record.get());
     steps.addAll(later);
@@ -116,8 +120,9 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   }
 
   /**
-   * Returns only the steps that end sessions. Revoking a family ends its client session at the next
-   * read. If an ended client session has no family, the whole login ends.
+   * Returns the steps for a suspended login, whose record can be deleted but not updated. A client
+   * session is ended by revoking its family, which the next read detects. If that client session
+   * has no family, or the user is logging out, the whole login is deleted.
    */
   private List<Step<?>> stepsWhileSuspended(UserSessionData before, UserSessionData after) {
     boolean lacksFamily =
@@ -146,15 +151,17 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
         login.mirror.renewedAt = Entity.now();
         later.add(Step.touchSession(new SessionChange(login.mirror.id)));
       }
+
       return false;
     }
     if (login.mirror != null) {
-      // Move the login's origin position forward. Otherwise an earlier revocation that exempted
-      // only the old session id would end the new session. The login has been checked against that
-      // revocation.
+      // The Jeton session is replaced under a new id. An earlier revocation that exempted only the
+      // old id would end the replacement, so advance the login's origin position past it. This is
+      // safe because this request has already checked the login against earlier revocations.
       login.clients.values().forEach(clientData -> clientData.origin = clientData.origin(login));
       login.origin = Math.max(login.origin, store.origin());
     }
+
     boolean isTaken = isSidTaken || before != null && before.mirror != null;
     login.mirror = Mirror.of(isTaken ? login.id + "~" + randomHex(4) : login.id, timeouts);
     creation =
@@ -186,6 +193,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
         // The cluster refuses this step if the old family was revoked meanwhile.
         steps.add(Step.touch(OpaqueToken.of(old.token)));
       }
+
       steps.add(createFamily(login, client, timeouts));
     } else if (old.needsRenewal(timeouts)) {
       OpaqueToken next = OpaqueToken.random();
@@ -234,6 +242,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
     if (after == null && isLastLoginWithSid) {
       steps.add(Step.endSession(before.id, KEYCLOAK_REASON_PREFIX + reason));
     }
+
     if (after == null && before.mirror != null && !before.mirror.id.equals(before.id)) {
       steps.add(Step.endSession(before.mirror.id, KEYCLOAK_REASON_PREFIX + reason));
     }

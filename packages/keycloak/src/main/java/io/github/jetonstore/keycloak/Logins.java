@@ -9,7 +9,10 @@ import org.keycloak.common.util.Base64Url;
 import org.keycloak.models.KeycloakSession;
 import org.keycloak.models.RealmModel;
 
-/** Finds, creates and ends the stored logins of one request. Each is verified once. */
+/**
+ * Finds, creates and ends stored logins for one request. An active login is checked for expiry and
+ * revocation only the first time that the request reads it.
+ */
 final class Logins {
   static final Kind<UserSessionData> ONLINE = new Kind<>("keycloak:session", UserSessionData.class);
   static final Kind<UserSessionData> OFFLINE =
@@ -35,7 +38,8 @@ final class Logins {
   }
 
   private Document<UserSessionData> document(RealmModel realm, String id, boolean offline) {
-    // A sweep may migrate the login between the read of the cluster and the read of the database.
+    // The background migration may move the login after the read of the cluster, but before the
+    // read of the database. Both reads then miss it, so the cluster must be read again.
     boolean mayMove = migration.isPending();
     Document<UserSessionData> document = store.find(kind(offline), realm, id);
     if (document == null
@@ -107,8 +111,9 @@ final class Logins {
   }
 
   /**
-   * Returns a usable sid. Keycloak takes the sid from a browser cookie, which may outlast an
-   * earlier login. An ended sid must not be reused, so all tabs derive the same replacement.
+   * Returns the requested sid, or a replacement if that sid belongs to an ended login. Keycloak
+   * takes the sid from a browser cookie, which can outlast a login. The replacement is a hash of
+   * the old sid, so that all tabs of the browser get the same new sid.
    */
   String availableSid(RealmModel realm, String requestedSid) {
     String id = requestedSid;
@@ -130,15 +135,18 @@ final class Logins {
     }
   }
 
-  /** Removes the logins with an index key at once, and revokes their mirrors. */
-  void removeAll(String index, RevokeWhere mirrors, String reason) {
+  /**
+   * Deletes all logins with the index key, and revokes the Jeton sessions and families that match
+   * {@code criteria}.
+   */
+  void removeAll(String index, RevokeWhere criteria, String reason) {
     store.removeAll(ONLINE, index);
     store.removeAll(OFFLINE, index);
-    revoke(mirrors, reason);
+    revoke(criteria, reason);
   }
 
-  void revoke(RevokeWhere mirrors, String reason) {
-    mirrors.reason(LoginMirrors.KEYCLOAK_REASON_PREFIX + reason);
-    store.removeAtCommit(tenant -> tenant.revocations().revoke(mirrors));
+  void revoke(RevokeWhere criteria, String reason) {
+    criteria.reason(LoginMirrors.KEYCLOAK_REASON_PREFIX + reason);
+    store.removeAtCommit(tenant -> tenant.revocations().revoke(criteria));
   }
 }

@@ -92,6 +92,7 @@ final class Migration {
     if (data.end(realm) <= Entity.now() || store.find(MARKER_KIND, realm, name) != null) {
       return true;
     }
+
     List<AuthenticatedClientSessionModel> clientSessions =
         List.copyOf(row.getAuthenticatedClientSessions().values());
     List<AccessClaims> claims = new ArrayList<>(List.of(claims(data, "", data.started)));
@@ -104,6 +105,7 @@ final class Migration {
     if (answers.get(0) instanceof Access.Denied denial) {
       return denial.cause() != RevocationCause.SUSPENSION;
     }
+
     for (int index = 0; index < clientSessions.size(); index++) {
       AuthenticatedClientSessionModel clientSession = clientSessions.get(index);
       UserSessionData.Client copy = UserSessionData.Client.of(clientSession);
@@ -112,12 +114,14 @@ final class Migration {
         // origin position, so that all revocations apply to the migrated session.
         copy.origin = 1;
       }
+
       data.clients.put(clientSession.getClient().getId(), copy);
     }
     data.adopt(store.origin());
     Document<UserSessionData> document =
         store.documentFor(Logins.kind(data.offline), realm, data.id);
     new Login(store, realm, document.create(data)).verify();
+
     try {
       storeWithMarker(store, realm, name);
       return true;
@@ -167,6 +171,7 @@ final class Migration {
       // Oracle treats an empty string as null.
       Object after = page.isEmpty() ? " " : page.get(page.size() - 1)[0];
       page = Jobs.run(keycloak, job -> rowsAfter(job, offline, after));
+
       for (Object[] row : page) {
         remaining += sweepRow(keycloak, (String) row[1], (String) row[0], offline) ? 0 : 1;
       }
@@ -200,11 +205,14 @@ final class Migration {
                     return row == null || !importsSessions || move(row);
                   })
               .orElse(true);
-      // A transaction that has read the row would fail if another server deleted it first.
+
+      // Delete the row in a separate transaction. The transaction that read the row would fail if
+      // another server deleted the row first.
       if (isMoved) {
         KeycloakModelUtils.runJobInTransaction(
             keycloak, job -> database(job).removeUserSession(id, offline));
       }
+
       return isMoved;
     } catch (RuntimeException e) {
       if (e instanceof JetonException failure && failure.retriable()) {

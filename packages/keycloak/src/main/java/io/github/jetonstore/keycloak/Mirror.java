@@ -21,7 +21,10 @@ final class Mirror {
   public long renewedAt;
   public long endsAt;
 
-  /** Creates a mirror that starts now, and expires shortly after Keycloak's session. */
+  /**
+   * Describes a Jeton session or family that starts now. It expires shortly after the Keycloak
+   * session that it represents, unless the tenant's maximum lifetime is shorter.
+   */
   static Mirror of(String id, Timeouts timeouts) {
     Mirror mirror = new Mirror();
     mirror.id = id;
@@ -50,7 +53,7 @@ final class Mirror {
     return Duration.ofSeconds(idleS);
   }
 
-  /** Returns the mirror's expiry in Jeton, in Unix seconds. */
+  /** Returns when the Jeton session or family expires unless it is renewed, in Unix seconds. */
   long end() {
     return Math.min(endsAt, renewedAt + idleS);
   }
@@ -65,7 +68,9 @@ final class Mirror {
   }
 
   /**
-   * Returns whether a renewal is due. Renewals are throttled, because Jeton rate-limits rotations.
+   * Returns whether the idle timeout in Jeton should be reset because the Keycloak session was
+   * used. Uses soon after the last reset are skipped, because each reset of a family is a rotation,
+   * which Jeton rate-limits.
    */
   boolean needsRenewal(Timeouts timeouts) {
     return Math.min(timeouts.usedAt(), Entity.now()) - renewedAt >= Entity.EXPIRY_MARGIN_S / 2;

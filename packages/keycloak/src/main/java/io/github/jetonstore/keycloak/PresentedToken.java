@@ -21,7 +21,11 @@ import org.keycloak.services.ErrorResponseException;
 final class PresentedToken {
   static final String GENERATION = "jeton_generation";
 
-  /** The maximum time between the issue of two tokens of one generation. */
+  /**
+   * How much later than the presented token another token of the same generation may have been
+   * issued. Repeated refreshes produce such tokens, and the record of spent tokens must outlast
+   * them all.
+   */
   private static final long GENERATION_SPREAD_MAX_S = 60 * 60;
 
   private final KeycloakSession session;
@@ -35,7 +39,8 @@ final class PresentedToken {
   private final long presentedAtMs;
 
   /**
-   * Wraps a token. {@code presentedAtMs} is the request's start, so that waiting uses up no grace.
+   * Wraps a presented token. {@code presentedAtMs} is the time at which the request began, so that
+   * delays inside the server don't count against the token's grace period.
    */
   PresentedToken(
       KeycloakSession session, RefreshToken token, ClientSession owner, long presentedAtMs) {
@@ -62,10 +67,14 @@ final class PresentedToken {
     if (token.getIat() + SealedRecords.LIFETIME_MAX.toSeconds() < Entity.now()) {
       return RefreshChain.TokenStatus.SUPERSEDED;
     }
+
+    // A token without a generation was issued before the extension was installed. Only Keycloak's
+    // session notes show whether it was spent before the installation.
     if (!token.getOtherClaims().containsKey(GENERATION)) {
       if (owner.hasDroppedReuseNotes(reuseId, token.getIat())) {
         return RefreshChain.TokenStatus.SUPERSEDED;
       }
+
       try {
         new TokenManager().validateTokenReuse(session, realm, token, owner, false);
       } catch (OAuthErrorException spentBeforeTheInstallation) {
@@ -101,6 +110,7 @@ final class PresentedToken {
                 OAuthErrorException.INVALID_GRANT, "Stale token", Response.Status.BAD_REQUEST);
           }
         });
+
     session
         .getTransactionManager()
         .enlistAfterCompletion(
@@ -118,7 +128,10 @@ final class PresentedToken {
             });
   }
 
-  /** Starts the grace period. After a failure or a conflict, a later refresh starts it instead. */
+  /**
+   * Stores the start of the spent token's grace period. If this write fails or conflicts with
+   * another write, a later refresh starts the grace period instead.
+   */
   private void beginGrace(RecordKey key, long nowMs) {
     SealedRecords records = store.records();
     try {

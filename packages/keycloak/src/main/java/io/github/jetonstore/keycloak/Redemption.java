@@ -13,7 +13,9 @@ final class Redemption {
   private Redemption() {}
 
   /**
-   * Returns the notes of a code being redeemed, marked as expired if its client session has ended.
+   * Checks an authorization code that is being redeemed, and returns its stored fields ({@code
+   * notes}). If the code was issued for an earlier client session that has ended, its expiry is set
+   * to 0, so that Keycloak rejects it.
    */
   static Map<String, String> prepare(KeycloakSession session, Map<String, String> notes) {
     RealmModel realm = session.getContext().getRealm();
@@ -24,6 +26,7 @@ final class Redemption {
         && session.sessions().getOfflineUserSession(realm, sid) instanceof UserSession offline) {
       offline.login().awaitSafeRestart();
     }
+
     Document<UserSessionData> online = store.cached(Logins.ONLINE, realm, sid);
     UserSessionData login = online == null ? null : online.value();
     UserSessionData.Client clientData =
@@ -31,7 +34,8 @@ final class Redemption {
     int issuedAt = code.getExpiration() - realm.getAccessCodeLifespan();
     if (clientData != null
         && issuedAt < Math.min(clientData.started(login), login.safeRestartTime())) {
-      // Keycloak would treat a missing code as a replay, and end the new client session.
+      // Report the code as expired rather than missing. Keycloak would treat a missing code as a
+      // replay, and end the new client session.
       notes.put(OAuth2Code.EXPIRATION_NOTE, "0");
     }
     return notes;

@@ -5,8 +5,9 @@ import java.util.TreeMap;
 import org.keycloak.models.RealmModel;
 
 /**
- * Tracks the spent refresh tokens of one chain. Each token carries its generation, and parallel
- * refreshes get successors of the same generation. Using one successor spends them all.
+ * Tracks which tokens of a chain are spent. A chain is an initial refresh token and all its
+ * successors. Each token carries its generation number. Parallel refreshes get different successors
+ * of the same generation, and using one of them spends them all.
  *
  * <p>A token's grace begins only once a server has responded to its refresh. So a refresh that was
  * stored, but failed in an outage, can be repeated however long the outage lasts.
@@ -35,9 +36,14 @@ final class RefreshChain extends Entity {
   enum TokenStatus {
     /** The token has not been used yet. */
     UNSPENT,
-    /** The token is spent, but gets another successor. */
+    /**
+     * The token is spent, but the grace period or the realm's reuse limit allows another refresh.
+     */
     REPEATED,
-    /** The token is within its grace, but its successor is spent too. The login continues. */
+    /**
+     * The token is refused, but the login stays active. Typically the token is within its grace
+     * period, but its successor is already spent.
+     */
     SUPERSEDED,
     /** The token was reused after its grace, which ends the client session. */
     STOLEN

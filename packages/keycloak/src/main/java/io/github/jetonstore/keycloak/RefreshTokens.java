@@ -29,8 +29,9 @@ import org.keycloak.representations.RefreshToken;
 /** Refreshes as Keycloak does, but a {@link RefreshChain} decides which tokens are spent. */
 public final class RefreshTokens extends DefaultRefreshTokenProvider {
   /**
-   * The reuse id that Keycloak sees for every chain. Locks and notes under this id are not stored.
-   * It is random, so that no client can choose it for another purpose.
+   * A placeholder for the reuse id, under which Keycloak tracks the use of a refresh token. The
+   * extension discards locks and notes with this id, which disables Keycloak's own reuse detection.
+   * The value is random, so that no client can supply a key that would be discarded.
    */
   static final String UNTRACKED_REUSE_ID = UUID.randomUUID().toString();
 
@@ -91,7 +92,11 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
     }
   }
 
-  /** Adds a chain id to every token, so that an administrator can enable rotation at any time. */
+  /**
+   * Issues an initial refresh token with generation 0 and a random id that all its successors
+   * inherit. Reuse detection needs both claims. They are added even while rotation is off, so that
+   * an administrator can enable it at any time.
+   */
   @Override
   public RefreshToken generateRefreshToken(InitialRefreshTokenContext context) {
     RefreshToken token = super.generateRefreshToken(context);
@@ -118,6 +123,7 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
       next.setOtherClaims(Constants.REUSE_ID, context.tokenManager().getReuseIdKey(old));
       next.setOtherClaims(PresentedToken.GENERATION, PresentedToken.generation(old) + 1);
     }
+
     if (presented != null) {
       presented.spend();
     }
@@ -149,6 +155,7 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
         throw new OAuthErrorException(
             OAuthErrorException.INVALID_GRANT, "Maximum allowed refresh token reuse exceeded");
       }
+
       if (status == RefreshChain.TokenStatus.SUPERSEDED) {
         throw new OAuthErrorException(OAuthErrorException.INVALID_GRANT, "Stale token");
       }

@@ -45,6 +45,7 @@ final class RevocationWatcher {
               .forEach(
                   change -> handleChange(tenant.readingFrom(notice.position()), notice, change));
         }
+
         cursor = notice.place();
       }
     }
@@ -62,8 +63,9 @@ final class RevocationWatcher {
   }
 
   /**
-   * Reads the logins with a revoked sid, because reading a revoked login removes it. The cluster
-   * can't end an offline or renamed session itself, because it doesn't know that session's sid.
+   * Removes the online and offline logins with a revoked sid, by loading them through {@link
+   * Logins#find}. The cluster can't end a login itself if the login is offline or its Jeton session
+   * has a different id, because the record is then not bound to the sid.
    */
   private void verify(Tenant tenant, String sid) {
     for (boolean offline : List.of(false, true)) {
@@ -111,8 +113,9 @@ final class RevocationWatcher {
   }
 
   /**
-   * Returns whether this notice requires a back-channel logout for the family. Positions are
-   * compared only for cutoffs, since a predicate revocation precedes its sweep's notices.
+   * Returns whether this notice requires a back-channel logout for the family. For a cutoff, the
+   * family must have been revoked at the notice's position. Other notices skip that comparison,
+   * because a predicate revocation is reported by a sweep, at later positions.
    */
   private static boolean needsLogout(Family family, RevocationNotice notice) {
     return family.attributes().containsKey(LoginMirrors.SID)

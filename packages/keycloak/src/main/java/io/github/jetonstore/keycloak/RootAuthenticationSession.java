@@ -111,6 +111,7 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
     if (tab == null || !tab.value().client.equals(client.getId())) {
       return null;
     }
+
     if (isRevoked(tab.value(), client)) {
       // Without the tab, Keycloak restarts the login.
       removeTab(tabId);
@@ -125,6 +126,7 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
       return false;
     }
     AccessClaims user = AccessClaims.of(tab.user, ClientNames.of(client)).withPosition(tab.origin);
+
     // Also check the claims without the sid. The cluster reports only one cause, so an ended
     // earlier session with this sid would hide a revocation of the user.
     for (Access access :
@@ -132,6 +134,7 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
       if (access instanceof Access.Denied denial && denial.cause() == RevocationCause.SUSPENSION) {
         throw StoreErrors.denied(session, denial);
       }
+
       if (access instanceof Access.Denied denial && denial.position() > tab.origin) {
         return true;
       }
@@ -148,6 +151,7 @@ final class RootAuthenticationSession implements RootAuthenticationSessionModel 
     TabData tab = new TabData();
     tab.client = client.getId();
     tab.timestamp = Entity.now();
+
     // Another tab may have finished its login meanwhile, and removed the browser's record.
     document.create(AuthenticationSessions.data(realm, getId()));
     document.change(data -> data.tabIds.add(id));

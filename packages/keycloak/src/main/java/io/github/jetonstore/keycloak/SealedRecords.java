@@ -76,6 +76,7 @@ final class SealedRecords {
         if (!isUnknown || !e.retriable() || System.nanoTime() - deadline > 0) {
           throw e;
         }
+
         LockSupport.parkNanos(Duration.ofMillis(100).toNanos());
       }
     }

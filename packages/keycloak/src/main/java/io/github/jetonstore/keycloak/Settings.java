@@ -47,6 +47,7 @@ record Settings(
               : tls.withCertificate(
                   Path.of(config.get("certificate")), Path.of(config.get("certificate-key", ""))));
     }
+
     if (config.get("api-key-file") != null) {
       builder.apiKeyFile(Path.of(config.get("api-key-file")));
     }
@@ -80,6 +81,7 @@ record Settings(
       throw invalidSetting(
           "secret-file", "or " + PREFIX + "secret is needed, but not both: use " + advice);
     }
+
     List<String> secrets = file == null ? List.of(secret) : secretsIn(Path.of(file.strip()));
     for (String candidate : secrets) {
       if (candidate.getBytes(StandardCharsets.UTF_8).length < SECRET_BYTES_MIN) {
@@ -97,6 +99,7 @@ record Settings(
     } catch (IOException e) {
       throw invalidSetting("secret-file", "names " + file + ", which can't be read as UTF-8: " + e);
     }
+
     List<String> lines = text.lines().map(String::strip).filter(line -> !line.isEmpty()).toList();
     if (lines.isEmpty() || lines.size() > SECRETS_MAX) {
       throw invalidSetting("secret-file", "has " + lines.size() + " lines: give 1 to 8 secrets");

@@ -91,6 +91,7 @@ public final class SingleUseObjects implements SingleUseObjectProvider {
       if (stored == null) {
         return null;
       }
+
       boolean isCode = key.startsWith(OAuth2CodeParser.CACHE_KEY_PREFIX);
       Map<String, String> notes =
           isCode ? Redemption.prepare(session, notes(stored)) : notes(stored);

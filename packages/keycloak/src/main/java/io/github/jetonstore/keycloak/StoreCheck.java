@@ -49,6 +49,7 @@ final class StoreCheck {
         checkLevel();
         isFeatureLevelVerified = true;
       }
+
       keyring.load(() -> oldestSecret(keycloak));
       report(null);
       return true;
@@ -73,7 +74,7 @@ final class StoreCheck {
   }
 
   private void checkLevel() {
-    // Read first, so that the node knows the cluster's current level.
+    // Perform a linearizable read first, so that the node reports an up-to-date feature level.
     tenant.position();
     long level = client.level();
     if (level < LEVEL_MIN) {
@@ -90,6 +91,7 @@ final class StoreCheck {
         return secret;
       }
     }
+
     // Check for the keyring after counting, because the counted record may be the keyring that
     // another server has just stored.
     if (!settings.sharesTenant()

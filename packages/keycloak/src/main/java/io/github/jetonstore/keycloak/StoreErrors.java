@@ -66,6 +66,7 @@ public final class StoreErrors {
     if (!isExpected) {
       return KeycloakErrorHandler.getResponse(session, cause);
     }
+
     // Keycloak's pages need a transaction, and the request's transaction may have ended.
     session.getTransactionManager().setRollbackOnly();
     Logger.getLogger(StoreErrors.class).warnf("A request gets %d: %s", status, cause.getMessage());

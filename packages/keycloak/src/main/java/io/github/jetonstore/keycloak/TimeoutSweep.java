@@ -13,8 +13,9 @@ import org.keycloak.models.RealmModel;
 import org.keycloak.models.utils.RealmExpiration;
 
 /**
- * Applies a realm's changed timeouts to idle logins, and creates mirrors for the logins of release
- * 0.2.0. The timeouts are recorded only after a complete sweep, so an interrupted sweep restarts.
+ * Applies a realm's changed timeouts to idle logins. It also creates the Jeton sessions and
+ * families that logins from release 0.2.0 lack. The timeouts are recorded as applied only after all
+ * logins are updated, so an interrupted sweep starts over.
  */
 final class TimeoutSweep {
   /**
@@ -54,6 +55,7 @@ final class TimeoutSweep {
       if (failures > 0) {
         return;
       }
+
       records
           .all()
           .put(records.create(markerKey, timeouts, SealedRecords.LIFETIME_MAX.toSeconds()))
@@ -88,6 +90,7 @@ final class TimeoutSweep {
         && Math.abs(marginS - Entity.EXPIRY_MARGIN_S) < Entity.EXPIRY_MARGIN_S / 2) {
       return null;
     }
+
     Login login = new Logins(job).find(realm, data.id, data.offline);
     if (login != null) {
       login.document().force();

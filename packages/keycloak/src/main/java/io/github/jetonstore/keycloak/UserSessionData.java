@@ -43,13 +43,16 @@ final class UserSessionData extends Entity {
   /** The corresponding Jeton session, or null for an offline session. */
   public Mirror mirror;
 
-  /** The latest time of issue among the tokens of detached client sessions. */
+  /** When the newest token of any ended client session was issued, in Unix seconds. */
   public int endedTokensAt;
 
   /** The stored form of a client session. */
   @JsonIgnoreProperties(ignoreUnknown = true)
   static final class Client {
-    /** The maximum number of refresh token chains for which Keycloak's reuse notes are kept. */
+    /**
+     * Keycloak tracks reuse with session notes for each chain, which is a refresh token and its
+     * successors. A migrated session keeps the notes of only this many chains.
+     */
     private static final int CHAINS_MAX = 100;
 
     public String redirectUri;
@@ -64,7 +67,10 @@ final class UserSessionData extends Entity {
     /** The corresponding Jeton family. */
     public Mirror mirror;
 
-    /** The time of the last refresh among the chains whose notes were dropped. */
+    /**
+     * The latest refresh time among the reuse-tracking notes that were deleted, in Unix seconds.
+     * Tokens issued up to this time may have been spent without a remaining note.
+     */
     public int forgottenAt;
 
     @SuppressWarnings("removal") // Keycloak still uses the timestamp
@@ -108,6 +114,7 @@ final class UserSessionData extends Entity {
               .skip(CHAINS_MAX)
               .map(name -> name.substring(prefix.length()))
               .toList();
+
       for (String chain : old) {
         forgottenAt = Math.max(forgottenAt, Integer.parseInt(notes.remove(prefix + chain)));
         notes.remove(REFRESH_TOKEN_PREFIX + chain);
@@ -116,7 +123,10 @@ final class UserSessionData extends Entity {
     }
   }
 
-  /** Upgrades a session that Keycloak or release 0.2.0 stored. */
+  /**
+   * Converts a session from Keycloak's database or from release 0.2.0: sets its origin position,
+   * and deletes excess reuse-tracking notes.
+   */
   void adopt(long origin) {
     this.origin = origin;
     clients.values().forEach(Client::forgetOldChains);

@@ -34,7 +34,8 @@ public final class UserSessions implements UserSessionProvider {
   private final Migration migration = JetonStoreFactory.running().migration();
 
   /**
-   * Logins that end with the request. In a token exchange, such a login shares a stored login's id.
+   * The logins that exist only during this request, by id. In a token exchange, a transient login
+   * has the same id as a stored login.
    */
   private final Map<String, UserSession> transients = new HashMap<>();
 
@@ -201,6 +202,7 @@ public final class UserSessions implements UserSessionProvider {
         && check(model.getUser(), ClientNames.of(client)) instanceof Access.Denied denial) {
       throw StoreErrors.denied(session, denial);
     }
+
     Login login =
         owner == null
             ? transientLogin(model.getRealm(), UserSessionData.of(model, offline))
@@ -244,8 +246,9 @@ public final class UserSessions implements UserSessionProvider {
   }
 
   private Stream<UserSessionModel> ofUser(RealmModel realm, UserModel user, boolean offline) {
-    // An administrator's "Sign out" sets the user's not-before time, and then ends the sessions
-    // that this method returns. A suspension would hide those sessions.
+    // An administrator's "Sign out" sets the user's not-before time to now, and then ends the
+    // sessions that this method returns. A suspended user's sessions are not returned and would
+    // survive, so detect that case and remove them here.
     if (Math.abs(Entity.now() - session.users().getNotBeforeOfUser(realm, user)) <= 1
         && check(user, "") instanceof Access.Denied denial
         && denial.cause() == RevocationCause.SUSPENSION) {

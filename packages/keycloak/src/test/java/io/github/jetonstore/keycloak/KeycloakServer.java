@@ -32,6 +32,7 @@ final class KeycloakServer implements AutoCloseable {
       port = one.getLocalPort();
       managementPort = other.getLocalPort();
     }
+
     try (var folders = Files.newDirectoryStream(TARGET, "keycloak-*.*.*")) {
       home = folders.iterator().next().toAbsolutePath();
     }
@@ -40,6 +41,7 @@ final class KeycloakServer implements AutoCloseable {
         copy(jar, home.resolve("providers").resolve(jar.getFileName()));
       }
     }
+
     copy(
         Path.of("src/test/resources/shop-realm.json"), home.resolve("data/import/shop-realm.json"));
     start();
@@ -72,10 +74,12 @@ final class KeycloakServer implements AutoCloseable {
             .redirectOutput(log.toFile());
     command.environment().put("JAVA_OPTS_KC_HEAP", "-Xms64m -Xmx512m");
     process = command.start();
+
     while (!Files.readString(log).contains(READY_MESSAGE)) {
       if (!process.isAlive()) {
         throw new IOException("Keycloak has ended:\n" + Files.readString(log));
       }
+
       try {
         Thread.sleep(200);
       } catch (InterruptedException e) {
@@ -99,7 +103,7 @@ final class KeycloakServer implements AutoCloseable {
     return http.send(request.build(), BodyHandlers.ofString());
   }
 
-  /** Stops Keycloak. The start script has replaced itself with the JVM. */
+  /** Stops Keycloak. The signal reaches the JVM directly, because kc.sh starts it with exec. */
   @Override
   public void close() {
     process.destroy();

@@ -11,7 +11,10 @@ import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
-/** Tests exact races and shifted clocks inside a real Keycloak, which HTTP tests can't arrange. */
+/**
+ * Runs tests inside a real Keycloak. They control the order of concurrent operations and shift the
+ * clock, which is impossible through Keycloak's HTTP API.
+ */
 @Timeout(1_200)
 class KeycloakTest {
   private static Cluster cluster;

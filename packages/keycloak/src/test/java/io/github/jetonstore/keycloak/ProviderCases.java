@@ -67,6 +67,7 @@ final class ProviderCases {
                 "idp." + name,
                 "idp.user." + name,
                 SessionPersistenceState.PERSISTENT);
+
     for (String client : clients) {
       session.sessions().createClientSession(realm, client(session, client), login);
     }
@@ -87,6 +88,7 @@ final class ProviderCases {
           }
           return null;
         });
+
     List<List<Integer>> removedKeys =
         runConcurrently(
             () ->
@@ -124,6 +126,7 @@ final class ProviderCases {
             return null;
           });
     }
+
     request(
         factory,
         session -> {
@@ -153,6 +156,7 @@ final class ProviderCases {
           }
           return null;
         });
+
     request(
         factory,
         session -> {
@@ -167,6 +171,7 @@ final class ProviderCases {
           assertEqual(null, session.loginFailures().getUserLoginFailure(shop(session), user));
           return null;
         });
+
     request(
         factory,
         session -> {
@@ -223,6 +228,7 @@ final class ProviderCases {
           root(session, id).restartSession(shop(session));
           return null;
         });
+
     request(
         factory,
         session -> {
@@ -233,6 +239,7 @@ final class ProviderCases {
           assertEqual(null, root(session, id));
           return null;
         });
+
     request(
         factory,
         session -> {
@@ -256,6 +263,7 @@ final class ProviderCases {
                     .createRootAuthenticationSession(shop(session))
                     .getId());
     int idle = request(factory, session -> shop(session).getSsoSessionIdleTimeout());
+
     try {
       Time.setOffset(idle - 60);
       assertEqual(true, request(factory, session -> find(session, login) != null));
@@ -324,6 +332,7 @@ final class ProviderCases {
               .setAction("go");
           return null;
         });
+
     request(
         factory,
         session -> {
@@ -337,6 +346,7 @@ final class ProviderCases {
           model.restartClientSession();
           return null;
         });
+
     request(
         factory,
         session -> {
@@ -395,6 +405,7 @@ final class ProviderCases {
           session.sessions().removeUserSession(shop(session), online);
           return null;
         });
+
     request(
         factory,
         session -> {
@@ -409,6 +420,7 @@ final class ProviderCases {
           session.users().removeUser(realm, user(session, name));
           return null;
         });
+
     assertEqual(
         true,
         request(
@@ -467,11 +479,14 @@ final class ProviderCases {
     assertEqual(List.of(id), found);
   }
 
-  /** Revokes the user of a session that a slow request has read, and lets that request continue. */
+  /**
+   * Asserts that a request in progress can't undo a revocation. The request reads the session, the
+   * user is revoked, and the request then runs {@code finishRequest} and commits.
+   */
   private static void assertStaysRevoked(
       KeycloakSessionFactory factory,
       String id,
-      BiConsumer<KeycloakSession, UserSessionModel> rest) {
+      BiConsumer<KeycloakSession, UserSessionModel> finishRequest) {
     try {
       request(
           factory,
@@ -484,12 +499,13 @@ final class ProviderCases {
                 .revocations()
                 .revoke(user)
                 .orElseThrow();
-            rest.accept(session, read);
+            finishRequest.accept(session, read);
             return null;
           });
     } catch (RefusedException e) {
       assertEqual(Refusal.Code.REVOKED, e.refusal().code());
     }
+
     request(
         factory,
         session -> {
@@ -531,6 +547,7 @@ final class ProviderCases {
     Function<KeycloakSession, UserSessionModel> offline =
         session -> session.sessions().getOfflineUserSession(shop(session), id);
     Set<String> familyIds = new HashSet<>();
+
     try {
       for (int day = 28; day < 550; day += 28) {
         Time.setOffset(day * 86_400);
@@ -546,9 +563,12 @@ final class ProviderCases {
                   return null;
                 }));
         assertEqual(1, families(factory, name).size());
+
         familyIds.add(families(factory, name).get(0).id());
       }
+      // A family lasts at most 400 days, so it was replaced exactly once.
       assertEqual(2, familyIds.size());
+
       Family last = families(factory, name).get(0);
       assertEqual(true, last.generation() > 0);
       request(

@@ -45,6 +45,7 @@ public final class Json {
       if (json.offset < json.text.length()) {
         throw json.syntaxError("something follows the value");
       }
+
       return value;
     } catch (CharacterCodingException e) {
       throw new IllegalArgumentException("invalid JSON: it is not UTF-8", e);
@@ -74,6 +75,7 @@ public final class Json {
           separator = ',';
         }
       }
+
       out.append(separator == '{' ? "{}" : "}");
     } else if (value instanceof Iterable<?> items) {
       char separator = '[';
@@ -81,6 +83,7 @@ public final class Json {
         write(item, out.append(separator));
         separator = ',';
       }
+
       out.append(separator == '[' ? "[]" : "]");
     } else if (value == null || value instanceof Boolean || value instanceof Number) {
       if (value instanceof Double number && !Double.isFinite(number)) {
@@ -116,6 +119,7 @@ public final class Json {
       readUntil('}', () -> members.put(name(), value(depth + 1)));
       return members;
     }
+
     if (accept('[')) {
       List<Object> items = new ArrayList<>();
       readUntil(']', () -> items.add(value(depth + 1)));
@@ -169,6 +173,7 @@ public final class Json {
     if (!matcher.lookingAt()) {
       throw syntaxError("a value was expected");
     }
+
     offset = matcher.end();
     String word = matcher.group();
     return switch (word) {

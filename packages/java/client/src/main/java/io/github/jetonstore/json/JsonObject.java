@@ -51,8 +51,8 @@ public final class JsonObject {
   }
 
   /**
-   * Sets a field. Rejects null, even inside a list or map, since a dropped criterion widens a
-   * match.
+   * Sets a field. Rejects null, even inside a list or map, because omitting a criterion would make
+   * a revocation or filter match more than the caller intended.
    */
   public JsonObject put(String name, Object value) {
     members.put(name, encode(name, value));
@@ -73,6 +73,7 @@ public final class JsonObject {
       if (duration.isNegative()) {
         throw new IllegalArgumentException(name + " is negative: " + value);
       }
+
       // Round up, so that a short duration never becomes zero.
       return encode(name, duration.plusNanos(999_999).toMillis());
     } else if (value instanceof Instant instant) {

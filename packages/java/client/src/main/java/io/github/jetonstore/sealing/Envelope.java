@@ -28,7 +28,10 @@ public final class Envelope {
   private static final int KEY_BYTES = 32;
   private static final int WRAP_BYTES = NONCE_BYTES + KEY_BYTES + TAG_BYTES;
 
-  /** The maximum number of openers: one for the primary key, and one for each index key. */
+  /**
+   * The maximum number of keys that can decrypt one value: one for the record's primary key, and
+   * one for each index key.
+   */
   private static final int OPENERS_MAX = 9;
 
   private final byte[] context;
@@ -38,7 +41,10 @@ public final class Envelope {
     this.context = join(withLength(tenant), withLength(kind), key);
   }
 
-  /** Encrypts a value for each opener. {@code random} returns the requested number of bytes. */
+  /**
+   * Encrypts a value so that any one of the secrets in {@code openers} can decrypt it. {@code
+   * random} returns the requested number of random bytes.
+   */
   public byte[] seal(byte[] value, List<byte[]> openers, IntFunction<byte[]> random) {
     if (openers.isEmpty() || openers.size() > OPENERS_MAX) {
       throw new IllegalArgumentException(openers.size() + " openers: give 1 to " + OPENERS_MAX);
@@ -53,7 +59,8 @@ public final class Envelope {
   }
 
   /**
-   * Decrypts a value. Returns empty if the opener is wrong or the value belongs to another record.
+   * Decrypts a value with the secret {@code opener}. Returns empty if the secret is wrong or the
+   * value belongs to another record.
    */
   public Optional<byte[]> open(byte[] sealed, byte[] opener) {
     if (sealed.length < 2 || sealed[0] != VERSION) {

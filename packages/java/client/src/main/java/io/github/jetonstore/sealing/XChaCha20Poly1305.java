@@ -67,6 +67,7 @@ public final class XChaCha20Poly1305 {
       for (int column = 0; column < 4; column++) {
         quarterRound(state, column, 4 + column, 8 + column, 12 + column);
       }
+
       quarterRound(state, 0, 5, 10, 15);
       quarterRound(state, 1, 6, 11, 12);
       quarterRound(state, 2, 7, 8, 13);

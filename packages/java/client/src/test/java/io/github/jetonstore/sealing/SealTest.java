@@ -22,6 +22,7 @@ class SealTest {
           hex(vector, "subkey"),
           XChaCha20Poly1305.hchacha20(hex(vector, "key"), hex(vector, "nonce")));
     }
+
     for (JsonObject vector : vectors.objects("xchacha20poly1305")) {
       assertArrayEquals(
           Hashes.join(hex(vector, "nonce"), hex(vector, "sealed")),
@@ -80,6 +81,7 @@ class SealTest {
       assertArrayEquals(hex(vector, "seal"), sealed, vector.text("name"));
       assertArrayEquals(content.apply(vector), seal.open(sealed).orElseThrow());
     }
+
     assertTrue(vectors.size() > 1);
     for (JsonObject vector : kind.objects("must_not_open")) {
       Seal first = sealFactory.apply(vectors.get(0));
@@ -95,6 +97,7 @@ class SealTest {
       vector.objects("openers").forEach(opener -> openers.add(opener(opener)));
       byte[] sealed = envelope(vector).seal(hex(vector, "value"), openers, Vectors.random(vector));
       assertArrayEquals(hex(vector, "sealed"), sealed, vector.text("name"));
+
       for (byte[] opener : openers) {
         byte[] opened = envelope(vector).open(sealed, opener).orElseThrow();
         assertArrayEquals(hex(vector, "value"), opened);

@@ -84,6 +84,7 @@ final class AuthorizationFormat {
         tokens.put(type.getSimpleName(), toMap(authorization.getToken(type)));
       }
     }
+
     Map<String, Object> json = new LinkedHashMap<>();
     json.put("id", authorization.getId());
     json.put("client", authorization.getRegisteredClientId());
@@ -115,6 +116,7 @@ final class AuthorizationFormat {
       map.forEach((key, item) -> copy.put(key, copyCollections(item)));
       return copy;
     }
+
     if (value instanceof Collection<?> items) {
       Collection<Object> copy = value instanceof Set ? new LinkedHashSet<>() : new ArrayList<>();
       items.forEach(item -> copy.add(copyCollections(item)));
@@ -142,6 +144,7 @@ final class AuthorizationFormat {
             .authorizationGrantType(new AuthorizationGrantType((String) json.get("grant")))
             .authorizedScopes(stringSet(json.get("scopes")))
             .attributes(attributes -> attributes.putAll(map(json.get("attributes"))));
+
     for (Class<? extends OAuth2Token> type : TOKENS.values()) {
       Map<String, Object> token = map(map(json.get("tokens")).get(type.getSimpleName()));
       if (!token.isEmpty()) {

@@ -12,7 +12,7 @@ public final class JetonHealthIndicator extends AbstractHealthIndicator {
   private final Tenant tenant;
 
   /**
-   * Creates an indicator that probes the cluster with a read.
+   * Creates an indicator that checks the cluster's health by sending a read.
    *
    * @param tenant the tenant to use
    */

@@ -86,6 +86,7 @@ public final class JetonOAuth2AuthorizationConsentService
     if (found == null) {
       return null;
     }
+
     if (!found.key().equals(keys.get(0))) {
       // Migrate the consent to the primary secret. After a conflict, the next read tries again.
       NewRecord moved = new NewRecord(keys.get(0)).value(found.value());

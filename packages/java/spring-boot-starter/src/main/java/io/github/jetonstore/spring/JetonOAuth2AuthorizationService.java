@@ -180,27 +180,31 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       if (!authorization.getToken(OidcIdToken.class).isInvalidated()) {
         throw new OAuth2AuthenticationException(OAuth2ErrorCodes.INVALID_GRANT);
       }
+
       tenant
           .transact(new Transaction().then(hintSteps(authorization, key(readMark.family))))
           .orElseThrow();
       return;
     }
+
     ReadMark unread = new ReadMark(By.ID, 0, 0, null, familyId(authorization));
     Optional<Refusal> refusal = save(authorization, readMark == null ? unread : readMark);
     Code code = refusal.map(Refusal::code).orElse(null);
     // The caller may be updating an authorization that it didn't read through this service.
     boolean isUnread = readMark == null && code == Code.ALREADY_EXISTS;
     if (isUnread || code == Code.VERSION_MISMATCH && hasOnlyCode(authorization)) {
-      OAuth2Authorization known = findById(authorization.getId());
+      OAuth2Authorization existing = findById(authorization.getId());
+
       // A double click on the consent page saves two codes. The later code must be valid, because
       // the browser follows the later response.
-      if (known != null
+      if (existing != null
           && (isUnread
-              || hasOnlyCode(known)
-                  && !valueOf(known, CODE).equals(valueOf(authorization, CODE)))) {
-        refusal = save(authorization, ReadMark.of(known));
+              || hasOnlyCode(existing)
+                  && !valueOf(existing, CODE).equals(valueOf(authorization, CODE)))) {
+        refusal = save(authorization, ReadMark.of(existing));
       }
     }
+
     if (refusal.isPresent()) {
       throw error(refusal.get());
     }
@@ -219,6 +223,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       tenant.families().revoke(readMark.family, "revoked by its client").orElseThrow();
       return Optional.empty();
     }
+
     RegisteredClient registered = client(authorization.getRegisteredClientId());
     String client = registered.getClientId();
     String refreshToken = refresh == null ? null : refresh.getToken().getTokenValue();
@@ -234,11 +239,14 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
               OpaqueToken.of(readMark.refreshToken), OpaqueToken.of(refreshToken), context);
       steps.then(rotation);
     }
+
     Roots roots = Roots.NONE.withSubject(authorization.getPrincipalName()).withClient(client);
     if (refreshToken != null) {
       roots = roots.withFamily(readMark.family);
     }
-    // An authorization from an older release keeps its family id and its peppered keys.
+
+    // Older releases hashed the family id and record keys with the secret. Authorizations that they
+    // stored continue to use that scheme.
     boolean isLegacy = !readMark.family.equals(hex(Digest.of(authorization.getId())));
     byte[] serialized = format.write(ReadMark.without(authorization), registered);
     Step<Long> put = null;
@@ -251,6 +259,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       } else if (readMark.version == 0) {
         record.ifAbsent();
       }
+
       put = Step.putRecord(record);
       steps.then(put).then(hintSteps(authorization, key));
     }
@@ -266,6 +275,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
         // so that this save doesn't undo the revocation.
         stored = find(ACCESS_KIND, value, By.ACCESS_TOKEN);
       }
+
       boolean wasRevoked = stored != null && stored.getAccessToken().isInvalidated();
       byte[] text = wasRevoked ? format.write(ReadMark.without(stored), registered) : serialized;
       NewRecord record = record(accessKey, text, roots, recordExpiry(access.getToken()));
@@ -273,6 +283,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       if (stored != null && !isLegacy) {
         record.ifVersion(ReadMark.of(stored).version);
       }
+
       steps.then(Step.putRecord(record.indexKey(key.digest()).madeFrom(key)));
     }
     TransactionResult result =
@@ -280,6 +291,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     if (result instanceof TransactionResult.Stopped stopped) {
       return Optional.of(stopped.refusal());
     }
+
     TransactionResult.Performed performed = result.orElseThrow();
     if (rotation != null
         && performed.answer(rotation) instanceof Rotation.Next<OpaqueToken> next
@@ -290,6 +302,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       throw new OAuth2AuthenticationException(
           new OAuth2Error(OAuth2ErrorCodes.TEMPORARILY_UNAVAILABLE, description, null));
     }
+
     if (put != null) {
       readMark.version = performed.answer(put);
     }
@@ -315,17 +328,21 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   /**
-   * Returns the steps that store two logout hints: one for this ID token, and one for its login.
+   * Returns the steps that let the ID token serve as {@code id_token_hint} in a later logout. One
+   * record is kept per ID token, and a longer-lived record for the login's newest ID token. If the
+   * ID token was invalidated, the steps delete its records instead.
    */
   private Step<?>[] hintSteps(OAuth2Authorization authorization, RecordKey key) {
     OAuth2Authorization.Token<OidcIdToken> id = authorization.getToken(OidcIdToken.class);
     if (id == null) {
       return new Step<?>[0];
     }
+
     Digest token = Digest.of(id.getToken().getTokenValue());
     if (id.isInvalidated()) {
       return new Step<?>[] {Step.deleteRecords(new RecordKey(LogoutHint.KIND, token))};
     }
+
     Instant afterToken =
         capAtMaxLifetime(recordExpiry(id.getToken()).plus(LogoutHint.RETENTION_AFTER_TOKEN));
     Instant afterLogin =
@@ -344,6 +361,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     if (id == null) {
       return;
     }
+
     try {
       tenant.access().revoke(id.toString(), client, end).orElseThrow();
     } catch (JetonException e) {
@@ -373,10 +391,12 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       Answer<StoredRecord> login = tenant.records().includingSuspended().get(key);
       Optional.ofNullable(read(login, By.ID, null)).ifPresent(this::remove);
     }
+
     Transaction steps = new Transaction();
     if (authorization.getToken(OidcIdToken.class) != null) {
       steps.then(Step.deleteRecords(new RecordKey(LogoutHint.KIND, key.digest())));
     }
+
     steps.then(Step.deleteRecords(new RecordKey(ACCESS_KIND, key.digest())));
     steps.then(Step.deleteRecord(key));
     if (authorization.getRefreshToken() != null) {
@@ -406,6 +426,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
           .or(() -> isRevoking() ? findHint(token) : Optional.empty())
           .orElseGet(() -> endIfRevoking(token));
     }
+
     return switch (tokenType.getValue()) {
       case OAuth2ParameterNames.ACCESS_TOKEN -> find(ACCESS_KIND, token, By.ACCESS_TOKEN);
       case OAuth2ParameterNames.REFRESH_TOKEN -> findByRefreshToken(token, true);
@@ -424,8 +445,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   }
 
   /**
-   * Finds an authorization by a refresh token. A spent token is found only for a revocation, or for
-   * a rotation, which detects reuse.
+   * Finds an authorization by a refresh token, or returns null. A spent token is accepted only if
+   * the request revokes it or will rotate it. In a rotation, the cluster then decides whether the
+   * token was reused.
    */
   private OAuth2Authorization findByRefreshToken(String token, boolean isRefreshing) {
     Answer<Family> newest = tenant.tokens().validate(token);
@@ -464,7 +486,10 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return found.filter(Objects::nonNull).findFirst().orElse(null);
   }
 
-  /** Returns all keys under which a value may be stored. See {@link #digest}. */
+  /**
+   * Returns the record keys to try when looking up a token or id: its plain hash, and its hash with
+   * each configured secret. User codes have no plain hash. See {@link #digest}.
+   */
   private Stream<RecordKey> keys(String kind, String value, String type) {
     Stream<RecordKey> peppered =
         secrets.stream().map(secret -> new RecordKey(kind, secret.digest(value)));
@@ -486,6 +511,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     if (record == null) {
       return null;
     }
+
     byte[] text =
         secrets.stream()
             .map(secret -> tenant.records().open(record.key(), record.value(), secret.opener(KIND)))
@@ -501,8 +527,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       result.refreshToken(
           new OAuth2RefreshToken(refreshToken, stored.getIssuedAt(), stored.getExpiresAt()));
     }
-    String known = newest == null ? null : newest.getToken().getTokenValue();
-    String presented = refreshToken == null ? known : refreshToken;
+
+    String existing = newest == null ? null : newest.getToken().getTokenValue();
+    String presented = refreshToken == null ? existing : refreshToken;
     Digest family = by == By.ACCESS_TOKEN ? record.indexKeys().get(0) : record.key().digest();
     ReadMark mark = new ReadMark(by, answer.position(), record.version(), presented, hex(family));
     mark.hasAccessToken = authorization.getAccessToken() != null;
@@ -516,7 +543,11 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
         : Optional.of(answer.orElseThrow());
   }
 
-  /** Revokes a token that the revocation endpoint didn't find, since it may only be suspended. */
+  /**
+   * Handles a token that no lookup found, and returns null. At the revocation endpoint, the token
+   * is revoked anyway: a suspension may be hiding it, and it would otherwise become valid again
+   * when the suspension is lifted.
+   */
   private OAuth2Authorization endIfRevoking(String token) {
     if (!isRevoking()) {
       return null;
@@ -531,13 +562,16 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       requireOwner(byAccessToken, caller);
       revokeAccessToken(byAccessToken.getAccessToken(), caller);
     }
+
     OAuth2Authorization byCode =
         firstNonNull(keys(KIND, token, null).map(key -> read(records.newest(key), By.ID, null)));
     if (byCode != null && byCode.getAccessToken() == null) {
       requireOwner(byCode, caller);
       remove(byCode);
     }
-    // Nodes before release 0.4.0 don't return a suspended record, but they delete it.
+
+    // Delete the access token's record even if the lookup found nothing. Nodes before release 0.4.0
+    // hide suspended records from all reads, but can still delete them.
     keys(ACCESS_KIND, token, null).forEach(key -> records.delete(key).orElseThrow());
     // The cluster refuses to revoke another OAuth client's token.
     tenant.tokens().revoke(token, caller);
@@ -657,7 +691,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     RefusedException cause = new RefusedException(refusal);
     return switch (refusal.code()) {
       case LIMIT_REACHED, INTEGRITY, UNRECOGNIZED -> cause;
-      // Spring's authorization endpoint can respond only to this subclass.
+      // Use this subclass of OAuth2AuthenticationException, because Spring's authorization endpoint
+      // can't turn any other exception into an OAuth error response.
       default ->
           new OAuth2AuthorizationCodeRequestAuthenticationException(
               new OAuth2Error(OAuth2ErrorCodes.INVALID_GRANT), cause, null);

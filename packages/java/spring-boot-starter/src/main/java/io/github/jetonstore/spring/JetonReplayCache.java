@@ -57,8 +57,9 @@ public final class JetonReplayCache implements Cache {
   }
 
   /**
-   * Returns the time of issue to report. The cluster assumes that a proof is used at most a minute
-   * before that time, so any larger tolerance of the validator is subtracted.
+   * Returns the proof's {@code iat}, adjusted for the cluster. The cluster assumes that no proof is
+   * accepted more than a minute before its {@code iat}. If Spring's validator allows more clock
+   * skew, the time is moved back by the difference.
    */
   private static Instant issuedAt(CacheValue proof) {
     Duration excess = Duration.between(proof.getIssuedAt(), proof.getExpiresAt()).minus(CLOCK_SKEW);

@@ -24,11 +24,12 @@ import org.springframework.security.oauth2.server.authorization.client.Registere
 import tools.jackson.databind.json.JsonMapper;
 
 /**
- * The data with which Spring's logout accepts an ID token that was replaced, or whose login has
- * ended. A hint must never grant access.
+ * The data that Spring needs to accept an ID token as {@code id_token_hint} in a logout, after the
+ * token was replaced or its login has ended. This data must never grant access.
  *
- * <p>Its record belongs only to the user, so it outlives the family, but not an erasure. Only the
- * ID token opens it. The names of the components are stored, so they must not change.
+ * <p>The record's only root is the user, so it survives the family's revocation, but is deleted
+ * when the user's data is erased. It is encrypted with the ID token. The component names are stored
+ * as JSON, so they must not change.
  */
 record LogoutHint(
     String id,

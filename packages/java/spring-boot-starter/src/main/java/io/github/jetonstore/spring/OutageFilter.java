@@ -36,6 +36,7 @@ final class OutageFilter implements Filter {
           || http.isCommitted()) {
         throw e;
       }
+
       http.setContentType("application/json");
       if (isPermanent) {
         LOG.log(System.Logger.Level.ERROR, "A request got the status 500", e);
@@ -43,6 +44,7 @@ final class OutageFilter implements Filter {
         http.getWriter().write("{\"error\":\"server_error\"}");
         return;
       }
+
       if (System.nanoTime() - loggedAt >= LOG_INTERVAL_NS) {
         loggedAt = System.nanoTime();
         LOG.log(System.Logger.Level.WARNING, "A request got the status 503", e);

@@ -8,8 +8,9 @@ import org.springframework.security.oauth2.jwt.JwtDecoder;
 import org.springframework.security.oauth2.server.resource.authentication.JwtAuthenticationProvider;
 
 /**
- * Adds the check for revoked tokens to the application's own decoders. It changes only providers
- * for access tokens, so a decoder that also reads ID tokens treats those as before.
+ * Adds the revocation check to JWT decoders that the application creates itself. It wraps the
+ * decoder inside each {@link JwtAuthenticationProvider} and leaves the decoder bean unchanged, so
+ * the decoding of ID tokens is not affected.
  */
 final class RevocationCheckInstaller implements BeanPostProcessor, SmartInitializingSingleton {
   private static final String UNCHECKED_DECODER_WARNING =
@@ -24,7 +25,10 @@ final class RevocationCheckInstaller implements BeanPostProcessor, SmartInitiali
     this.validator = validator;
   }
 
-  /** Spring Security also passes the parts of its filter chains through this method. */
+  /**
+   * Adds the revocation check to each JWT authentication provider, and counts the bearer token
+   * filters. Spring Security passes both to this method when it builds a filter chain.
+   */
   @Override
   public Object postProcessAfterInitialization(Object bean, String name) {
     if (bean instanceof JwtAuthenticationProvider) {

@@ -78,6 +78,7 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
     if (expiry != null && expiry.isBefore(Instant.now().minusSeconds(EXPIRED_S_MAX))) {
       return invalid("The token has expired");
     }
+
     AccessClaims claims;
     try {
       claims = claimsOf(token);
@@ -105,11 +106,14 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
     } else if (!position.isEmpty()) {
       throw new IllegalArgumentException("The claim jpos has the wrong form");
     }
+
     Instant issued = token.getIssuedAt();
-    // Spring makes up an iat for a token without one: a second before its expiry.
+    // If a token has no iat, Spring sets iat to one second before the expiry. Treat that value as
+    // missing.
     if (issued == null || issued.plusSeconds(1).equals(token.getExpiresAt())) {
       return claims;
     }
+
     if (issued.isBefore(Instant.EPOCH)
         || issued.isAfter(Instant.now().plusSeconds(ISSUED_AHEAD_S_MAX))) {
       throw new IllegalArgumentException("The claim iat is not a time in the past");
@@ -129,7 +133,8 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
 
   /**
    * Returns whether the claim is a floating-point number in the raw payload. Decoders convert a
-   * numeric {@code sub} to a string even if it was rounded.
+   * numeric {@code sub} to a string even if it was rounded, and a rounded id would not match the
+   * user's revocations.
    */
   private static boolean wasDouble(Jwt token, String claim, String value) {
     try {
@@ -137,7 +142,8 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
           && JWSObject.parse(token.getTokenValue()).getPayload().toJSONObject().get(claim)
               instanceof Double;
     } catch (ParseException e) {
-      // The payload is encrypted.
+      // An encrypted payload can't be inspected, so assume a floating-point number and reject the
+      // token.
       return true;
     }
   }

@@ -29,36 +29,36 @@ class AuthorizationServerTest {
   private static DevNode node;
   private static ConfigurableApplicationContext server;
   private static Tenant tenant;
-  private static ConfigurableApplicationContext stock;
+  private static ConfigurableApplicationContext serverWithoutStarter;
 
   @BeforeAll
   static void start() throws Exception {
     node = new DevNode();
     server = TestServer.start(List.of(node.address()), "default");
     tenant = server.getBean(Tenant.class);
-    stock = TestServer.startStock();
+    serverWithoutStarter = TestServer.startStock();
   }
 
   @AfterAll
   static void stop() throws Exception {
-    stock.close();
+    serverWithoutStarter.close();
     server.close();
     node.close();
   }
 
   @Test
   void quickScenariosDifferFromSpringOnlyAsDocumented() throws Exception {
-    Transcript expected = new Stories(stock).slice();
-    Map<String, String> listed = Transcript.differencesInTheManual();
-    listed.keySet().retainAll(expected.situations());
-    assertThat(expected.differences(new Stories(server).slice()))
-        .containsExactlyInAnyOrderEntriesOf(listed);
+    Transcript expected = new Stories(serverWithoutStarter).runQuickScenarios();
+    Map<String, String> documentedDifferences = Transcript.differencesInTheManual();
+    documentedDifferences.keySet().retainAll(expected.situations());
+    assertThat(expected.differences(new Stories(server).runQuickScenarios()))
+        .containsExactlyInAnyOrderEntriesOf(documentedDifferences);
   }
 
   @Test
   @Tag("slow")
   void allScenariosDifferFromSpringExactlyAsDocumented() throws Exception {
-    FutureTask<Transcript> expected = new FutureTask<>(new Stories(stock)::all);
+    FutureTask<Transcript> expected = new FutureTask<>(new Stories(serverWithoutStarter)::all);
     new Thread(expected, "stories without the starter").start();
     Transcript actual = new Stories(server).all();
     assertThat(expected.get().differences(actual))
@@ -110,6 +110,7 @@ class AuthorizationServerTest {
     assertEquals("false", login.introspect(kept, "access_token").text("active"));
     assertEquals(200, login.revoke(revoked, "access_token").status());
     assertEquals(200, login.revoke(code, "code").status());
+
     Login otherClient = new Login(server, "dave", "reference");
     assertEquals("invalid_client", otherClient.revoke(kept, "access_token").text("error"));
     assertEquals("302, logged out", login.logOut(kept));
@@ -133,6 +134,7 @@ class AuthorizationServerTest {
     for (Login.Response answer :
         ConcurrentClients.all(2, () -> login.submit("/oauth2/authorize", form))) {
       assertThat(answer.status()).isIn(302, 400);
+
       logins += answer.status() == 302 && login.exchange(answer).status() == 200 ? 1 : 0;
     }
     assertEquals(1, logins);

@@ -174,6 +174,7 @@ class AuthorizationServiceTest {
             .build();
     service.save(all);
     assertEquals(all, withoutMark(service.findById(all.getId())));
+
     List<String> types =
         List.of(
             "state",
@@ -183,6 +184,7 @@ class AuthorizationServiceTest {
             "id_token",
             "device_code",
             "user_code");
+
     for (int type = 0; type < value.length; type++) {
       assertFound(all, value[type], types.get(type));
     }
@@ -200,6 +202,7 @@ class AuthorizationServiceTest {
     OAuth2Authorization second = OAuth2Authorization.from(first).attribute("step", "2").build();
     service.save(second);
     assertEquals(second, withoutMark(service.findById(first.getId())));
+
     OAuth2Authorization read = service.findById(first.getId());
     OAuth2Authorization third = OAuth2Authorization.from(read).attribute("step", "3").build();
     service.save(third);
@@ -208,7 +211,9 @@ class AuthorizationServiceTest {
     assertThrows(OAuth2AuthenticationException.class, () -> service.save(asConcurrentlyRead(read)));
   }
 
-  /** Returns the authorization as a concurrent request would have read it. */
+  /**
+   * Returns a copy that appears to have been read at version 1, as by a slow concurrent request.
+   */
   private static OAuth2Authorization asConcurrentlyRead(OAuth2Authorization read) {
     ReadMark mark = new ReadMark(ReadMark.By.ID, 0, 1, null, service.familyId(read));
     return mark.addTo(OAuth2Authorization.from(read)).build();
@@ -232,6 +237,7 @@ class AuthorizationServiceTest {
               service.findByToken(access, null),
               service.findByToken(refresh, null));
       tenant.revocations().revoke(where).orElseThrow();
+
       for (OAuth2Authorization read : reads) {
         assertThrows(OAuth2AuthenticationException.class, () -> service.save(read));
       }
@@ -255,11 +261,13 @@ class AuthorizationServiceTest {
     String second = random();
     saveWithTokens(authorization(), first);
     saveWithTokens(OAuth2Authorization.from(service.findByToken(first, null)), second);
+
     // This OAuth client doesn't rotate refresh tokens, so the lookup itself must reject the spent
     // token.
     assertNull(service.findByToken(first, OAuth2TokenType.REFRESH_TOKEN));
     assertEquals(List.of(1L), logoutHintLifetimesInDays(first + "id"));
     assertEquals(List.of(1L, 30L), logoutHintLifetimesInDays(second + "id"));
+
     OAuth2TokenType idToken = new OAuth2TokenType("id_token");
     OAuth2Authorization hint = service.findByToken(first + "id", idToken);
     assertFalse(hint.getToken(OidcIdToken.class).isActive());
@@ -267,6 +275,7 @@ class AuthorizationServiceTest {
         OAuth2AuthenticationException.class,
         () -> saveWithTokens(OAuth2Authorization.from(hint), random()));
     assertTrue(tenant.tokens().validate(second).toOptional().isPresent());
+
     service.remove(hint);
     assertTrue(tenant.tokens().validate(second).toOptional().isEmpty());
     assertNull(service.findByToken(first + "id", idToken));
@@ -282,7 +291,10 @@ class AuthorizationServiceTest {
         .toList();
   }
 
-  /** Returns an authorization with only an access token, whose value is also its id. */
+  /**
+   * Returns an authorization with only an access token. {@code value} is both the token's text and
+   * its {@code jti}.
+   */
   private OAuth2Authorization withAccessToken(String value, Instant end) {
     OAuth2AccessToken token =
         new OAuth2AccessToken(OAuth2AccessToken.TokenType.BEARER, value, now, end);
@@ -321,6 +333,7 @@ class AuthorizationServiceTest {
     String lasting = random();
     service.save(withAccessToken(lasting, now.plus(2, ChronoUnit.DAYS)));
     revoke(lasting);
+
     for (String id : List.of(removed, lasting, "another")) {
       AccessClaims claims =
           AccessClaims.of("bob", "web").withId(id).withIssuedAt(now.plusSeconds(60));
@@ -378,6 +391,7 @@ class AuthorizationServiceTest {
     service.save(stored);
     assertThrows(IllegalStateException.class, () -> services.get(0).findById(stored.getId()));
     assertNotNull(services.get(1).findByToken(value[1], new OAuth2TokenType("user_code")));
+
     OAuth2Authorization found =
         services.get(1).findByToken(value[0], OAuth2TokenType.REFRESH_TOKEN);
     services.get(1).save(found);
@@ -451,6 +465,7 @@ class AuthorizationServiceTest {
     service.save(refreshed);
     assertFound(withoutMark(refreshed), value[4], "refresh_token");
     assertFound(withoutMark(refreshed), value[1], "code");
+
     // Processes of the older release still find the authorization.
     assertEquals(family, service.familyId(service.findById(stored.getId())));
     assertEquals(2, tenant.records().get(key).orElseThrow().version());
@@ -462,6 +477,7 @@ class AuthorizationServiceTest {
       replaced.save(replaced.findByToken(value[4], OAuth2TokenType.REFRESH_TOKEN));
       assertNotNull(replaced.findByToken(value[2], OAuth2TokenType.ACCESS_TOKEN));
     }
+
     tenant.families().revoke(family, "a test").orElseThrow();
     assertNull(service.findByToken(value[2], OAuth2TokenType.ACCESS_TOKEN));
     assertNull(service.findByToken(value[4], OAuth2TokenType.REFRESH_TOKEN));

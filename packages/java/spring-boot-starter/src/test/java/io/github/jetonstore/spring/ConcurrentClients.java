@@ -30,6 +30,7 @@ final class ConcurrentClients {
                   return task.call();
                 }));
       }
+
       List<T> results = new ArrayList<>();
       for (Future<T> result : started) {
         results.add(result.get());

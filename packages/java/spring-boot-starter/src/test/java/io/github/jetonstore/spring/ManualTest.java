@@ -72,6 +72,7 @@ class ManualTest {
       for (String page : PAGES) {
         String text = Files.readString(DOCS.resolve(page));
         assertTrue(BLOCK.matcher(text).find(), page + " has no examples");
+
         Matcher block = BLOCK.matcher(text.replace("127.0.0.1:7401", node.address()));
         while (block.find()) {
           sources.add(source("Example" + sources.size(), block.group(1)));

@@ -123,8 +123,10 @@ class ResourceServerTest {
       api.getBean(RevocationView.class).awaitFresh(position, Duration.ofSeconds(30));
       assertEquals(401, status(api, token));
       assertFalse(log.getAll().contains(WARNING));
+
       if (form.equals("bean")) {
-        // The bean itself is unchanged: it may decode ID tokens, too.
+        // The decoder bean still accepts the revoked token. The starter leaves the bean unchanged,
+        // because the application may also use it for ID tokens.
         assertEquals(form, api.getBean(JwtDecoder.class).decode(token).getSubject());
       }
     }
@@ -147,7 +149,8 @@ class ResourceServerTest {
       assertEquals(401, status(api, token("\"sub\":\"a\\ud83d\"")));
       assertEquals(401, status(api, token("\"iat\":" + (Instant.now().getEpochSecond() + 45))));
 
-      // A second check would need the validator, which is null here.
+      // Spring Boot's decoder already checks revocations, so the wrapper must not check again. The
+      // wrapper gets a null validator, which would make a second check throw.
       JwtDecoder bootDecoder = RevocationValidator.after(api.getBean(JwtDecoder.class), null);
       Jwt decoded = bootDecoder.decode(token("\"sub\":\"once\""));
       assertEquals("once", decoded.getSubject());

@@ -20,8 +20,9 @@ import java.util.UUID;
 import org.springframework.context.ApplicationContext;
 
 /**
- * Scenarios of users and OAuth clients. They only record responses, for comparison with Spring's
- * own storage. A situation whose name is a full sentence has a row in the manual.
+ * OAuth scenarios that run once with the starter and once with Spring's own storage. Each response
+ * is recorded under a label, so that the two runs can be compared. Labels that are full sentences
+ * match rows in the manual's table of differences.
  */
 final class Stories {
   private static final String ACCESS = "access_token";
@@ -35,9 +36,9 @@ final class Stories {
     this.server = server;
   }
 
-  Transcript slice() throws Exception {
+  Transcript runQuickScenarios() throws Exception {
     for (String user : List.of("member", "collections")) {
-      wholeLogin("user " + user, new Login(server, user, "web"));
+      runLoginToLogout("user " + user, new Login(server, user, "web"));
     }
     log.record(
         "A claim has a class that the mapper can't read.",
@@ -48,16 +49,18 @@ final class Stories {
   }
 
   Transcript all() throws Exception {
-    slice();
+    runQuickScenarios();
     for (String user : List.of("values", "subscriber")) {
-      wholeLogin("user " + user, new Login(server, user, "web"));
+      runLoginToLogout("user " + user, new Login(server, user, "web"));
     }
+
     for (String client : List.of("web", "keeping", "reference")) {
-      wholeLogin("client " + client, login(client));
+      runLoginToLogout("client " + client, login(client));
       revocations(client);
     }
+
     for (String client : List.of("web", "reference")) {
-      wholeLogin("DPoP of " + client, withProofs(login(client)));
+      runLoginToLogout("DPoP of " + client, withProofs(login(client)));
     }
     replayedCode();
     races();
@@ -66,7 +69,7 @@ final class Stories {
     device();
     pushedRequest();
     tokenExchange();
-    afterTheTimeLimits();
+    useTokensAfterExpiry();
     return log;
   }
 
@@ -74,7 +77,7 @@ final class Stories {
     return new Login(server, "alice", client);
   }
 
-  private void wholeLogin(String name, Login login) throws Exception {
+  private void runLoginToLogout(String name, Login login) throws Exception {
     Response tokens = log.record(name + ": code", login.tokens());
     tokens = log.record(name + ": refresh", login.refresh(login.refresh(tokens)));
     for (String token : List.of(ACCESS, REFRESH, ID)) {
@@ -119,12 +122,14 @@ final class Stories {
     log.record("hint: as an access token", login.userInfo(tokens, ID));
     log.record("hint: of another user", new Login(server, "bob", "web").logOut(tokens));
     log.record("hint: revoked by another client", login("keeping").revoke(tokens, ID));
+
     for (List<String> order : List.of(List.of(ID, REFRESH), List.of(REFRESH, ID))) {
       Response revoked = login.tokens();
       login.revoke(revoked, order.get(0));
       login.revoke(revoked, order.get(1));
       log.record("hint: after revoking " + order, login.logOut(revoked));
     }
+
     Login elsewhere = login("web");
     elsewhere.authorize();
     log.record("hint: in another browser", elsewhere.logOut(tokens));
@@ -169,6 +174,7 @@ final class Stories {
     log.record("One code is presented 20 times at once.", refused + " refused");
     Response tokens = login.tokens();
     int active = 0;
+
     for (Response next :
         ConcurrentClients.all(StoryServer.RACERS, () -> login.refresh(tokens, "race", "1"))) {
       if (login.introspect(next, ACCESS).text("active").equals("true")
@@ -241,7 +247,7 @@ final class Stories {
     log.record("exchanged token", service.introspect(service.call("token", form), ACCESS));
   }
 
-  private void afterTheTimeLimits() throws Exception {
+  private void useTokensAfterExpiry() throws Exception {
     Login hasty = new Login(server, "sleeper", "hasty");
     Response expired = hasty.tokens();
     Login brief = login("brief");
@@ -249,6 +255,7 @@ final class Stories {
     Login login = login("web");
     Response spent = login.tokens();
     Response newest = login.refresh(login.refresh(spent));
+
     // Wait past the grace period, and past the minute for which expired records are kept.
     Thread.sleep(StoryServer.SHORT_LIFETIME.plusSeconds(62).toMillis());
     log.record("outlasting: access token", brief.introspect(outlasting, ACCESS));

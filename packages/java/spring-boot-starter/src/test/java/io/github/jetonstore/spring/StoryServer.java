@@ -111,6 +111,7 @@ class StoryServer {
       if (token.getRegisteredClient().getClientId().equals("hasty")) {
         token.getClaims().expiresAt(Instant.now().plus(SHORT_LIFETIME));
       }
+
       OAuth2AuthorizationGrantAuthenticationToken grant = token.getAuthorizationGrant();
       if (grant.getAdditionalParameters().containsKey("race")) {
         racers.arriveAndAwaitAdvance();
@@ -134,6 +135,7 @@ class StoryServer {
     } else if (name.equals("hasty") || name.equals("brief")) {
       tokens.authorizationCodeTimeToLive(SHORT_LIFETIME).refreshTokenTimeToLive(SHORT_LIFETIME);
     }
+
     return RegisteredClient.withId("registration of " + name)
         .clientId(name)
         .clientSecret(name)

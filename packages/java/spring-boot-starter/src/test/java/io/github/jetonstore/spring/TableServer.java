@@ -39,6 +39,7 @@ class TableServer {
       settings.put(client + "token.access-token-time-to-live", System.getenv("LIFETIME_S") + "s");
       settings.put(client + "token.refresh-token-time-to-live", System.getenv("LIFETIME_S") + "s");
     }
+
     SpringApplication application = new SpringApplication(TestServer.class, TableServer.class);
     application.setDefaultProperties(settings);
     application.run();
@@ -49,7 +50,10 @@ class TableServer {
     return JetonClient.builder(System.getenv("NODE")).onlyEndpoints(true).build();
   }
 
-  /** Logs in the user whom the parameter {@code user} names. */
+  /**
+   * Creates a filter that logs in a user without a password. The request parameter {@code user}
+   * contains the user's name.
+   */
   @Bean
   FilterRegistrationBean<Filter> logIn() {
     Filter filter =

@@ -14,7 +14,10 @@ import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import org.springframework.context.ApplicationContext;
 
-/** A browser that treats all instances of the application as one site, as behind a proxy. */
+/**
+ * A simulated browser that sends the same cookies to all instances of the application, as if they
+ * were behind one load balancer.
+ */
 final class Browser {
   private static final Pattern CSRF = Pattern.compile("name=\"_csrf\"[^>]*value=\"([^\"]+)\"");
 
@@ -46,6 +49,7 @@ final class Browser {
     if (!csrf.find()) {
       throw new IOException("no form at " + path + ": " + page);
     }
+
     String form = fields + "&_csrf=" + URLEncoder.encode(csrf.group(1), StandardCharsets.UTF_8);
     HttpRequest request =
         request(instance, path)

@@ -34,6 +34,7 @@ class SpringSessionTest {
       nodes.remove(leader);
       Map<String, Object> oneNode =
           Map.of("spring.data.redis.url", "redis://acme:any@" + nodes.get(0));
+
       // The client uses the first node that responds, which is the leader.
       nodes.add(0, leader);
       Map<String, Object> allNodes =
@@ -42,6 +43,7 @@ class SpringSessionTest {
               "spring.data.redis.sentinel.nodes", String.join(",", nodes),
               "spring.data.redis.username", "acme",
               "spring.data.redis.password", "any");
+
       try (ConfigurableApplicationContext one = Shop.start(oneNode);
           ConfigurableApplicationContext other = Shop.start(allNodes)) {
         Browser browser = new Browser();
@@ -107,11 +109,13 @@ class SpringSessionTest {
               "redis://" + node.address(),
               "spring.session.data.redis.repository-type",
               "indexed");
+
       try (ConfigurableApplicationContext shop = Shop.start(indexed)) {
         FindByIndexNameSessionRepository<?> sessions =
             shop.getBean(FindByIndexNameSessionRepository.class);
         Browser browser = new Browser();
         assertEquals("to /login", browser.open(shop, "/"));
+
         browser.signIn(shop);
         assertEquals("alice has 1", browser.open(shop, "/"));
         assertEquals(1, sessions.findByPrincipalName("alice").size());
