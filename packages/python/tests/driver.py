@@ -29,15 +29,22 @@ def seconds(ms: Any) -> Any:
     return float("nan") if ms == "NaN" else ms / 1000 if isinstance(ms, int) else ms
 
 
-class Question(dict[str, Any]):
+class DriverRequest(dict[str, Any]):
     def pick(self, *names: str, **renamed: str) -> Json:
-        """Returns the present fields as keyword arguments. The name `x` also matches `x_ms`."""
+        """Returns the named fields of the request as keyword arguments, skipping absent fields.
+
+        A field such as `ttl_ms` becomes the argument `ttl`, in seconds. `renamed` maps argument
+        names to field names.
+        """
         picked = dict(self.get("misspelt", {}))
-        for ours, theirs in {**{name: name for name in (*names, "timeout")}, **renamed}.items():
-            if theirs in self:
-                picked[ours] = self[theirs]
-            elif f"{theirs}_ms" in self:
-                picked[ours] = seconds(self[f"{theirs}_ms"])
+        for argument, field_name in {
+            **{name: name for name in (*names, "timeout")},
+            **renamed,
+        }.items():
+            if field_name in self:
+                picked[argument] = self[field_name]
+            elif f"{field_name}_ms" in self:
+                picked[argument] = seconds(self[f"{field_name}_ms"])
         if "request_id" in picked:
             picked["request_id"] = picked["request_id"].encode()
         if "roots" in picked:
@@ -47,7 +54,7 @@ class Question(dict[str, Any]):
     @property
     def claims(self) -> jeton.Claims:
         names = "subject", "client", "jti", "device", "session", "family", "position", "issued_at"
-        claims = Question(self["claims"]).pick(*names)
+        claims = DriverRequest(self["claims"]).pick(*names)
         if claims.get("position") == "NaN":
             claims["position"] = float("nan")
         return jeton.Claims(**claims)
@@ -78,7 +85,7 @@ async def refresh_upstream(url: str, old: jeton.Grant | None) -> Any:
     return await done
 
 
-async def work(request: Question, _: jeton.Lease) -> bytes:
+async def work(request: DriverRequest, _: jeton.Lease) -> bytes:
     await asyncio.sleep(request.get("work_ms", 0) / 1000)
     if "work" in request:
         raise ValueError if request["work"] == "fails" else MemoryError
@@ -86,7 +93,7 @@ async def work(request: Question, _: jeton.Lease) -> bytes:
     return result.encode()
 
 
-async def run_token_operation(tenant: jeton.Tenant, request: Question) -> Json | None:
+async def run_token_operation(tenant: jeton.Tenant, request: DriverRequest) -> Json | None:
     pick = request.pick
     ok = jeton.unwrap
     family = bytes.fromhex(request.get("family", ""))
@@ -140,7 +147,7 @@ async def run_token_operation(tenant: jeton.Tenant, request: Question) -> Json |
     return None
 
 
-async def run_record_operation(tenant: jeton.Tenant, request: Question) -> Json | None:
+async def run_record_operation(tenant: jeton.Tenant, request: DriverRequest) -> Json | None:
     pick = request.pick
     ok = jeton.unwrap
     place = (request.get("kind", ""), request.get("key", ""))
@@ -190,25 +197,25 @@ async def run_record_operation(tenant: jeton.Tenant, request: Question) -> Json 
     return None
 
 
-async def run_revocation_operation(tenant: Any, request: Question) -> Json | None:
+async def run_revocation_operation(tenant: Any, request: DriverRequest) -> Json | None:
     pick = request.pick
     ok = jeton.unwrap
     match request["do"]:
         case "revoke":
-            did = await tenant.revoke_family(bytes.fromhex(request["family"]), **pick())
+            revocation = await tenant.revoke_family(bytes.fromhex(request["family"]), **pick())
         case "revoke_token":
-            did = await tenant.revoke_token(**pick("token", "client"))
+            revocation = await tenant.revoke_token(**pick("token", "client"))
         case "revoke_access":
-            did = await tenant.revoke_access_token(**pick("jti", "client", "expires_at"))
+            revocation = await tenant.revoke_access_token(**pick("jti", "client", "expires_at"))
         case "revoke_where":
             criteria = pick("subject", "client", "device", "created_before", "request_id")
-            did = await tenant.revoke_where(**criteria)
+            revocation = await tenant.revoke_where(**criteria)
         case "log_out":
-            did = await tenant.log_out(**pick("subject"))
+            revocation = await tenant.log_out(**pick("subject"))
         case "log_out_all_users":
-            did = await tenant.log_out_all_users(**pick())
+            revocation = await tenant.log_out_all_users(**pick())
         case "reauthenticate":
-            did = await tenant.require_reauthentication(**pick("subject"))
+            revocation = await tenant.require_reauthentication(**pick("subject"))
         case "suspend" | "resume" as verb:
             ok(await getattr(tenant, verb)(**pick("subject")))
             return {"outcome": "suspended" if verb == "suspend" else "resumed"}
@@ -232,10 +239,10 @@ async def run_revocation_operation(tenant: Any, request: Question) -> Json | Non
             return {"outcome": "sent"}
         case _:
             return None
-    return {"outcome": "revoked", "position": ok(did).position}
+    return {"outcome": "revoked", "position": ok(revocation).position}
 
 
-async def run_handle_operation(tenant: Any, request: Question) -> Json | None:
+async def run_handle_operation(tenant: Any, request: DriverRequest) -> Json | None:
     pick = request.pick
     ok = jeton.unwrap
     handle: Any = handles.get(request.get("handle", ""))
@@ -305,7 +312,7 @@ async def run_handle_operation(tenant: Any, request: Question) -> Json | None:
     return None
 
 
-async def response_to(request: Question) -> Json:
+async def response_to(request: DriverRequest) -> Json:
     try:
         tenant = handles[request.get("via", "default")].tenant(request["tenant"])
         tenant = tenant.strict() if request.get("strict") else tenant
@@ -334,7 +341,7 @@ async def response_to(request: Question) -> Json:
         return {"outcome": "untypable" if is_untypable else "error", "why": repr(error)}
 
 
-async def respond(request: Question) -> None:
+async def respond(request: DriverRequest) -> None:
     print(json.dumps({"id": request["id"], **await response_to(request)}), flush=True)
     del running[request["id"]]
 
@@ -348,7 +355,7 @@ async def main() -> None:
     handles["default"] = client
     async with client:
         async for line in questions:
-            request = Question(json.loads(line))
+            request = DriverRequest(json.loads(line))
             running[request["id"]] = asyncio.create_task(respond(request))
 
 

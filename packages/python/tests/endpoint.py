@@ -39,7 +39,7 @@ class Logins:
         return token
 
     def authenticate(self, request: TokenRequest) -> Client:
-        """Returns the client and its proved key, unless the assertion is a replay."""
+        """Returns the client's ID and DPoP key, or None if authentication fails."""
         name, secret, number = request.headers.get("authorization", "").split(":")
         with self._lock:
             if secret != f"secret of {name}" or number in self._assertions:
@@ -63,7 +63,7 @@ class Logins:
         return 200, {**tokens, "token_type": "Bearer", "expires_in": 60, "extra": "é"}
 
     async def asgi(self, scope: Any, receive: Any, send: Any) -> None:
-        """The endpoint for ASGI."""
+        """Serves the token endpoint as an ASGI application."""
         message = await receive()
         status, response = self.answer(scope.get("jeton.client"), message["body"])
         headers = [(b"content-type", b"application/json")]
@@ -71,7 +71,7 @@ class Logins:
         await send({"type": "http.response.body", "body": json.dumps(response).encode()})
 
     def wsgi(self, environ: Any, start_response: Any) -> list[bytes]:
-        """The endpoint for WSGI."""
+        """Serves the token endpoint as a WSGI application."""
         body = environ["wsgi.input"].read(int(environ["CONTENT_LENGTH"]))
         status, response = self.answer(environ.get("jeton.client"), body)
         start_response(f"{status} Answer", [("content-type", "application/json")])

@@ -28,6 +28,7 @@ def messages() -> dict[str, Any]:
         flags = [f"-I{PROTO}", f"-I{well_known}", "--include_imports"]
         assert protoc.main(["", *flags, f"--descriptor_set_out={target}", *files]) == 0
         files_set = descriptor_pb2.FileDescriptorSet.FromString(Path(target).read_bytes())
+
     pool = descriptor_pool.DescriptorPool()
     for file in files_set.file:
         pool.Add(file)
@@ -73,9 +74,9 @@ class FakeNode:
         """The delay of status responses, in seconds."""
         self.statuses = 0
         self.news: list[bytes] = []
-        """Messages that each watch sends before its first probe response."""
+        """Messages that the node sends on each watch stream right after the stream starts."""
         self.echo: dict[str, Any] = {}
-        """Additional fields to set in every probe response."""
+        """Additional fields to set in every response to a watcher's heartbeat."""
         self.now_ms = 1
         self.refuses: tuple[grpc.StatusCode, str] | None = None
         """If set, the status with which every stream is rejected."""
@@ -101,6 +102,7 @@ class FakeNode:
         self.metadata = {str(key): str(value) for key, value in context.invocation_metadata()}
         if self.refuses is not None:
             context.abort(*self.refuses)
+
         context.send_initial_metadata([])
         for data in requests:
             message = v1("PipelineRequest").FromString(data)

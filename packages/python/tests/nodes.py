@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import Any
 
 _READY_TIMEOUT_S = 60.0
-# Below the ephemeral range, so that no outgoing connection takes a port before its server does.
+# These ports are below the ephemeral range, so the kernel never assigns one to an outgoing
+# connection before the test server binds it.
 _PORTS = iter(random.sample(range(15_000, 31_000), 16_000))
 
 
@@ -52,7 +53,7 @@ class Node:
     endpoint: str
     folder: Path
     pid: int | None
-    """None after the node was killed."""
+    """The process ID, or None after the node was killed."""
 
     def signal(self, number: int) -> None:
         assert self.pid is not None
@@ -63,7 +64,7 @@ class Node:
 
 
 class Cluster:
-    """The nodes of one cluster, and their operator's command line."""
+    """Controls the nodes of a test cluster, and runs `jeton` commands against them."""
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         self._process = process

@@ -24,16 +24,20 @@ def test_connect_skips_unresponsive_and_closed_addresses():
         with contextlib.suppress(TimeoutError):
             while True:
                 stack.enter_context(socket.create_connection(silent.getsockname(), 0.1))
+
         good = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         with socket.create_server(("127.0.0.1", 0)) as server:
             closed = address_info(server)
+
         begun = monotonic()
         all_three = iter([address_info(silent), closed, address_info(good)])
         with addresses.connect_any(all_three, begun + 10) as created:
             assert created.getpeername() == good.getsockname()
+
         assert monotonic() - begun < 1
         with pytest.raises(ConnectionRefusedError):
             addresses.connect_any(iter([closed]), begun + 10)
+
         with pytest.raises(TimeoutError):
             addresses.connect_any(iter([address_info(silent)]), monotonic() + 0.1)
 
@@ -55,6 +59,7 @@ def test_invalid_host_name_raises_unavailable(harness: Harness):
 
 def test_connect_survives_a_process_pause(monkeypatch: pytest.MonkeyPatch):
     with socket.create_server(("127.0.0.1", 0)) as server:
+        # The clock jumps past the deadline while the connection is being established.
         monkeypatch.setattr(addresses, "monotonic", iter([0.0, 100.0]).__next__)
         with addresses.connect_any(iter([address_info(server)]), 1.0) as created:
             assert created.gettimeout()

@@ -41,6 +41,7 @@ def test_client_certificate_authenticates_the_caller(
     pki(home, "client", name, "--to", name)
     guarded_nodes.expect("access", "grant", name, "auth-server", "--certificate", name)
     tls = jeton.Tls(home / "pki/ca.pem", home / name / "cert.pem", home / name / "key.pem")
+
     # Python 3.13 and later verify certificates this strictly by default.
     strict = tls.context()
     strict.verify_flags |= ssl.VERIFY_X509_STRICT
@@ -67,6 +68,7 @@ def test_api_key_authenticates_and_can_be_rotated(harness: Harness, guarded_node
             await use_all(acme)
             with pytest.raises(jeton.Denied, match="auth-server"):
                 await client.tenant("other").position()
+
             # The running client switches to the new key once the old key is rejected.
             key.unlink()
             guarded_nodes.expect("access", "key", "add", name, "--to", str(key))
@@ -89,9 +91,11 @@ def test_authentication_errors_name_the_missing_credential(
     tls = jeton.Tls(folder(guarded_nodes) / "pki/ca.pem")
     with pytest.raises(jeton.Denied, match="has access control"):
         harness.run(call(tls=tls))
+
     with pytest.raises(jeton.Denied, match="no identity has this API key"):
         harness.run(call(tls=tls, api_key="jkey_other"))
     with pytest.raises(jeton.Unavailable, match=r"(?i)certificate"):
         harness.run(call(tls=True))
+
     with pytest.raises(jeton.Error, match="speaks TLS only"):
         harness.run(call())

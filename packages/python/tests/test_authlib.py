@@ -121,13 +121,14 @@ def test_a_code_without_a_refresh_token_is_exchanged_once(server: Server) -> Non
         "code": server.authorize(NO_REFRESH_CLIENT, "alice")["code"],
     }
     answers = server.together(64, lambda: server.post("/token", NO_REFRESH_CLIENT, **form))
-    (won,) = [body for code, body in answers if code == 200]
-    assert "refresh_token" not in won
+    (winning_response,) = [body for code, body in answers if code == 200]
+    assert "refresh_token" not in winning_response
     assert {body["error"] for code, body in answers if code != 200} == {"invalid_grant"}
-    assert server.me(won["access_token"]) == 200
+    assert server.me(winning_response["access_token"]) == 200
+
     # Reuse after the replay grace counts as theft, and revokes the code's tokens.
     deadline = time.monotonic() + 30
-    while server.is_active(won["access_token"]):
+    while server.is_active(winning_response["access_token"]):
         assert time.monotonic() < deadline
         assert server.post("/token", NO_REFRESH_CLIENT, **form)[0] == 400
         time.sleep(0.1)
@@ -167,9 +168,12 @@ def test_grant_without_rotation_keeps_the_refresh_token(nodes: Cluster) -> None:
             next = {"access_token": secrets.token_urlsafe()}
             store.save_token(next, request)
             assert store.access_token(next["access_token"]) and "refresh_token" not in next
+
         kept = store.refresh_token(first["refresh_token"])
         assert kept is not None
-        # A logout during issuance refuses the request without a server error.
+
+        # If the user logs out while a token is being issued, the store must raise `invalid_grant`
+        # instead of a server error.
         store.revoke_token(kept)
         for make in (
             lambda: store.save_token({"access_token": secrets.token_urlsafe()}, request),
@@ -182,7 +186,7 @@ def test_grant_without_rotation_keeps_the_refresh_token(nodes: Cluster) -> None:
 
 
 def test_revocation_takes_effect_before_its_response(server: Server) -> None:
-    for shown, hint, lives in [
+    for shown, hint, family_survives in [
         ("refresh_token", "refresh_token", False),
         ("access_token", "", False),
         ("access_token", "access_token", True),
@@ -194,7 +198,7 @@ def test_revocation_takes_effect_before_its_response(server: Server) -> None:
         server.expect("/revoke", WEB, **form)
         assert not server.is_active(token["access_token"])
         assert server.me(token["access_token"]) == 401
-        assert (server.refresh(token["refresh_token"])[0] == 200) is lives
+        assert (server.refresh(token["refresh_token"])[0] == 200) is family_survives
     server.expect("/revoke", WEB, token="nobody knows this one")
 
 
@@ -221,6 +225,7 @@ def test_concurrent_uses_of_an_assertion_succeed_once(server: Server) -> None:
             {"alg": "HS256"}, {**claims, "jti": secrets.token_urlsafe()}, key
         ),
     }
+
     answers = server.together(64, lambda: server.post("/token", ("web", ""), **form))
     assert [code for code, _ in answers].count(200) == 1
     assert {body["error"] for code, body in answers if code != 200} == {"invalid_client"}
@@ -240,14 +245,19 @@ def test_device_grant_is_pending_until_the_user_decides(server: Server) -> None:
     form = {"grant_type": DEVICE, "device_code": request["device_code"]}
     assert server.post("/token", APP, **form)[1]["error"] == "authorization_pending"
     assert server.post("/token", APP, **form)[1]["error"] == "slow_down"
+
     typed = request["user_code"].lower().replace("-", " ")
     response = {"user_code": typed, "user": "dave", "approved": "yes"}
     body = server.expect("/answer", WEB, **response)
     assert body == {"asked": {"client": "app", "scope": "profile"}, "known": True}
     assert server.expect("/answer", WEB, **response) == {"asked": None, "known": False}
+
     answers = server.together(64, lambda: server.post("/token", APP, **form))
-    (won,) = [body for code, body in answers if code == 200]
-    assert server.me(won["access_token"]) == 200 and server.refresh(won["refresh_token"], APP)
+    (winning_response,) = [body for code, body in answers if code == 200]
+    assert server.me(winning_response["access_token"]) == 200 and server.refresh(
+        winning_response["refresh_token"], APP
+    )
+
     refused = server.expect("/device", APP)
     server.expect(
         "/answer", WEB, **{**response, "user_code": refused["user_code"], "approved": "no"}
@@ -267,6 +277,7 @@ def test_device_login_ignores_revocations_before_approval(
         nodes.expect(*revoke)
         response = {"user_code": request["user_code"], "user": "dave", "approved": "yes"}
         assert server.expect("/answer", WEB, **response)["known"]
+
         if is_revoked_later:
             nodes.expect(*revoke)
         form = {"grant_type": DEVICE, "device_code": request["device_code"]}

@@ -63,7 +63,7 @@ def delete_record_at(
     return harness.run(scenario())
 
 
-def in_order(monkeypatch: pytest.MonkeyPatch) -> None:
+def use_endpoints_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes the client start with the first endpoint, and ignore latencies."""
     monkeypatch.setattr(NodeSelector, "choose", lambda _, current, leader: current)
     monkeypatch.setattr("jeton._transport.router.random.randrange", lambda _: 0)
@@ -134,6 +134,7 @@ def test_an_unknown_field_of_a_result_is_skipped() -> None:
     pipeline = Pipeline(Mock(), lambda: None)
     slot = PendingOperation(Request(b"\x2a", b"", None, b""), 0.0, lambda: None)
     pipeline.submit(slot)
+    # The result has tag 1, the response "ok", and a field with the unknown number 2047.
     result = b"\x08\x01" + b"\x2a\x02ok" + b"\xf8\x7f\x01"
     pipeline.received(bytes([10, len(result)]) + result)
     assert slot.answer == b"ok"
@@ -154,7 +155,7 @@ def test_a_client_outlives_its_event_loop() -> None:
 
         for run in (scenario, scenario, run_and_close):
             with warnings.catch_warnings():
-                # A caller that ends an event loop leaves its connections open.
+                # Connections stay open when their event loop ends, which causes a warning.
                 warnings.simplefilter("ignore", ResourceWarning)
                 asyncio.run(run())
                 gc.collect()
@@ -200,10 +201,12 @@ def test_an_idle_connection_answers_pings(monkeypatch: pytest.MonkeyPatch) -> No
         connecting = runtime.connect(settings.addresses[0], settings, 1e9, pipeline=False)
         link = blocking.run(connecting)
         assert isinstance(link, blocking.BlockingLink)
+
         link.start_idle_polling()
         node, _ = listener.accept()
         with node:
             node.settimeout(10)
+            # Send an HTTP/2 PING (type 6), and expect the same frame with the ACK flag.
             node.sendall(bytes([0, 0, 8, 6, 0, 0, 0, 0, 0]) + b"are you?")
             received = b""
             while bytes([0, 0, 8, 6, 1, 0, 0, 0, 0]) + b"are you?" not in received:
@@ -218,12 +221,14 @@ def test_retry_keeps_its_request_id_and_reports_its_age(harness: Harness, two_no
     two_nodes[0].answer = two_nodes[1].answer = in_sequence(unknown, unknown, respond_deleted)
     response = delete_record_at(harness, [node.endpoint for node in two_nodes])
     assert response == jeton.Deleted(7, True)
+
     request = [
         operation.delete_record.request for node in two_nodes for operation in node.operations
     ]
     assert (
         len(request) >= 3 and len({item.id for item in request}) == 1 and len(request[0].id) == 16
     )
+
     ages = sorted(item.age_ms for item in request)
     assert ages[1] >= ages[0] + 30 and ages[2] >= ages[1] + 30
     assert two_nodes[0].operations and two_nodes[1].operations, (
@@ -274,7 +279,7 @@ def test_permanent_failure_is_not_retried(harness: Harness) -> None:
 def test_client_fails_over_from_a_silent_node(
     harness: Harness, two_nodes: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    in_order(monkeypatch)
+    use_endpoints_in_order(monkeypatch)
     two_nodes[0].answer = silent
     two_nodes[1].answer = respond_deleted
     response = delete_record_at(harness, [node.endpoint for node in two_nodes], attempt_timeout=0.2)
@@ -288,7 +293,7 @@ def test_client_fails_over_from_a_silent_node(
 def test_single_attempt_timeout_also_triggers_failover(
     harness: Harness, two_nodes: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    in_order(monkeypatch)
+    use_endpoints_in_order(monkeypatch)
     two_nodes[0].answer = silent
     two_nodes[1].answer = respond_deleted
 
@@ -335,11 +340,13 @@ def test_an_idle_connection_to_a_dead_node_ends(monkeypatch: pytest.MonkeyPatch)
         runtime = blocking.BlockingRuntime()
         link = blocking.run(runtime.connect(settings.addresses[0], settings, 1e9, pipeline=False))
         assert isinstance(link, blocking.BlockingLink)
+
         link.start_idle_polling()
         deadline = time.monotonic() + 10
         while not link.broken:
             assert time.monotonic() < deadline
             time.sleep(0.01)
+
         assert "did not respond to a ping" in link.broken
         link.close()
 
@@ -367,7 +374,7 @@ def test_unreachable_cluster_raises_unavailable(harness: Harness) -> None:
 def test_node_without_a_cluster_is_skipped(
     harness: Harness, two_nodes: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    in_order(monkeypatch)
+    use_endpoints_in_order(monkeypatch)
     two_nodes[0].refuses = UNAVAILABLE, "it waits"
     two_nodes[1].answer = respond_deleted
     assert delete_record_at(harness, [node.endpoint for node in two_nodes]).existed
@@ -388,7 +395,7 @@ def redirect_to_leader(address: str) -> Any:
 def test_redirect_to_a_configured_leader_skips_backoff(
     harness: Harness, two_nodes: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    in_order(monkeypatch)
+    use_endpoints_in_order(monkeypatch)
     two_nodes[0].answer = redirect_to_leader(two_nodes[1].endpoint)
     two_nodes[1].answer = respond_deleted
     assert delete_record_at(
@@ -403,10 +410,12 @@ def test_leader_hint_is_followed_only_to_a_member(harness: Harness, two_nodes: A
     first.answer = in_sequence(redirect_to_leader(second.endpoint), respond_deleted)
     delete_record_at(harness, first.endpoint)
     assert not second.operations, "a failure alone opens no connection"
+
     first.members = [first.endpoint, second.endpoint]
     first.answer = in_sequence(redirect_to_leader(second.endpoint), respond_deleted)
     delete_record_at(harness, first.endpoint, only_endpoints=True)
     assert not second.operations, "this client may use only its endpoints"
+
     first.answer = in_sequence(redirect_to_leader(second.endpoint), respond_deleted)
     delete_record_at(harness, first.endpoint)
     assert len(second.operations) == 1
@@ -496,7 +505,7 @@ def test_call_on_a_closed_client_fails(harness: Harness) -> None:
         harness.run(scenario(node.endpoint))
 
 
-def test_calls_belong_to_their_callers_span(harness: Harness) -> None:
+def test_request_carries_the_current_trace_context(harness: Harness) -> None:
     context = trace.SpanContext(7, 9, is_remote=False, trace_flags=trace.TraceFlags(1))
 
     async def scenario(endpoint: str) -> None:

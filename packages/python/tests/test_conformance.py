@@ -49,15 +49,18 @@ def test_native_tokens_match_the_vectors() -> None:
             h(vector["family_id"]),
             int(vector["generation"]),
         )
+
         shown = token._to_message()
         assert (shown.kid, shown.mac) == (vector["kid"], h(vector["mac"]))
         assert shown.secret_digest == h(vector["secret_digest"])
+
         parts = (
             h(vector["family_id"]),
             int(vector["generation"]),
             h(vector["secret"]),
             h(vector["mac"]),
         )
+
         tag = tokens.tenant_tag(vector["tenant"])
         assert jeton.RefreshToken._from_parts(tag, vector["kid"], *parts) == token
 
@@ -144,10 +147,12 @@ def test_sealed_values_match_the_vectors(monkeypatch: pytest.MonkeyPatch) -> Non
             assert tenant.seal_value(vector["kind"], key, h(vector["value"]), openers) == h(
                 vector["sealed"]
             )
+
             for each in openers:
                 assert tenant.open_value(vector["kind"], key, h(vector["sealed"]), each) == h(
                     vector["value"]
                 )
+
         first = SEALS["record"]["vectors"][0]
         for vector in SEALS["record"]["must_not_open"]:
             tenant = client.tenant(first["tenant"])
@@ -163,6 +168,7 @@ def test_vault_format_matches_the_vectors(monkeypatch: pytest.MonkeyPatch) -> No
         assert vault._digest(VAULT["name"]) == h(VAULT["key"])
         lock = vault._lock(VAULT["name"])
         assert lock == VAULT["lock"]
+
         kept = VAULT["value"]
         response = {
             "access_token": kept["accessToken"],
@@ -170,9 +176,11 @@ def test_vault_format_matches_the_vectors(monkeypatch: pytest.MonkeyPatch) -> No
             "expires_at": kept["expiresAt"] / 1000,
             **kept["rest"],
         }
+
         text = _serialize_grant(jeton.Grant(response), int(kept["fence"]))
         assert text.decode() == VAULT["text"]
         assert _parse_grant(json.loads(text))._members == response
+
         monkeypatch.setattr(sealing, "random_bytes", lambda size: h(VAULT["random"])[:size])
         assert vault._seal(VAULT["name"], text) == h(VAULT["sealed"])
         failure = VAULT["failure"]
@@ -205,7 +213,7 @@ class OfflineClient:
         self.client.close()
 
 
-class Sent(Exception):
+class CapturedRequest(Exception):
     pass
 
 
@@ -214,7 +222,8 @@ def test_encoded_requests_match_the_vectors(
     case: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     call = dict(case["call"])
-    # Random values are generated in this order: secrets, nonces, request IDs.
+    # Replace random bytes with the vector's values, selected by size: 32 bytes for secrets, 24 for
+    # nonces, and 16 for the family ID and then the request ID.
     random = {
         32: [h(call[name]) for name in ("successor_secret", "secret") if name in call],
         24: [h(call["nonce"])] if "nonce" in call else [],
@@ -226,10 +235,10 @@ def test_encoded_requests_match_the_vectors(
     async def capture_request(
         self: object, request: Request, deadline: float, attempt_timeout: object
     ) -> bytes:
-        raise Sent(request.encode(request.first + call["age_ms"] / 1000 + 1e-6).hex())
+        raise CapturedRequest(request.encode(request.first + call["age_ms"] / 1000 + 1e-6).hex())
 
     monkeypatch.setattr("jeton._transport.router.Router.call", capture_request)
-    with OfflineClient() as client, pytest.raises(Sent) as sent:
+    with OfflineClient() as client, pytest.raises(CapturedRequest) as sent:
         run(call_from_vector(client._core.tenant(call["tenant"]), case["operation"], call))
     assert str(sent.value) == case["bytes"]
 
@@ -243,6 +252,7 @@ def call_from_vector(tenant: jeton.Tenant, operation: str, call: dict[str, Any])
     if operation == "rotate_opaque":
         token, successor = map(jeton.OpaqueToken, (call["token"], call["successor"]))
         return tenant.refresh(token, call["client"], successor=successor, adopt=call["adopt"])
+
     if operation == "create_family":
         cap = call.get("cap")
         names = ("device", "ip", "session", "attributes", "authenticated_at")
@@ -259,6 +269,7 @@ def call_from_vector(tenant: jeton.Tenant, operation: str, call: dict[str, Any])
         return tenant.create_family(
             call["subject"], call["client"], binding=binding, payload=payload, **more
         )
+
     assert operation == "consume", f"the client doesn't know {operation}"
     return tenant.consume(
         call["kind"],

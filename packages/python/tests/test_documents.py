@@ -151,6 +151,7 @@ def test_the_authlib_server_logs_in_refreshes_and_revokes(endpoint: str) -> None
             query = {"client_id": "web", "response_type": "code", "scope": "notes"}
             query |= {"code_challenge": verifier, "code_challenge_method": "plain"}
             assert browser.get(f"{site}/authorize").status_code == 400
+
             back = browser.get(f"{site}/authorize", query_string=query).location
             [code] = parse_qs(urlsplit(back).query)["code"]
             grant = {"grant_type": "authorization_code", "code": code, "code_verifier": verifier}

@@ -58,10 +58,12 @@ def test_error_names_the_invalid_argument() -> None:
         lambda: jeton.Pepper(b"short"),
         lambda: jeton.Grant({"refresh_token": "r"}),
     ]
+
     for call in calls:
         with pytest.raises(jeton.InvalidRequest) as error:
             call()
         assert isinstance(error.value, jeton.Error) and "\ud800" not in str(error.value)
+
     with pytest.raises(jeton.Error):
         jeton.OpaqueToken("short")
 
@@ -76,6 +78,7 @@ def test_mistaken_revocations_fail_only_on_a_strict_tenant(nodes: Cluster) -> No
         lambda tenant: tenant.revoke_where(subject="mia", attributes=iter([])),
         lambda tenant: tenant.revoke_access_token("naive", "web", expires_at=naive),
     ]
+
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
         for call in calls:
@@ -97,7 +100,7 @@ def test_an_expiry_in_the_wrong_unit_still_revokes(nodes: Cluster) -> None:
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_a_malformed_token_stops_only_its_own_branch(nodes: Cluster) -> None:
+def test_malformed_token_stops_a_transaction_only_if_its_branch_runs(nodes: Cluster) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
         step = acme.step
@@ -138,7 +141,7 @@ def test_a_transaction_takes_generators(nodes: Cluster) -> None:
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_a_strict_tenant_rejects_options_of_steps(nodes: Cluster) -> None:
+def test_strict_tenant_rejects_a_request_id_on_a_transaction_step(nodes: Cluster) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
         strict = acme.strict()
@@ -161,6 +164,7 @@ def test_using_the_dead_field_as_a_boolean_warns(nodes: Cluster) -> None:
         assert all(item.is_active for item in read_session_and_family())
         acme.suspend(subject="flora")
         assert not any(item.is_active for item in read_session_and_family())
+
         acme.resume(subject="flora")
         acme.end_session("flagged")
         for ended in read_session_and_family():
@@ -177,7 +181,7 @@ def test_missing_attribute_of_a_refusal_reports_the_cause() -> None:
 
 
 def test_errors_can_be_pickled() -> None:
-    """An exception that cannot be unpickled breaks a whole process pool."""
+    """Errors must survive pickling, because a failure to unpickle breaks a process pool."""
     refusal = jeton.Refusal(jeton.RefusalCode.REVOKED, "it was revoked")
     late = jeton.DeadlineExceeded("too late")
     late.outcome_known = False
@@ -206,7 +210,8 @@ def test_client_works_in_several_event_loops_at_once() -> None:
             found = await asyncio.gather(*(acme.get_family(bytes(16)) for _ in range(3)))
             assert all(found)
         gate.wait()
-        # One of the threads closes the client for all.
+        # The barrier returns 0 in exactly one thread. That thread closes the client, which must
+        # close the connections of all event loops.
         if gate.wait() == 0:
             await client.close()
         while acme._core.states[asyncio.get_running_loop()].router._current.is_open:

@@ -12,18 +12,18 @@ from nodes import Cluster
 import jeton
 from jeton import unwrap
 
-CHAINS = 8
-KILLS = 3
+FAMILY_COUNT = 8
+LEADER_KILL_COUNT = 3
 
 
 def test_refreshes_survive_leader_failures(harness: Harness, private_nodes: Cluster) -> None:
-    """Rotates each family repeatedly, with three concurrent callers per token."""
-    over = threading.Event()
-    rounds = [0] * CHAINS
+    """Rotates each family repeatedly, and presents each token three times."""
+    stop = threading.Event()
+    rotations = [0] * FAMILY_COUNT
 
-    async def chain(acme: jeton.Tenant, place: int) -> None:
-        issued = unwrap(await acme.create_family(f"user-{place}", "web", timeout=30))
-        while not over.is_set():
+    async def rotate_repeatedly(acme: jeton.Tenant, family_index: int) -> None:
+        issued = unwrap(await acme.create_family(f"user-{family_index}", "web", timeout=30))
+        while not stop.is_set():
             token = issued.token
 
             async def refresh(token: Any = token) -> jeton.Refreshed:
@@ -32,28 +32,34 @@ def test_refreshes_survive_leader_failures(harness: Harness, private_nodes: Clus
             answers = [unwrap(await refresh()) for _ in range(3)]
             assert len({result.token for result in answers}) == 1
             issued = answers[0]
-            rounds[place] += 1
-            assert issued.generation == rounds[place]
-        assert unwrap(await acme.get_family(issued.token, timeout=30)).generation == rounds[place]
+            rotations[family_index] += 1
+            assert issued.generation == rotations[family_index]
+        assert (
+            unwrap(await acme.get_family(issued.token, timeout=30)).generation
+            == rotations[family_index]
+        )
 
     def kill_leaders() -> None:
         try:
-            for _ in range(KILLS):
+            for _ in range(LEADER_KILL_COUNT):
                 leader = private_nodes.leader()
-                before = list(rounds)
+                before = list(rotations)
                 leader.kill()
                 wait_until(
-                    lambda before=before: all(a > b for a, b in zip(rounds, before, strict=True))
+                    lambda before=before: all(a > b for a, b in zip(rotations, before, strict=True))
                 )
                 private_nodes.start()
                 private_nodes.wait_ready()
         finally:
-            over.set()
+            stop.set()
 
     async def scenario() -> None:
         clients = [harness.client(private_nodes.endpoints) for _ in range(2)]
         tenants = [client.tenant("acme") for client in clients]
-        chains = [lambda index=index: chain(tenants[index % 2], index) for index in range(CHAINS)]
+        chains = [
+            lambda index=index: rotate_repeatedly(tenants[index % 2], index)
+            for index in range(FAMILY_COUNT)
+        ]
         await harness.together(chains)
         for client in clients:
             await client.close()
@@ -63,9 +69,9 @@ def test_refreshes_survive_leader_failures(harness: Harness, private_nodes: Clus
     try:
         harness.run(scenario())
     finally:
-        over.set()
+        stop.set()
         killer.join()
-    assert min(rounds) >= KILLS
+    assert min(rotations) >= LEADER_KILL_COUNT
 
 
 def wait_until(holds: Callable[[], bool]) -> None:

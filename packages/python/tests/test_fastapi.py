@@ -94,7 +94,7 @@ async def browser(app: FastAPI, **cookies: str) -> AsyncIterator[httpx.AsyncClie
         yield web
 
 
-async def ask(app: FastAPI, token: str, path: str = "/me") -> httpx.Response:
+async def get_with_token(app: FastAPI, token: str, path: str = "/me") -> httpx.Response:
     async with browser(app) as web:
         return await web.get(path, headers={"authorization": f"Bearer {token}"})
 
@@ -145,7 +145,7 @@ def test_guard_logs_key_fetch_failures(issuer: Issuer, caplog: pytest.LogCapture
 
     app = application(Guard(jeton.Client().tenant("acme"), fail, issuer=ISSUER, audience="api"))
     for _ in range(2):
-        assert asyncio.run(ask(app, issuer.sign())).status_code == 503
+        assert asyncio.run(get_with_token(app, issuer.sign())).status_code == 503
     assert caplog.text.count("nobody answers") == 1
 
 
@@ -168,20 +168,26 @@ def test_signing_keys_are_refetched_and_stay_cached_during_an_outage(
         nonlocal published, minutes
         keys = Keys(fetch)
         assert await subject(keys, issuer.sign())
+
+        # The issuer withdraws its key. The key is still accepted at minute 1, because it is cached,
+        # and at minute 6, because the fetch fails.
         published = {"keys": []}
         for minutes in (1, 6):
             assert await subject(keys, issuer.sign()), minutes
+
         with pytest.raises(FetchFailed):
             await subject(keys, successor.sign("k2"))
         minutes = 12
         with pytest.raises(jwt.InvalidSignatureError):
             await subject(keys, issuer.sign())
-        # Without a `kid`, only a failed signature check reveals a new key.
+
+        # If the published keys have no `kid`, a failed signature check must trigger the refetch.
         for signer in (issuer, successor):
             published = signer.keys()
             minutes = minutes + 1
             del published["keys"][0]["kid"]
             assert await subject(keys, signer.sign())
+
         with pytest.raises(jwt.InvalidAlgorithmError):
             await keys.decode(successor.sign(), ["RS384"])
 
@@ -230,22 +236,27 @@ def test_concurrent_requests_refresh_once(nodes: Cluster, issuer: Issuer) -> Non
         ((status, user, token),) = answers
         assert (status, user) == (200, "dave") and token != first.token.expose()
         assert exchanged == [first.token.expose()]
+
         # Expired bearer tokens are not refreshed by the guard. A refused refresh token results in
         # 401.
-        assert (await ask(apps[0], ended)).status_code == 401
+        assert (await get_with_token(apps[0], ended)).status_code == 401
+
         async with browser(apps[0], at=ended, rt="unknown") as web:
             assert (await web.get("/me")).status_code == 401
             # Refusals are not cached, because the issuer may have refused by mistake.
             assert (await web.get("/me")).status_code == 401
+
         assert exchanged.count("unknown") == 2
         async with browser(apps[1], at=ended) as web:
             other = {"authorization": f"Bearer {issuer.sign()}"}
             assert (await web.get("/me", headers=other)).status_code == 401
             assert (await web.get("/me")).status_code == 401
+
         async with browser(apps[1], at=issuer.sign()) as web:
             assert (await web.post("/notes")).status_code == 200
             foreign = {"sec-fetch-site": "cross-site"}
             assert (await web.post("/notes", headers=foreign)).status_code == 403
+
         for client in clients:
             await client.close()
 
@@ -274,7 +285,7 @@ def test_slow_refresh_completes_despite_lease_loss_and_wait_timeout(
     asyncio.run(scenario())
 
 
-def test_new_cookies_replace_those_of_the_login(issuer: Issuer) -> None:
+def test_refreshed_cookies_have_the_configured_attributes(issuer: Issuer) -> None:
     def header(**options: Any) -> str:
         tenant = jeton.Client().tenant("acme")
         guard = Guard(tenant, issuer.keys(), issuer=ISSUER, audience="api", **options)
@@ -285,7 +296,7 @@ def test_new_cookies_replace_those_of_the_login(issuer: Issuer) -> None:
         async def me(request: Request) -> None:
             cookies_of(request)["at"] = "new"
 
-        return asyncio.run(ask(app, "")).headers["set-cookie"]
+        return asyncio.run(get_with_token(app, "")).headers["set-cookie"]
 
     assert header() == "at=new; HttpOnly; Path=/; SameSite=lax; Secure"
     login = header(secure=False, cookie_domain="example.com", cookie_max_age=timedelta(days=1))

@@ -54,6 +54,7 @@ def refresh_together(
 
     def ask(turn: int) -> httpx.Response:
         web = replicas[turn % len(replicas)]
+        # Every fourth caller simulates a lost response: it times out early, and then retries.
         if turn % 4 == 0:
             with suppress(httpx.TimeoutException):
                 post(web, "/token", client, timeout=0.02 * (turn % 7 + 1), **form)
@@ -63,6 +64,7 @@ def refresh_together(
         replacing = pool.submit(nodes.replace_leader)
         answers = list(pool.map(ask, range(CALLERS)))
         replacing.result()
+
     assert {result.status_code for result in answers} == {200}, [result.text for result in answers]
     assert len({result.text for result in answers}) == 1
     return dict(answers[0].json())
@@ -101,6 +103,7 @@ def test_logins_outlast_a_restart_and_a_change_of_replica(nodes: Cluster, tmp_pa
             client = register(web)
             token = log_in(web, client, "alice")
             assert "alice" in call(web, token).text
+
         replica = free_port()
         second = [address, nodes.endpoints[1], other]
         with (
@@ -148,6 +151,7 @@ def test_upstream_refresh_completes_after_its_lease_is_lost(private_nodes: Clust
 
     def rotating(path: str, body: bytes) -> bytes:
         presented.extend(parse_qs(body.decode()).get("refresh_token", []))
+        # During the first refresh, pause all nodes for longer than the lease's 15 s.
         for node in private_nodes.nodes if len(presented) == 1 else ():
             node.signal(signal.SIGSTOP)
             Timer(16, node.signal, [signal.SIGCONT]).start()
@@ -162,7 +166,7 @@ def test_upstream_refresh_completes_after_its_lease_is_lost(private_nodes: Clust
     assert presented == ["r0", "r1"]
 
 
-def test_a_storage_that_fails_logs_nobody_out(nodes: Cluster) -> None:
+def test_storage_failure_returns_500_instead_of_401(nodes: Cluster) -> None:
     address = "http://127.0.0.1:1"
     server = replica(address, ",".join(nodes.endpoints), address, tenant="misspelt")
     with serving(server.http_app()) as here, httpx.Client(base_url=here, timeout=60) as web:
@@ -196,6 +200,7 @@ def test_slow_refresh_cannot_undo_a_revocation(private_nodes: Cluster, tmp_path:
         token = log_in(web, client, "alice")
         form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
         assert post(web, "/token", client, **form).is_error
+
     with jeton.sync.Client(private_nodes.endpoints, timeout=60) as operator:
         left = jeton.unwrap(operator.tenant("acme").revoke_where(whole_tenant=True, dry_run=True))
     assert left.matched is not None and left.matched.records == 0, "upstream's tokens are back"

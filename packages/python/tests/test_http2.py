@@ -63,6 +63,7 @@ def test_fragmented_messages_are_reassembled(size: int) -> None:
     sent = [b"", b"one", bytes(300), b"two" * 50]
     whole = b"".join(map(message, sent))
     connection, sink = connection_with_stream()
+    # The flags are END_STREAM (1), END_HEADERS (4) and PADDED (8).
     data = frame(HEADERS, 4, 1, OK)
     for at in range(0, len(whole), 13):
         data += frame(DATA, 8, 1, b"\2" + whole[at : at + 13] + b"\0\0")
@@ -79,10 +80,12 @@ def test_flow_control_delays_sending() -> None:
     connection.send(stream, bytes(100_000))
     connection.send(stream, b"later")
     assert len(connection.out) < 66_000 and stream.pending
+
     connection.receive(frame(WINDOW, 0, 0, struct.pack(">I", 1 << 20)))
     assert stream.pending and sink.all == []
     connection.receive(frame(SETTINGS, 0, 0, struct.pack(">HI", 4, 1 << 20)))
     assert not stream.pending and sink.all == ["writable"]
+
     body = b""
     data = bytes(connection.out)
     while data:
@@ -144,6 +147,7 @@ def test_rfc_7541_examples_are_decoded() -> None:
             "6e919d29ad171863c78f0b97c8e9ae82ae43d3"
         )
     )
+
     date = b"Mon, 21 Oct 2013 20:13:21 GMT"
     assert first == [
         (b":status", b"302"),

@@ -62,7 +62,7 @@ def test_leases_are_renewed_in_every_event_loop() -> None:
         client = jeton.Client(node.endpoint)
         for is_last in (False, True):
             with warnings.catch_warnings():
-                # A caller that ends an event loop leaves its connections open.
+                # Connections stay open when their event loop ends, which causes a warning.
                 warnings.simplefilter("ignore", ResourceWarning)
                 asyncio.run(scenario(is_last))
                 gc.collect()
@@ -186,6 +186,7 @@ def test_view_accepts_no_token_older_than_its_retained_revocations(harness: Harn
             assert view.check(jeton.Claims(session="s", issued_at=9)).basis is jeton.Basis.SESSION
 
     with FakeNode() as node:
+        # The node's retained revocation history starts at second 10 and log position 7.
         node.echo = {"horizon_unix_ms": 10_000, "horizon_position": 7}
         node.news = [event(session_ended="s")]
         harness.run(scenario())

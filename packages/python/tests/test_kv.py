@@ -52,13 +52,16 @@ def test_writes_are_visible_to_all_replicas(nodes: Cluster) -> None:
         first, second, third = replicas
         assert isinstance(first, AsyncKeyValue)
         assert await first.get("k") is None and await first.ttl("k") == (None, None)
+
         await first.put("k", {"a": [1, None, "é"]})
         assert await second.get("k") == {"a": [1, None, "é"]}
         assert await second.ttl("k") == ({"a": [1, None, "é"]}, None)
         assert await third.get("k", collection="others") is None
+
         await second.put("k", {}, collection="others" * 100, ttl=60)
         value, left = await third.ttl("k", collection="others" * 100)
         assert value == {} and left is not None and 50 < left <= 61
+
         await third.put_many(["k", "l"], [{"b": 1}, {"b": 2}])
         assert await first.get_many(["l", "k", "m"]) == [{"b": 2}, {"b": 1}, None]
         large = {"a": "a" * 250_000}
@@ -97,15 +100,18 @@ def test_invalid_values_are_rejected_before_any_write(nodes: Cluster) -> None:
         for value in wrong:
             with pytest.raises(SerializationError):
                 await store.put_many(["k", "l"], [{"a": 1}, value])
+
         with pytest.raises(ValueTooLargeError):
             await store.put_many(["k", "l"], [{"a": 1}, {"a": "a" * 300_000}])
         endings: list[Any] = [0, -1, True, "soon", float("nan")]
         for ttl in endings:
             with pytest.raises(InvalidTTLError):
                 await store.put("k", {"a": 1}, ttl=ttl)
+
         with pytest.raises(ValueError, match="2 keys and 1 values"):
             await store.put_many(["k", "l"], [{}])
         assert await store.get("k") is None
+
         await store.put("k", {"a": 1}, ttl=10 * 365 * 86_400)
         assert (await store.ttl("k"))[1] == pytest.approx(400 * 86_400, abs=60)
 
@@ -119,11 +125,13 @@ def test_the_cluster_sees_neither_keys_nor_values(nodes: Cluster) -> None:
         digest = store._digests(None, "k")[0]
         record = jeton.unwrap(await store._tenant.get_record("kv", digest))
         assert b"clear" not in record.value and digest != jeton.digest("k")
+
         other = JetonStore(store._tenant, "another key than theirs", application="another")
         assert await other.get("k") is None
         await store._tenant.put_record("kv", other._digests(None, "k")[0], record.value)
         with pytest.raises(DeserializationError):
             await other.get("k")
+
         with pytest.raises(jeton.InvalidRequest, match="16 random"):
             JetonStore(store._tenant, "short")
 
@@ -195,15 +203,18 @@ def test_old_key_still_decrypts_during_rotation(nodes: Cluster) -> None:
             await after.put("a", {"n": 2})
             for store in (between, after, between):
                 assert await store.get_many(["a", "b"]) == [{"n": 2}, {"n": 1}]
+
             await between.put("a", {"n": 3})
             assert [await item.get("a") for item in (before, after)] == [{"n": 3}] * 2
             assert await after.delete("b") and not await after.delete("b")
             assert await before.get("b") is None
+
             await after.put("a", {"n": 4})
             # Reading a value re-encrypts it with the new key.
             assert await after.get_many(["d", "e"]) == [{"n": 1}] * 2
             assert await late.get_many(["a", "c", "d"]) == [{"n": 4}, None, {"n": 1}]
             assert ends is not None and await stored_expiry(late, "e") == ends
+
             for call in (wrong.get("a"), wrong.put("a", {}), wrong.delete("a")):
                 with pytest.raises(jeton.SealError, match="stored with another key"):
                     await call
@@ -222,6 +233,7 @@ def test_two_applications_share_a_tenant(nodes: Cluster, caplog: pytest.LogCaptu
             await first.put("k", {"of": "first"})
             assert "secret may be wrong" not in caplog.text
             assert await second.get_many(["k", "l"]) == [None, None]
+
             await second.put("k", {"of": "second"})
             assert [await item.get("k") for item in (first, second)] == [
                 {"of": "first"},
@@ -243,16 +255,20 @@ def test_slow_request_cannot_undo_a_revocation(nodes: Cluster, keys: list[bytes]
             store = JetonStore(client.tenant(name), keys)
             await store.put_many(["k", "l"], [{}, {}])
             assert [await store.get("k"), *await store.get_many(["l"])] == [{}, {}]
+
             jeton.unwrap(await client.tenant(name).revoke_where(whole_tenant=True))
             for key in "kl":
-                # Another request's read must not affect the slow request.
+                # Another request, in its own task, reads the key after the revocation. This task
+                # read it before the revocation, so its write must still be refused.
                 assert await asyncio.create_task(store.get(key)) is None
                 with pytest.raises(jeton.Refused):
                     await store.put(key, {}, ttl=60)
+
             # Other requests can write the revoked keys again. The slow request can write them only
             # after it has read them again.
             await asyncio.create_task(store.put("k", {"new": 1}))
             assert await store.get("l") is None
+
             await store.put("l", {"new": 2})
             assert await store.get_many(["k", "l"]) == [{"new": 1}, {"new": 2}]
 

@@ -48,13 +48,16 @@ def test_refused_acquire_reports_the_lock_holder(harness: Harness, nodes: Cluste
         held = await acme.acquire(lock)
         assert isinstance(held, jeton.Refusal) and held.code is RefusalCode.HELD
         assert held.holder == "first" and 0 < held.remaining <= 10
+
         with pytest.raises(jeton.Refused, match="first"):
             async with acme.lock(lock):
                 pytest.fail("another one holds it")
+
         assert await lease.release() and not lease.is_held
         assert not await lease.release()
         with pytest.raises(jeton.LeaseLost):
             lease.check()
+
         async with acme.lock(lock) as again:
             assert again.fence > lease.fence
             assert await again.release(), "a block may give it back early"
@@ -98,6 +101,7 @@ def test_a_lease_is_renewed_for_as_long_as_it_is_held(harness: Harness, nodes: C
                 acme.step.put_record("plan", lock, b"x"), when=[When.held(lease)]
             )
             assert isinstance(guarded, jeton.Transacted) and guarded.unmet is None
+
         late = await acme.transact(
             acme.step.put_record("plan", lock, b"y"), when=[When.held(lease)]
         )
@@ -175,6 +179,7 @@ def test_single_flight_runs_the_work_once(harness: Harness, nodes: Cluster) -> N
         landed = await harness.together([fly] * 30)
         assert {result.result for result in landed} == {b"the result"}
         assert len(flights) == 1 and sum(not result.shared for result in landed) == 1
+
         newer = await fly(after=landed[0].fence)
         assert newer.fence > landed[0].fence and not newer.shared
         with pytest.raises(jeton.SealError):
@@ -219,6 +224,7 @@ def test_many_processes_share_one_upstream_token(harness: Harness, nodes: Cluste
         key = secrets.token_bytes(32)
         host = name("git-host")
         upstream = Upstream(3600)
+
         # Separate clients share no state, so they simulate separate processes.
         clients = [harness.client(nodes.endpoints, timeout=20) for _ in range(6)]
         vaults = [client.tenant("acme").vault(key) for client in clients]
@@ -232,6 +238,7 @@ def test_many_processes_share_one_upstream_token(harness: Harness, nodes: Cluste
         assert {grant.access_token for grant in grants} == {"a1"} and upstream.refreshes == 1
         assert not upstream.is_dead and grants[0].refresh_token == "r1"
         assert (await vaults[3].get(host, upstream.refresh)).access_token == "a1"
+
         await vaults[0].delete(host)
 
         async def fail(old: jeton.Grant | None) -> dict[str, Any]:
@@ -251,6 +258,7 @@ def test_many_processes_share_one_upstream_token(harness: Harness, nodes: Cluste
         message = await harness.together([lambda vault=vault: failed(vault) for vault in vaults])
         assert tries == 1 and len(set(message)) == 1, "all receive one failure"
         assert message[0] == "the upstream token was not refreshed: PermissionError invalid_grant"
+
         for client in clients:
             await client.close()
 
@@ -269,6 +277,7 @@ def test_token_near_expiry_is_refreshed_once(harness: Harness, nodes: Cluster) -
             [lambda vault=vault: vault.get(host, upstream.refresh) for vault in vaults]
         )
         assert {grant.access_token for grant in grants} == {"a1"} and upstream.refreshes == 1
+
         for client in clients:
             await client.close()
 

@@ -136,10 +136,12 @@ def test_a_cancelled_exchange_continues_and_the_retry_gets_its_response(nodes: C
             first.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await first
+
             retry = asyncio.create_task(request())
             await asyncio.wait([retry], timeout=0.5)
             goes_on.set()
             assert (await retry).access_token == "a1" and exchanged == [old]
+
             with pytest.raises(TokenError):
                 await request("another")
 

@@ -66,12 +66,13 @@ def scalar(field: Any, source: random.Random) -> Any:
     }.get(field.type, source.getrandbits(bits))
 
 
-@pytest.mark.parametrize("made", CLASSES, ids=lambda message_class: message_class.__name__)
+@pytest.mark.parametrize("message_class", CLASSES, ids=lambda message_class: message_class.__name__)
 def test_codec_matches_google_protobuf(message_class: type[Message]) -> None:
     reference_class = NAMES.get(message_class.__name__)
     if reference_class is None:
         assert message_class.__name__ in ("Any", "Duration")
         return
+
     source = random.Random(message_class.__name__)
     for _ in range(20):
         message = fill(reference_class(), source)
@@ -92,6 +93,7 @@ def convert(value: Any) -> Any:
         return dict(value)
     if not hasattr(value, "DESCRIPTOR"):
         return [convert(item) for item in value]
+
     message = getattr(own, re.sub(r"^[a-z0-9.]+|\.", "", value.DESCRIPTOR.full_name))()
     present = {field.name: item for field, item in value.ListFields()}
     for slot in message.__slots__:

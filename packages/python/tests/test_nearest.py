@@ -16,11 +16,11 @@ from jeton._transport.selector import NodeSelector
 from jeton._transport.settings import Address
 
 A, B, C, MEMBER = (Address("127.0.0.1", port) for port in range(1, 5))
-Two = tuple[FakeNode, FakeNode]
+NodePair = tuple[FakeNode, FakeNode]
 
 
 @pytest.fixture
-def two(monkeypatch: pytest.MonkeyPatch) -> Iterator[Two]:
+def two_nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[NodePair]:
     monkeypatch.setattr("jeton._transport.router._NODE_SELECTION_INTERVAL", 0.05)
     monkeypatch.setattr("jeton._transport.router.random.randrange", lambda _: 0)
     # Allow for scheduling delays on a busy machine.
@@ -59,72 +59,82 @@ async def wait_until_calls_reach(harness: Harness, client: jeton.Client, node: F
 def test_node_is_selected_by_latency_and_leadership(
     ms: tuple[float, ...], current: Address, leader: Address | None, chosen: Address
 ) -> None:
-    scout = node_selector_for(A, B, C)
-    scout._latencies = {candidate: far / 1000 for candidate, far in zip((A, B, C), ms, strict=True)}
-    assert scout.choose(current, leader) == chosen
+    node_selector = node_selector_for(A, B, C)
+    node_selector._latencies = {
+        candidate: latency_ms / 1000 for candidate, latency_ms in zip((A, B, C), ms, strict=True)
+    }
+    assert node_selector.choose(current, leader) == chosen
 
 
-def test_partial_measurements_do_not_switch_nodes(two: Two) -> None:
-    two[0].distance = 0.5
-    slow, quick = (Address.parse(node.endpoint) for node in two)
-    scout = node_selector_for(slow, quick)
-    run(scout.survey(slow, 0))
-    while scout.choose(MEMBER, None) != quick:
+def test_partial_measurements_do_not_switch_nodes(two_nodes: NodePair) -> None:
+    two_nodes[0].distance = 0.5
+    slow, quick = (Address.parse(node.endpoint) for node in two_nodes)
+    node_selector = node_selector_for(slow, quick)
+    run(node_selector.survey(slow, 0))
+    while node_selector.choose(MEMBER, None) != quick:
         time.sleep(0.01)
-    assert scout.choose(slow, quick) == slow
+    assert node_selector.choose(slow, quick) == slow
 
 
-def test_unready_and_failed_nodes_have_no_latency(two: Two) -> None:
-    two[0].is_ready = False
-    unready, ready = (Address.parse(node.endpoint) for node in two)
-    scout = node_selector_for(unready, ready)
-    run(scout.survey(unready, time.monotonic() + 10))
-    assert scout.choose(unready, unready) == ready
-    scout.forget(ready)
-    run(scout.survey(unready, time.monotonic() + 10))
-    assert scout.choose(unready, ready) == unready
-    assert [node.statuses for node in two] == [1, 3]
+def test_unready_and_failed_nodes_have_no_latency(two_nodes: NodePair) -> None:
+    two_nodes[0].is_ready = False
+    unready, ready = (Address.parse(node.endpoint) for node in two_nodes)
+    node_selector = node_selector_for(unready, ready)
+    run(node_selector.survey(unready, time.monotonic() + 10))
+    assert node_selector.choose(unready, unready) == ready
+    node_selector.forget(ready)
+    run(node_selector.survey(unready, time.monotonic() + 10))
+    assert node_selector.choose(unready, ready) == unready
+    assert [node.statuses for node in two_nodes] == [1, 3]
 
 
-def test_sole_endpoint_is_measured_only_while_another_node_is_in_use(two: Two) -> None:
-    only = Address.parse(two[0].endpoint)
-    scout = node_selector_for(only)
+def test_sole_endpoint_is_measured_only_while_another_node_is_in_use(two_nodes: NodePair) -> None:
+    only = Address.parse(two_nodes[0].endpoint)
+    node_selector = node_selector_for(only)
     for current, statuses in ((only, 0), (MEMBER, 3)):
-        run(scout.survey(current, time.monotonic() + 10))
-        assert two[0].statuses == statuses
+        run(node_selector.survey(current, time.monotonic() + 10))
+        assert two_nodes[0].statuses == statuses
 
 
-def test_a_near_leader_gets_the_calls_and_new_watches(harness: Harness, two: Two) -> None:
+def test_a_near_leader_gets_the_calls_and_new_watches(
+    harness: Harness, two_nodes: NodePair
+) -> None:
     async def scenario() -> None:
-        async with harness.client([node.endpoint for node in two]) as client:
-            for leader in (two[1], two[0], two[1]):
-                two[0].leader = two[1].leader = leader.endpoint
+        async with harness.client([node.endpoint for node in two_nodes]) as client:
+            for leader in (two_nodes[1], two_nodes[0], two_nodes[1]):
+                two_nodes[0].leader = two_nodes[1].leader = leader.endpoint
                 await wait_until_calls_reach(harness, client, leader)
-            await until(harness, lambda: str(client._core.state.router.address) == two[1].endpoint)
+            await until(
+                harness, lambda: str(client._core.state.router.address) == two_nodes[1].endpoint
+            )
             async with client.tenant("acme").view():
-                assert [node.watches for node in two] == [0, 1]
+                assert [node.watches for node in two_nodes] == [0, 1]
 
     harness.run(scenario())
 
 
-def test_prefer_leader_uses_a_distant_discovered_leader(harness: Harness, two: Two) -> None:
-    two[0].leader = two[1].leader = two[1].endpoint
-    two[1].distance = 0.3
+def test_prefer_leader_uses_a_distant_discovered_leader(
+    harness: Harness, two_nodes: NodePair
+) -> None:
+    two_nodes[0].leader = two_nodes[1].leader = two_nodes[1].endpoint
+    two_nodes[1].distance = 0.3
 
     async def scenario() -> None:
-        async with harness.client(two[0].endpoint, prefer_leader=True) as client:
-            await wait_until_calls_reach(harness, client, two[1])
+        async with harness.client(two_nodes[0].endpoint, prefer_leader=True) as client:
+            await wait_until_calls_reach(harness, client, two_nodes[1])
 
     harness.run(scenario())
 
 
-def test_prefer_leader_false_keeps_the_current_node(harness: Harness, two: Two) -> None:
-    two[0].leader = two[1].leader = two[1].endpoint
+def test_prefer_leader_false_keeps_the_current_node(harness: Harness, two_nodes: NodePair) -> None:
+    two_nodes[0].leader = two_nodes[1].leader = two_nodes[1].endpoint
 
     async def scenario() -> None:
-        async with harness.client([node.endpoint for node in two], prefer_leader=False) as client:
+        async with harness.client(
+            [node.endpoint for node in two_nodes], prefer_leader=False
+        ) as client:
             for _ in range(30):
-                await wait_until_calls_reach(harness, client, two[0])
+                await wait_until_calls_reach(harness, client, two_nodes[0])
 
     harness.run(scenario())
-    assert not two[1].operations
+    assert not two_nodes[1].operations

@@ -48,9 +48,11 @@ def test_a_hundred_callers_get_the_identical_successor(harness: Harness, nodes: 
         assert len({result.token for result in answers}) == 1
         assert answers[0].generation == 1
         assert {result.replayed for result in answers} == {True, False}, "one client has rotated"
+
         head = unwrap(await tenants[0].get_family(first))
         assert head.generation == 1, "there was exactly one rotation"
         assert unwrap(await tenants[0].validate(answers[0].token, "web")).id == head.id
+
         for client in clients:
             await client.close()
 
@@ -62,12 +64,15 @@ def test_token_reuse_revokes_the_family(harness: Harness, nodes: Cluster) -> Non
         first = unwrap(await acme.create_family(name("alice"), "web", grace=0))
         second = unwrap(await acme.refresh(first.token.expose(), "web", device="laptop"))
         assert second.position > first.position and second.family == first.family
+
         spent = await acme.validate(first.token)
         assert isinstance(spent, jeton.Refusal) and spent.code is RefusalCode.SPENT
         assert spent.head_generation == 1
+
         stolen = await acme.refresh(first.token, "web")
         assert isinstance(stolen, jeton.Refusal) and stolen.code is RefusalCode.REUSED
         assert stolen.reused is not None and stolen.reused.revoked
+
         dead = await acme.refresh(second.token, "web")
         assert isinstance(dead, jeton.Refusal) and dead.revoked is not None
         assert dead.revoked.cause is jeton.Cause.REUSE
@@ -97,14 +102,17 @@ def test_opaque_token_is_rotated_once_for_all_callers(harness: Harness, nodes: C
         first = jeton.OpaqueToken()
         created = unwrap(await acme.create_family(name("alice"), "web", token=first))
         assert created.token == first
+
         winner = unwrap(await acme.refresh(first, "web"))
         assert isinstance(winner.token, jeton.OpaqueToken) and winner.token != first
         sibling = unwrap(await acme.refresh(first.expose(), "web"))
         assert sibling.token == winner.token and sibling.replayed
+
         own = jeton.OpaqueToken()
         adopted = unwrap(await acme.refresh(first, "web", successor=own, adopt=True))
         assert adopted.adopted and adopted.token == own
         assert await acme.validate(own) and await acme.validate(winner.token)
+
         family = unwrap(await acme.get_family(own))
         assert family.opaque and family.generation == 1
 
@@ -129,6 +137,7 @@ def test_families_can_be_created_read_and_updated(harness: Harness, nodes: Clust
                 cap=jeton.Cap(2),
             )
         )
+
         family = unwrap(await acme.get_family(created.family, at_least=created.position))
         assert (family.subject, family.client, family.device) == (alice, "web", "laptop")
         assert (family.attributes, family.payload, family.binding) == (
@@ -136,8 +145,9 @@ def test_families_can_be_created_read_and_updated(harness: Harness, nodes: Clust
             b"scope",
             binding,
         )
-        lives = family.expires_at - datetime.now(timezone.utc)
-        assert timedelta(hours=47) < lives < timedelta(hours=49)
+
+        time_to_expiry = family.expires_at - datetime.now(timezone.utc)
+        assert timedelta(hours=47) < time_to_expiry < timedelta(hours=49)
         mismatch = await acme.refresh(created.token, "web")
         assert isinstance(mismatch, jeton.Refusal)
         assert mismatch.code is RefusalCode.BINDING_MISMATCH
@@ -152,10 +162,12 @@ def test_families_can_be_created_read_and_updated(harness: Harness, nodes: Clust
         assert others[1].evicted == (created.family,)
         listed = [family.id async for family in acme.list_families(subject=alice, page_size=1)]
         assert listed == [item.family for item in others]
+
         everything = acme.list_families(subject=alice, include_dead=True)
         assert [item.dead is None async for item in everything] == [False, True, True]
         assert await acme.count_families(subject=alice) == jeton.Count(2, False)
-        # Existing programs may pass a default value explicitly.
+
+        # For compatibility, an explicit `device=""` counts as an omitted filter.
         assert await acme.count_families(subject=alice, device="") == jeton.Count(2, False)
         assert await acme.touch(others[0].token)
 
@@ -175,25 +187,29 @@ def test_revocations_deny_matching_access_tokens(harness: Harness, nodes: Cluste
         assert not denied and denied.basis is jeton.Basis.SUSPENSION
         assert unwrap(await acme.resume(subject=alice)).already is False
         assert unwrap(await acme.revoke_access_token(claims.jti, "web")).position
+
         (denied,) = unwrap(await acme.check_access([claims]))
         assert denied.basis is jeton.Basis.JTI
 
-        would = unwrap(await acme.revoke_where(subject=alice, dry_run=True)).matched
-        assert would == jeton.Matched(families=1, sessions=0, exact=True)
-        cut = unwrap(await acme.revoke_where(subject=alice, reason="breach"))
-        everywhere = await acme.wait_for_all(cut.position)
+        dry_run_matches = unwrap(await acme.revoke_where(subject=alice, dry_run=True)).matched
+        assert dry_run_matches == jeton.Matched(families=1, sessions=0, exact=True)
+        cutoff = unwrap(await acme.revoke_where(subject=alice, reason="breach"))
+        everywhere = await acme.wait_for_all(cutoff.position)
         assert everywhere == jeton.Everywhere((), 0.0)
+
         dead = await acme.refresh(created.token, "web")
         assert isinstance(dead, jeton.Refusal) and dead.revoked is not None
-        assert (dead.revoked.reason, dead.revoked.position) == ("breach", cut.position)
+        assert (dead.revoked.reason, dead.revoked.position) == ("breach", cutoff.position)
+
         late = await acme.create_family(alice, "web", authenticated_at=before)
         assert isinstance(late, jeton.Refusal), "it is as old as its authentication"
-        assert unwrap(await acme.get_revocation(cut.position)).reason == "breach"
+        assert unwrap(await acme.get_revocation(cutoff.position)).reason == "breach"
 
         again = unwrap(await acme.create_family(alice, "web"))
         assert unwrap(await acme.revoke_token(again.token, "web")).result.name == "REVOKED"
         assert unwrap(await acme.revoke_family(again.family)).result.name == "ALREADY"
-        assert unwrap(await acme.require_reauthentication(alice)).position > cut.position
+        assert unwrap(await acme.require_reauthentication(alice)).position > cutoff.position
+
         with pytest.raises(jeton.InvalidRequest, match="one of subject, client"):
             await acme.suspend()
 
@@ -207,17 +223,21 @@ def test_sessions_can_be_created_read_and_ended(harness: Harness, nodes: Cluster
         created = unwrap(await acme.create_session(sid, alice, attributes={"a": "b"}, idle=600))
         taken = await acme.create_session(sid, alice)
         assert isinstance(taken, jeton.Refusal) and taken.code is RefusalCode.ALREADY_EXISTS
+
         for client in ("web", "app"):
             assert await acme.create_family(alice, client, session=sid)
         session = unwrap(await acme.get_session(sid))
         assert (session.subject, session.attributes, session.clients) == (alice, {"a": "b"}, 2)
+
         touched = unwrap(await acme.touch_session(sid, version=session.version, payload=b"new"))
         assert touched.version > session.version and touched.position > created.position
         clients = [client async for client in acme.list_session_clients(sid, page_size=1)]
         assert sorted(clients) == ["app", "web"]
+
         ended = unwrap(await acme.end_session(sid, reason="logout"))
         assert sorted(ended.clients) == ["app", "web"] and ended.next_page_token is None
         assert [session async for session in acme.list_sessions(alice)] == []
+
         (dead,) = [session async for session in acme.list_sessions(alice, include_ended=True)]
         assert dead.dead is not None and dead.dead.revoked is not None
         assert dead.dead.revoked.reason == "logout"
@@ -230,6 +250,7 @@ def test_exactly_one_concurrent_caller_consumes_a_code(harness: Harness, nodes: 
         code = secrets.token_urlsafe()
         fixed = {"client": "web", "redirect_uri": "https://rp.example/cb"}
         assert await acme.put_record("code", code, b"grant", lifetime=60, preconditions=fixed)
+
         wrong = await acme.consume("code", code, shown={"client": "web"})
         assert isinstance(wrong, jeton.Refusal) and wrong.code is RefusalCode.PRECONDITION_FAILED
         calls = [lambda: acme.consume("code", code, shown=fixed)] * 50
@@ -237,6 +258,7 @@ def test_exactly_one_concurrent_caller_consumes_a_code(harness: Harness, nodes: 
         assert [result.value for result in answers if isinstance(result, jeton.Consumed)] == [
             b"grant"
         ]
+
         losers = {result.code for result in answers if isinstance(result, jeton.Refusal)}
         assert losers == {RefusalCode.ALREADY}
 
@@ -250,12 +272,14 @@ def test_records_can_be_stored_found_and_deleted(harness: Harness, nodes: Cluste
         for key in "abc":
             put = acme.put_record(kind, key, key.encode(), absent=True, index_keys=[owner])
             assert unwrap(await put).version == 1
+
         taken = await acme.put_record(kind, "a", absent=True)
         assert isinstance(taken, jeton.Refusal) and taken.code is RefusalCode.ALREADY_EXISTS
         assert unwrap(await acme.put_record(kind, "a", b"x", version=1)).version == 2
         assert unwrap(await acme.get_record(kind, jeton.digest("a"))).value == b"x"
         assert len([item async for item in acme.find_records(kind, owner, page_size=2)]) == 2
         assert unwrap(await acme.delete_record(kind, "b")).existed
+
         first = unwrap(await acme.put_record(kind, "lock", b"ann")).position
         assert unwrap(await acme.delete_record(kind, "lock", created=first)).existed
         second = unwrap(await acme.put_record(kind, "lock", b"ben")).position
@@ -265,6 +289,7 @@ def test_records_can_be_stored_found_and_deleted(harness: Harness, nodes: Cluste
             await acme.put_record(kind, "lock", b"ann", created=first),
         ):
             assert isinstance(late, jeton.Refusal) and late.code is RefusalCode.NOT_FOUND
+
         assert unwrap(await acme.delete_record(kind, "lock", created=second)).existed
         assert await acme.delete_records(kind, owner)
         gone = await acme.get_record(kind, "c")
@@ -275,6 +300,7 @@ def test_records_can_be_stored_found_and_deleted(harness: Harness, nodes: Cluste
         sealed = acme.seal_value(kind, "c", b"the value", [opener])
         assert b"value" not in sealed
         assert acme.open_value(kind, "c", sealed, opener) == b"the value"
+
         with pytest.raises(jeton.SealError):
             acme.open_value(kind, "d", sealed, opener)
 
@@ -310,6 +336,7 @@ def test_a_transaction_is_all_or_nothing(harness: Harness, nodes: Cluster) -> No
         code = secrets.token_urlsafe()
         step = acme.step
         assert await acme.put_record("code", code, b"grant", lifetime=60)
+
         consent = When.record_absent("consent", alice)
 
         def exchange() -> Any:
@@ -324,6 +351,7 @@ def test_a_transaction_is_all_or_nothing(harness: Harness, nodes: Cluster) -> No
         assert isinstance(done, jeton.Transacted) and done.unmet is None
         consumed, issued, put = done.answers
         assert (consumed.value, put.version) == (b"grant", 1)
+
         rotated = await acme.transact(step.refresh(issued.token, "web"))
         assert isinstance(rotated, jeton.Transacted)
         assert await acme.validate(rotated.answers[0].token)
@@ -335,6 +363,7 @@ def test_a_transaction_is_all_or_nothing(harness: Harness, nodes: Cluster) -> No
         assert isinstance(late, jeton.Stopped) and not late
         assert isinstance(late.answer, jeton.Refusal) and late.step == 1
         assert late.answer.code is RefusalCode.ALREADY
+
         with pytest.raises(jeton.Refused):
             unwrap(late)
         assert unwrap(await acme.get_record("consent", alice)).value == b"read"
@@ -346,11 +375,13 @@ def test_a_transaction_is_all_or_nothing(harness: Harness, nodes: Cluster) -> No
         )
         assert isinstance(other, jeton.Transacted) and other.unmet == 0
         assert other.answers[0].version == 2
+
         garbage = await acme.transact(
             step.put_record("consent", alice), step.refresh("no token", "web")
         )
         assert isinstance(garbage, jeton.Stopped) and garbage.step == 1
         assert unwrap(await acme.get_record("consent", alice)).value == b"kept"
+
         with pytest.raises(jeton.InvalidRequest, match=r"then\[0\] get_record can't be part"):
             await acme.transact(step.get_record("consent", alice))
         with pytest.raises(jeton.InvalidRequest, match="make steps with"):
@@ -410,6 +441,7 @@ def test_blocking_client_has_all_methods(nodes: Cluster) -> None:
         for attribute in dir(type(Client().tenant("acme")))
         if not attribute.startswith("_")
     }
+
     with Client(nodes.endpoints) as client:
         acme = client.tenant("acme")
         alice = name("alice")

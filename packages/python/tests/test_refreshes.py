@@ -45,19 +45,22 @@ def logins() -> Logins:
 
 
 def assert_replay_rules(ask: Ask, logins: Logins) -> None:
-    """Checks which requests get the replayed response."""
+    """Asserts that a response is replayed only for the same client, key, scope and resource."""
     first = logins.log_in()
     status, response = ask(first, credentials(key="k1"))
     assert (status, logins.refreshed) == (200, 1)
     assert ask(first, credentials(key="k1")) == (200, response)
+
     for wrong in (credentials(key="k2"), credentials(), credentials("app", "k1")):
         assert ask(first, wrong)[0] == 400
     for other in ({"scope": "admin"}, {"resource": "https://other.example.com"}):
         assert ask(first, credentials(key="k1"), other)[0] == 400
+
     assert ask(first, credentials("web", "k1", secret="wrong"))[0] == 401
     assert logins.refreshed == 1
     second = ask(response["refresh_token"], credentials(key="k1"))[1]
     assert (ask(second["refresh_token"], credentials())[0], logins.refreshed) == (200, 3)
+
     # Reuse after the grace period counts as theft, and ends the login.
     first = logins.log_in()
     newest = ask(first, credentials())[1]["refresh_token"]
@@ -77,7 +80,7 @@ def test_only_the_resource_parameter_may_occur_twice() -> None:
 
 
 def test_asgi_middleware_refreshes_once_across_processes(nodes: Cluster, logins: Logins) -> None:
-    """Uses two replicas, with lost responses and a leader failure."""
+    """Concurrent refreshes at two replicas survive lost responses and a leader failure."""
 
     async def scenario() -> None:
         clients = [jeton.Client(nodes.endpoints, timeout=60) for _ in range(2)]
@@ -93,6 +96,7 @@ def test_asgi_middleware_refreshes_once_across_processes(nodes: Cluster, logins:
 
         async def ask(turn: int, token: str) -> Answer:
             web = webs[turn % 2]
+            # Every fourth caller simulates a lost response: it cancels its request, and retries.
             if turn % 4 == 0:
                 lost = asyncio.create_task(
                     web.post("/token", data=form(token), headers=credentials())
@@ -107,6 +111,7 @@ def test_asgi_middleware_refreshes_once_across_processes(nodes: Cluster, logins:
         for _ in range(3):
             request = [ask(turn, token) for turn in range(CALLERS)]
             token = expect_one_successor(await asyncio.gather(*request))["refresh_token"]
+
         await restarting
         assert logins.refreshed == 3
         for item in [*webs, *clients]:
@@ -133,7 +138,7 @@ def test_asgi_middleware_replays_only_matching_requests(nodes: Cluster, logins: 
 
 
 def test_token_path_is_relative_to_the_root_path(logins: Logins) -> None:
-    """A proxy or a mount may add a prefix to the path."""
+    """The middleware finds the token endpoint even if a proxy or mount prefixes its path."""
     requested = []
 
     async def scenario() -> None:
@@ -181,13 +186,16 @@ def test_answer_refresh_replays_the_response(threads: jeton.sync.Client) -> None
     acme = threads.tenant("acme")
     token = jeton.OpaqueToken().expose()
     assert acme.answer_refresh(token, "web", lambda: None) is None
+
     answers = [acme.answer_refresh(token, "web", lambda: {"access_token": "a"}) for _ in range(2)]
     assert answers == [{"access_token": "a"}] * 2
+
     # All client libraries share this stored format.
     place = f"refresh/{hashlib.sha256(token.encode()).hexdigest()[:32]}"
     stored = acme.single_flight(place, token, lambda _: b"")
     assert json.loads(stored.result) == {"client": "web", "answer": {"access_token": "a"}}
     assert acme.answer_refresh(token, "app", lambda: {"access_token": "b"}) is None
+
     with pytest.raises(jeton.InvalidRequest, match="at most an hour"):
         acme.answer_refresh(token, "web", lambda: None, grace=4000)
 
@@ -195,7 +203,7 @@ def test_answer_refresh_replays_the_response(threads: jeton.sync.Client) -> None
 def test_fastmcp_refreshes_once_across_replicas(
     nodes: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Uses two replicas, with lost responses and a leader failure."""
+    """Concurrent refreshes at two replicas survive lost responses and a leader failure."""
     pytest.importorskip("fastmcp")
     from fastmcp.server.auth.oauth_proxy import proxy
     from mcp_client import call, post, register
@@ -209,7 +217,7 @@ def test_fastmcp_refreshes_once_across_replicas(
             ",".join(nodes.endpoints),
             stack.enter_context(answering(upstream)),
         )
-        one, two, hasty = (
+        one, two, short_grace_replica = (
             stack.enter_context(
                 httpx.Client(
                     base_url=stack.enter_context(
@@ -219,20 +227,23 @@ def test_fastmcp_refreshes_once_across_replicas(
             )
             for grace in (60, 60, 1)
         )
+
         client = register(one)
-        stranger = register(two)
+        other_client = register(two)
         token = log_in(one, client, "alice")
 
         shown = form(token["refresh_token"])
         token = refresh_together(nodes, [one, two], client, token)
-        assert post(two, "/token", stranger, **shown).status_code == 401
+        assert post(two, "/token", other_client, **shown).status_code == 401
         assert "alice" in call(two, token).text
+
         # Reuse after the grace period counts as theft, and ends the login.
         shown = form(token["refresh_token"])
-        token = post(hasty, "/token", client, **shown).json()
+        token = post(short_grace_replica, "/token", client, **shown).json()
         assert "alice" in call(two, token).text
+
         deadline = time.monotonic() + 30
         while call(two, token).status_code != 401:
             assert time.monotonic() < deadline
-            post(hasty, "/token", client, **shown)
+            post(short_grace_replica, "/token", client, **shown)
             time.sleep(0.1)

@@ -27,6 +27,7 @@ SECRETS: list[Any] = [
 @pytest.mark.parametrize("secret", SECRETS, ids=lambda secret: type(secret).__name__)
 def test_secrets_are_redacted(secret: Any) -> None:
     shown = f"{secret} {secret!r} {secret:>40} {[secret]} {secret!s}"
+    # "ERER" is the base64 encoding of the native token's secret bytes, 0x11.
     assert SECRET_TEXT not in shown and "jrt_" not in shown and "ERER" not in shown
     with pytest.raises(TypeError, match="can't be pickled"):
         pickle.dumps(secret)
@@ -64,7 +65,7 @@ def test_code_redacts_its_key() -> None:
 
 
 def test_token_with_a_lone_surrogate_is_invalid() -> None:
-    """Parsed JSON can contain lone surrogates."""
+    """A token from parsed JSON can contain a lone surrogate, which UTF-8 cannot encode."""
     for text in ("\ud800" * 30, "jrt_" + "a" * 105 + "\ud800"):
         with pytest.raises(jeton.InvalidToken):
             jeton.tokens.parse_token(text)

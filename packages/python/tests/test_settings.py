@@ -115,7 +115,7 @@ def test_a_family_may_be_given_in_hexadecimal_digits() -> None:
         call.close()
 
 
-def test_a_call_has_a_deadline() -> None:
+def test_zero_timeout_is_rejected() -> None:
     with pytest.raises(jeton.InvalidRequest, match="timeout"):
         Client().tenant("acme").position(timeout=0)
 

@@ -1,4 +1,4 @@
-"""What users' own tests get."""
+"""Tests the pytest fixtures that `jeton.testing` provides to applications."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from jeton import testing
 from jeton.testing import jeton_endpoint, jeton_tenant  # noqa: F401  # As a plugin they are found.
 
 
-def test_a_node_for_tests(jeton_endpoint: str, jeton_tenant: str) -> None:  # noqa: F811
+def test_fixtures_provide_a_node_and_a_tenant(jeton_endpoint: str, jeton_tenant: str) -> None:  # noqa: F811
     with jeton.sync.Client(jeton_endpoint) as client:
         assert client.tenant(jeton_tenant).create_family("alice", "web")
         assert client.tenant("default").create_family("alice", "web")
 
 
-def test_a_missing_program_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_binary_error_explains_how_to_provide_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("JETON")
     monkeypatch.setenv("PATH", "/nowhere")
     monkeypatch.setattr(testing.sysconfig, "get_path", lambda _: "/nowhere")

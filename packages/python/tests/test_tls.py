@@ -55,6 +55,7 @@ def test_mutual_tls_authenticates_both_sides(
     assert node.metadata["authorization"] == "Bearer the-key"
     with pytest.raises(jeton.Unavailable, match=r"(?i)certificate"):
         harness.run(scenario(Tls(ca, certificate, key, "other.example")))
+
     with pytest.raises(jeton.Unavailable, match=r"(?i)certificate"):
         harness.run(scenario(Tls(None, certificate, key, "node.example")))
     with pytest.raises(jeton.Unavailable):

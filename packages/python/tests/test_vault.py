@@ -43,7 +43,7 @@ class FakeStore:
         return v1("GetRecordResponse")(record=v1("Record")(version=version, value=value))
 
     def on_put_record(self, request: Any) -> Any:
-        if request.index_keys:  # The marker.
+        if request.index_keys:  # The vault's marker record, which this fake does not store.
             return v1("PutRecordResponse")(position=1)
         version = 0 if self.record is None else self.record[0]
         if request.WhichOneof("when") is not None and request.version != version:
@@ -106,27 +106,29 @@ def test_hanging_refresh_does_not_block_other_callers(
     harness: Harness, fake_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jeton.vault._REFRESH_TIMEOUT", 2.0)
-    goes_on = False
+    upstream_may_respond = False
 
     async def hang(old: jeton.Grant | None) -> dict[str, Any]:
         assert old is not None and old.refresh_token == "r0"
-        await until(harness, lambda: goes_on)
+        await until(harness, lambda: upstream_may_respond)
         return {"access_token": "a1", "refresh_token": "r1", "expires_in": 3600}
 
     async def scenario() -> None:
-        nonlocal goes_on
+        nonlocal upstream_may_respond
         async with harness.client(fake_store.endpoint) as client:
             vault = client.tenant("acme").vault(bytearray(KEY))
             await vault.put("host", EXPIRED_GRANT)
             began = time.monotonic()
             with pytest.raises(jeton.DeadlineExceeded) as error:
                 await vault.get("host", hang, timeout=0.5)
+
             assert time.monotonic() - began < 1.8 and not error.value.outcome_known
             assert fake_store.holder, "it may be answered yet"
             await until(harness, lambda: not fake_store.holder)
             with pytest.raises(jeton.RefreshFailed, match="DeadlineExceeded"):
                 await vault.get("host", hang)
-            goes_on = True
+
+            upstream_may_respond = True
             await until(harness, lambda: fake_store.record[0] == 2)
             assert (await vault.get("host", hang)).access_token == "a1"
 
@@ -160,23 +162,24 @@ def test_unsaved_grant_outlives_its_vault_object(
     harness: Harness, fake_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jeton.vault._SAVE_TIMEOUT", 0.1)
-    shown = []
+    presented_tokens = []
 
     async def refresh(old: Any) -> dict[str, Any]:
-        shown.append(old.refresh_token)
+        presented_tokens.append(old.refresh_token)
         return {"access_token": "a1", "refresh_token": "r1"}
 
     async def scenario() -> None:
         async with harness.client(fake_store.endpoint) as client:
             acme = client.tenant("acme")
             await acme.vault(KEY).put("host", EXPIRED_GRANT)
+            # The node stops responding to updates, so the refreshed grant cannot be stored.
             fake_store.on_update_record = lambda _: None
             with pytest.raises(jeton.RefreshFailed):
                 await acme.vault(KEY).get("host", refresh)
             del fake_store.on_update_record
             fake_store.published = None
             assert (await acme.vault(KEY).get("host", refresh)).access_token == "a1"
-            assert shown == ["r0"]
+            assert presented_tokens == ["r0"]
 
     harness.run(scenario())
 

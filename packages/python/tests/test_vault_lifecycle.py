@@ -70,12 +70,14 @@ def test_process_exit_during_a_refresh_loses_no_token(
                 url,
                 name,
             ]
+
             process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
             assert upstream.asked.wait(60), process.communicate()
             if end == "sigterm":
                 process.send_signal(signal.SIGTERM)
             else:
                 assert process.stdout is not None and process.stdout.readline() == b"ending\n"
+
             upstream.may_answer.set()
             _, errors = process.communicate(timeout=60)
             expected = {"sigterm": -signal.SIGTERM, "exception": 1}.get(end, 0)
@@ -92,7 +94,7 @@ def test_a_key_is_replaced_while_processes_refresh(
     client: jeton.sync.Client, rounds: Callable[[int, int], int]
 ) -> None:
     acme = client.tenant("acme")
-    fresh = KEY[::-1]
+    new_key = KEY[::-1]
     numbers: dict[str, int] = {}
 
     def get(keys: Any, name: str) -> None:
@@ -103,12 +105,14 @@ def test_a_key_is_replaced_while_processes_refresh(
 
         acme.vault(keys).get(name, refresh)
 
+    # Each phase of the key rotation lists the keys of the callers that refresh concurrently.
     phases: list[list[Any]] = [
-        [KEY, [KEY, fresh]],
-        [[KEY, fresh], [fresh, KEY]],
-        [[fresh, KEY]],
-        [[fresh, KEY], fresh],
+        [KEY, [KEY, new_key]],
+        [[KEY, new_key], [new_key, KEY]],
+        [[new_key, KEY]],
+        [[new_key, KEY], new_key],
     ]
+
     with ThreadPoolExecutor(2) as pool:
         for _ in range(rounds(20, 3)):
             name = jeton.OpaqueToken().expose()
@@ -119,7 +123,7 @@ def test_a_key_is_replaced_while_processes_refresh(
                 list(pool.map(get, together, [name] * len(together)))
             jeton.unwrap(acme.revoke_where(grant=name))
             with pytest.raises(jeton.RefreshFailed):
-                get([fresh, KEY], name)
+                get([new_key, KEY], name)
 
 
 def test_an_entry_ends_with_its_owner(
@@ -144,9 +148,11 @@ def test_an_entry_ends_with_its_owner(
     vault.put(name, old, roots=jeton.Roots(subject="alice", grant=agent))
     # A refresh keeps the entry's roots, and does not restore a revoked entry.
     assert vault.get(name, refresh).refresh_token == "r1"
+
     with pytest.raises(jeton.RefreshFailed) as error:
         vault.get(name, end)
     assert error.value.unsaved is not None
+
     request: list[jeton.Grant | None] = []
     while not request:
         with pytest.raises(jeton.RefreshFailed):

@@ -24,12 +24,14 @@ def test_every_revocation_arrives_once_and_in_order(harness: Harness, nodes: Clu
         watcher = acme.watch(snapshot=True)
         first = await watcher.__anext__()
         assert isinstance(first, jeton.Snapshot)
+
         done = [
             unwrap(await acme.revoke_family(created.family)).position,
             unwrap(await acme.revoke_where(subject=alice, client="web")).position,
             unwrap(await acme.suspend(client=alice)).position,
             unwrap(await acme.resume(client=alice)).position,
         ]
+
         received = []
         async for event in watcher:
             assert isinstance(event, jeton.Event)
@@ -37,6 +39,7 @@ def test_every_revocation_arrives_once_and_in_order(harness: Harness, nodes: Clu
                 received.append(event)
             if event.position >= done[-1]:
                 break
+
         watcher.close()
         assert [event.position for event in received] == done
         kinds = [change.kind for event in received for change in event.changes]
@@ -51,7 +54,7 @@ def test_every_revocation_arrives_once_and_in_order(harness: Harness, nodes: Clu
     run_scenario(harness, nodes, scenario)
 
 
-def test_a_watch_that_ends_within_a_snapshot_continues_without_a_gap(
+def test_resuming_from_a_snapshot_event_loads_a_new_snapshot(
     harness: Harness, nodes: Cluster
 ) -> None:
     async def scenario(acme: jeton.Tenant) -> None:
@@ -60,8 +63,10 @@ def test_a_watch_that_ends_within_a_snapshot_continues_without_a_gap(
         first = await watcher.__anext__()
         watcher.close()
         assert isinstance(first, jeton.Snapshot)
+
         events = [event for event in first.events if event.position in done]
         assert len(events) == 2, "the events keep their positions"
+
         # Add an event, so that a watch that wrongly skips the snapshot does not hang.
         done.add(unwrap(await acme.revoke_where(subject=name("c"))).position)
         for event in events:
@@ -80,6 +85,7 @@ def test_claims_accept_jwt_string_values() -> None:
     family: Any = bytes(range(16))
     text: Any = {"family": family.hex(), "position": "7"}
     assert Claims("alice", "web", **text) == Claims("alice", "web", family=family, position=7)
+
     missing: Any = {"session": None, "family": None}
     assert not Claims("alice", "web", **missing).family
     for field, wrong in [
@@ -121,6 +127,7 @@ def test_view_agrees_with_check_access(harness: Harness, nodes: Cluster) -> None
             await view.fresh(position, timeout=10)
             judged = [view.check(token) for token in tokens]
             assert judged == unwrap(await acme.check_access(tokens))
+            # `active` has one character per token: "x" if it is active, and "." if it is denied.
             assert "".join("x" if result else "." for result in judged) == active
 
         async with acme.view() as view:
@@ -137,6 +144,7 @@ def test_view_agrees_with_check_access(harness: Harness, nodes: Cluster) -> None
             await compare(free.position, ".x...xx")
             request = unwrap(await acme.require_reauthentication(bob))
             await compare(request.position, ".x....x")
+
         async with acme.view() as view:  # From a snapshot alone.
             await compare(request.position, ".x....x")
 
@@ -152,23 +160,29 @@ def test_disconnected_view_reports_no_token_as_active(
         strict = acme.view(max_staleness=1)
         trusting = acme.view(max_staleness=1, on_stale="allow")
         assert strict.check(token).stale, "there was no snapshot yet"
+
         await trusting.fresh()
         await strict.fresh()
         assert strict.check(token)
+
         revoked = unwrap(await acme.revoke_where(subject="bob"))
         await trusting.fresh(revoked.position)
         for node in private_nodes.nodes:
             node.signal(signal.SIGSTOP)
+
         deadline = time.monotonic() + 20
         while strict.check(token):
             assert time.monotonic() < deadline
+
         assert strict.staleness is not None and strict.staleness > 1
         assert strict.check(token) == jeton.Access(active=False, stale=True)
         assert trusting.check(token) and not trusting.check(Claims("bob", "web", position=1))
+
         for node in private_nodes.nodes:
             node.signal(signal.SIGCONT)
         await strict.fresh(timeout=30)
         assert strict.check(token)
+
         strict.close()
         trusting.close()
 
@@ -191,6 +205,7 @@ def test_view_is_closed_if_entering_it_fails() -> None:
     view = client.tenant("acme").view()
     with pytest.raises(jeton.DeadlineExceeded), view:
         pytest.fail("it is not fresh")
+
     assert view._inner._watcher._is_closed
     client.close()
 

@@ -219,10 +219,12 @@ def test_slow_request_cannot_undo_a_logout(site: Site, rounds: Callable[[int, in
             browser: dict[str, str] = {}
             site.visit("/login?as=alice", browser)
             assert user(site.visit("/me", browser)) == "alice"
+
             before = dict(browser)
             pause = pauses[str(turn)] = Pause()
             slow = pool.submit(site.ask, f"/slow?pause={turn}", before)
             assert pause.reached.wait(60)
+
             site.visit("/logout" if turn % 2 else "/forget", browser)
             pause.over.set()
             late = slow.result()
@@ -240,6 +242,7 @@ def test_concurrent_session_changes_are_merged(site: Site) -> None:
         site.visit("/note?text=é", browser)
         pause.over.set()
         slow.result()
+
     session = site.visit("/me", browser)
     assert (session["note"], session["slow"], session["cart"]) == ("é", {"at": 1}, ["tea", "milk"])
     planted = dict(browser)
@@ -257,12 +260,15 @@ def test_key_rotation_cannot_undo_a_logout(nodes: Cluster) -> None:
         session.create()
         others = [SessionStore(session.session_key) for _ in range(3)]
         assert {other[SESSION_KEY] for other in others} == {"alice"}
+
         for other in others:
             # Several requests from one page may rotate the key concurrently.
             other.cycle_key()
+
         session = others[0]
         slow = SessionStore(session.session_key)
         assert slow[SESSION_KEY] == "alice"
+
         session.flush()
         with pytest.raises(SessionInterrupted):
             slow.cycle_key()
@@ -280,6 +286,7 @@ def test_key_rotation_cannot_undo_a_revocation(nodes: Cluster, was_replaced: boo
         session.create()
         slow = SessionStore(session.session_key)
         assert slow[SESSION_KEY] == name
+
         if was_replaced:
             session.cycle_key()
         jeton.unwrap(client.tenant("acme").revoke_where(subject=name))
@@ -321,6 +328,7 @@ def test_a_cookie_of_flask_follows_its_settings(nodes: Cluster) -> None:
             response = site.ask(f"/{action}", browser)
             browser |= response.cookies
             given.append(response.headers.get("set-cookie", ""))
+
         assert ["Partitioned" in item for item in given] == [True, False, True, False]
         assert ["Expires" in item for item in given] == [False, False, True, False]
         assert user(site.visit("/me", browser)) == "alice"

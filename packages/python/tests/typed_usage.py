@@ -22,14 +22,17 @@ async def asynchronous(token: str) -> None:
         acme = client.tenant("acme")
         if issued := await acme.refresh(token, "web"):
             respond(issued.token.expose())
+
         response = await acme.get_family(b"", at_least=3)
         if isinstance(response, jeton.Refusal):
             respond(response.message)
         else:
             respond(response.subject)
+
         respond(jeton.unwrap(await acme.consume("code", "k")).value.decode())
         async for family in acme.list_families(subject="alice"):
             respond(family.client)
+
         async with acme.lock("nightly") as lease:
             respond(str(lease.fence))
 

@@ -22,6 +22,7 @@ def script(name: str, port: int, *arguments: str, log: Path) -> Iterator[None]:
     command = [sys.executable, str(SERVERS / name), str(port), *arguments]
     with log.open("ab") as output:
         process = subprocess.Popen(command, stdout=output, stderr=output, stdin=subprocess.DEVNULL)
+
     try:
         deadline = time.monotonic() + 60
         while True:

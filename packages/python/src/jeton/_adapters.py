@@ -24,7 +24,10 @@ def accepted(result: T | Refusal | Superseded) -> T | None:
 
 
 def is_replayed(code: Record, grace: float) -> bool:
-    """Returns whether a code was consumed too long ago for this request to be a retry."""
+    """Returns whether an authorization code was consumed at least `grace` seconds ago.
+
+    Such a late second use counts as a replay attack instead of a client's retry.
+    """
     return code.consumed_at is not None and time() - code.consumed_at.timestamp() >= grace
 
 

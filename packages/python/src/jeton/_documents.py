@@ -1,4 +1,4 @@
-"""Records whose values are JSON, sealed under a secret."""
+"""Stores JSON documents as encrypted record values."""
 
 from __future__ import annotations
 
@@ -31,20 +31,24 @@ _ABSENT_CODES = (
 def secrets(keys: Keys) -> list[bytes]:
     """Returns the keys as a list. Raises `InvalidRequest` if a key has fewer than 16 bytes."""
     key_list: list[Any] = list(keys) if is_list(keys) else [keys]
+    # Treat an empty list as one empty key, so that it fails the length check.
     return [long_enough(key, "key") for key in key_list or [b""]]
 
 
 def seal(
     tenant: Sealer, kind: str, key: str | bytes, value: Mapping[str, Any], opener: Secret
 ) -> bytes:
-    """Serializes and encrypts a document for use as a record's value."""
+    """Serializes a document, and encrypts it with the secret `opener` for storage in a record."""
     return tenant.seal_value(kind, key, json.dumps(value).encode(), [opener])
 
 
 def open_document(
     tenant: Sealer, kind: str, key: str | bytes, record: Record, opener: Secret, *older: Secret
 ) -> dict[str, Any]:
-    """Decrypts and parses a record's value. Raises `SealError` if no secret matches."""
+    """Decrypts and parses a record's value, trying the secret `opener` and then each of `older`.
+
+    Raises `SealError` if none of the secrets decrypts the value.
+    """
     try:
         value: dict[str, Any] = json.loads(tenant.open_value(kind, key, record.value, opener))
     except SealError:
@@ -67,6 +71,9 @@ def result_or_none(result: T | Refusal) -> T | None:
 
 
 def has_ended(family: Family) -> bool:
-    """Returns whether a family has ended permanently. A suspended family can still be revoked."""
+    """Returns whether a family has expired or was revoked.
+
+    A suspended family has not ended, because it becomes active again when it is resumed.
+    """
     revocation = None if family.dead is None else family.dead.revoked
     return not family.is_active and (revocation is None or revocation.cause != Cause.SUSPENSION)

@@ -24,12 +24,15 @@ from jeton.tokens import digest
 _failures: ContextVar[list[Error]] = ContextVar("jeton.fastmcp")
 """Errors that FastMCP swallowed while authenticating the current request."""
 storage_timeout: ContextVar[float | None] = ContextVar("jeton.patience", default=None)
-"""Overrides the store's timeout during a refresh, when a timeout would lose the new token."""
+"""A longer timeout for `JetonStore` calls during a refresh, or None at other times.
+
+If the write of a new upstream token timed out, that token would be lost.
+"""
 
 
 @contextmanager
 def record_failures() -> Iterator[None]:
-    """Records an `Error` for the request being authenticated, if any, and re-raises it."""
+    """Adds an `Error` from the block to the current request's `_failures`, and re-raises it."""
     try:
         yield
     except Error as error:
@@ -38,7 +41,11 @@ def record_failures() -> Iterator[None]:
 
 
 def replicate(proxy: Any, tenant: Tenant) -> None:
-    """Makes replicas share one lock per upstream token, and propagate storage failures."""
+    """Patches FastMCP's OAuth proxy for use on several replicas.
+
+    The proxy then takes a cluster-wide lock to refresh an upstream token, and raises storage errors
+    instead of treating the user as logged out.
+    """
     load = proxy.load_access_token
     exchange = proxy.exchange_refresh_token
 
@@ -48,7 +55,8 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
             lease = unwrap(await tenant.acquire(f"fastmcp/{digest(token_id).hex()}", wait=TIMEOUT))
             before = storage_timeout.set(max(60.0, tenant._timeout_seconds(None)))
             try:
-                # Once the exchange has begun, it continues even if the lease is lost.
+                # Do not interrupt the block if the lease is lost, because that would lose the new
+                # upstream token.
                 yield
             finally:
                 storage_timeout.reset(before)

@@ -69,7 +69,7 @@ class PresentedRefresh:
 
     @property
     def secret(self) -> str:
-        """The response's encryption secret: the token, padded to the minimum length."""
+        """The secret that encrypts the stored response: the token, padded to 16 characters."""
         return self.token.ljust(16, "\0")
 
     @property
@@ -87,9 +87,9 @@ class PresentedRefresh:
     def stored_response(self, result: bytes) -> Answer | None:
         """Returns the stored response, or None if client, key, scope or resource differ."""
         stored = json.loads(result)
-        is_same = (stored["client"], stored.get("key", "")) == (self.client, self.key)
-        asks_same = self.asked is None or stored.get("asked", self.asked) == self.asked
-        return stored["answer"] if is_same and asks_same else None
+        is_same_client = (stored["client"], stored.get("key", "")) == (self.client, self.key)
+        is_same_scope = self.asked is None or stored.get("asked", self.asked) == self.asked
+        return stored["answer"] if is_same_client and is_same_scope else None
 
 
 def canonical_scope(form: Mapping[str, str]) -> str:
@@ -114,7 +114,10 @@ class Refreshes:
         self._timeout = TIMEOUT if timeout is None else tenant._timeout_seconds(timeout)
 
     async def join(self, presented: PresentedRefresh) -> Lease | bytes:
-        """Returns the token's stored result, or a lease if this caller must refresh the token."""
+        """Returns the stored result of this token's refresh, waiting if one is in progress.
+
+        If there is no result, returns a lease on the token's lock. The caller must then refresh.
+        """
         secret = encoded(presented.secret)
         found = await flight.join(
             self._tenant, presented.lock, secret, ttl=TTL, after=0, timeout=self._timeout
@@ -138,6 +141,7 @@ class Refreshes:
         found = await self.join(presented)
         if not isinstance(found, Lease):
             return presented.stored_response(found)
+
         lease = found
 
         async def refresh_and_publish() -> Answer | None:
@@ -150,7 +154,8 @@ class Refreshes:
                 await give_back(lease)
 
         core = self._tenant._core
-        # Blocking callers cannot be cancelled, and may rely on thread-local state.
+        # With asyncio, shield the refresh from cancellation. A blocking caller cannot be cancelled,
+        # so run its refresh on its own thread, whose thread-local state it may need.
         return await (
             core.state.shelter.run(refresh_and_publish, inf)
             if core.runtime.loop()
@@ -164,22 +169,24 @@ class Refreshes:
 
         Returns None if `endpoint` ran and its response should be sent.
         """
-        is_called = False
+        was_endpoint_called = False
 
         async def refresh() -> Answer | None:
-            nonlocal is_called
-            is_called = True
+            nonlocal was_endpoint_called
+            was_endpoint_called = True
             return _parse_token_response(*await endpoint())
 
         try:
             response = await self.answer(presented, refresh)
         except Error as error:
-            # The endpoint's own errors are passed on.
-            if is_called:
+            # If the endpoint has run, propagate the error. Respond with 503 only if the cluster
+            # failed before the endpoint was called.
+            if was_endpoint_called:
                 raise
             logging.getLogger("jeton").warning("a refresh got the status 503: %s", error)
             return _response(503, {"error": "temporarily_unavailable"})
-        if is_called:
+
+        if was_endpoint_called:
             return None
         return _response(400, _MISMATCH_ERROR) if response is None else _response(200, response)
 
@@ -204,20 +211,24 @@ class TokenRequest:
 def refresh_request(headers: Mapping[str, str], body: bytes, native: Any) -> TokenRequest | None:
     """Parses a refresh request. Returns None for other grants and malformed requests.
 
-    Ambiguous requests also return None, because the server might read a different token from them.
+    A request with a duplicate parameter also returns None, because the server might use a different
+    value than this parser.
     """
     kind = headers.get("content-type", "").partition(";")[0].strip().lower()
     if kind != "application/x-www-form-urlencoded":
         return None
+
     try:
         pairs = parse_qsl(body.decode("ascii"), keep_blank_values=True, errors="strict")
     except ValueError:
         return None
+
     # `resource` is the only parameter that a client may repeat (RFC 8707).
     if resources := [value for name, value in pairs if name == "resource"]:
         pairs = [pair for pair in pairs if pair[0] != "resource"] + [
             ("resource", " ".join(resources))
         ]
+
     form = dict(pairs)
     if len(form) != len(pairs) or form.get("grant_type") != "refresh_token":
         return None

@@ -28,7 +28,7 @@ KEY_BYTES = 32
 _TAG_BYTES = 16
 _WRAP_BYTES = NONCE_BYTES + KEY_BYTES + _TAG_BYTES
 OPENERS_MAX = 9
-"""Maximum openers per record: one for its key, and one for each index key."""
+"""Maximum number of secrets that can decrypt a record: one for its key, and one per index key."""
 
 _CHACHA_CONSTANTS = struct.unpack("<4I", b"expand 32-byte k")
 _UINT32_MASK = (1 << 32) - 1
@@ -109,13 +109,13 @@ class Seal:
 
 
 def native(tenant: str, family: bytes, generation: int, client: str, secret: bytes) -> Seal:
-    """Returns the seal for a native successor, keyed by the presented token's secret."""
+    """Returns the cipher for a native token's successor, keyed by the presented token's secret."""
     context = text(tenant) + family + generation.to_bytes(8, "big")
     return Seal(1, derive(secret, context, b"jeton/seal/1"), context + text(client))
 
 
 def opaque(tenant: str, digest: bytes, client: str, presented: bytes) -> Seal:
-    """Returns the seal for an opaque successor, keyed by the presented token."""
+    """Returns the cipher for an opaque token's successor, keyed by the presented token."""
     context = text(tenant) + digest
     return Seal(2, derive(presented, context, b"jeton/seal/2"), context + text(client))
 
@@ -127,12 +127,13 @@ def flight(tenant: str, lock: str, fence: int, secret: bytes) -> Seal:
 
 
 def seal_record(context: bytes, openers: list[bytes], plain: bytes, random: bytes) -> bytes:
-    """Encrypts a record's value with a data key, and wraps that key for each opener.
+    """Encrypts a record's value with a data key, and that key with each secret in `openers`.
 
-    `random` contains the data key, one nonce per opener, and the value's nonce.
+    `random` contains the data key, one nonce per secret, and the value's nonce.
     """
     data_key = random[:KEY_BYTES]
     nonces = random[KEY_BYTES:]
+    # The header is the format version and the number of encrypted copies of the data key.
     sealed = bytearray((1, len(openers)))
     for index, opener in enumerate(openers):
         nonce = nonces[index * NONCE_BYTES : (index + 1) * NONCE_BYTES]
@@ -144,16 +145,19 @@ def seal_record(context: bytes, openers: list[bytes], plain: bytes, random: byte
 def open_record(context: bytes, opener: bytes, sealed: bytes) -> bytes:
     """Authenticates and decrypts a sealed value. Raises `SealError` on failure."""
     rest = _strip_version(sealed, 1)
-    wraps = rest[0] * _WRAP_BYTES if rest else 0
-    if len(rest) < 1 + wraps + NONCE_BYTES + _TAG_BYTES:
+    wrapped_keys_size = rest[0] * _WRAP_BYTES if rest else 0
+    if len(rest) < 1 + wrapped_keys_size + NONCE_BYTES + _TAG_BYTES:
         raise SealError(f"the sealed value is too short: it has {len(sealed)} bytes")
+
+    # Try each encrypted copy of the data key, because the copies do not identify their secrets.
     key = derive(opener, context, b"jeton/record/1")
-    for at in range(1, 1 + wraps, _WRAP_BYTES):
+    for offset in range(1, 1 + wrapped_keys_size, _WRAP_BYTES):
         try:
-            data_key = decrypt(key, rest[at : at + _WRAP_BYTES], context)
+            data_key = decrypt(key, rest[offset : offset + _WRAP_BYTES], context)
         except SealError:
             continue
-        return decrypt(data_key, rest[1 + wraps :], context)
+        return decrypt(data_key, rest[1 + wrapped_keys_size :], context)
+
     raise SealError(
         "the value can't be opened with this secret: it was altered, or sealed with another one"
     )

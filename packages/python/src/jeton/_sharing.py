@@ -17,7 +17,7 @@ T = TypeVar("T")
 class _InFlightCall:
     done: Signal
     results: list[Any] = field(default_factory=list)
-    """Contains the result once the call has succeeded."""
+    """A list that holds the call's single result after success, and is empty otherwise."""
 
 
 class Sharing:
@@ -37,15 +37,17 @@ class Sharing:
         """
         deadline = monotonic() + timeout
         while True:
-            own = _InFlightCall(self._runtime.signal())
-            call = self._in_flight.setdefault(key, own)
-            if call is own:
+            # `setdefault` is atomic, so exactly one thread registers its call and runs the work.
+            new_call = _InFlightCall(self._runtime.signal())
+            call = self._in_flight.setdefault(key, new_call)
+            if call is new_call:
                 try:
-                    own.results.append(await work())
-                    return own.results[0], False
+                    new_call.results.append(await work())
+                    return new_call.results[0], False
                 finally:
                     del self._in_flight[key]
-                    own.done.set()
+                    new_call.done.set()
+
             if not await call.done.wait(deadline - monotonic()):
                 error = DeadlineExceeded("the deadline passed while waiting for an identical call")
                 error.outcome_known = False

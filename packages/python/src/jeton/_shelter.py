@@ -26,7 +26,7 @@ _unfinished: set[Signal] = set()
 
 
 class Shelter:
-    """Runs work that outlasts its caller, and lets a closing client wait for it."""
+    """Shields work from its caller's cancellation, and lets a closing client wait for the work."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -67,7 +67,10 @@ class Shelter:
         try:
             await done.wait(seconds)
         finally:
+            # Cancelling succeeds only if the work has no result yet. The work itself continues, and
+            # passes its result to `late`.
             is_late = outcome.cancel()
+
         if is_late:
             overdue = DeadlineExceeded("the deadline passed; the work continues in the background")
             overdue.outcome_known = False
@@ -113,7 +116,7 @@ def _terminate_later() -> None:
 
 
 def forked() -> None:
-    """Discards the parent's pending work after a fork."""
+    """Forgets the parent's shielded work after a fork, so that the child does not wait for it."""
     global _is_terminating
     _unfinished.clear()
     _is_terminating = False

@@ -27,7 +27,7 @@ from jeton.transactions import When
 
 _KIND = "web/session"
 _ROTATED_KIND = "web/replaced"
-"""The record kind that marks session IDs as rotated."""
+"""The kind of the short-lived records that remember which session IDs were just replaced."""
 _REQUEST_DURATION_MAX = 60.0
 """The assumed maximum duration of a request, in seconds."""
 
@@ -49,7 +49,8 @@ class Session:
 class Values(dict[str, Any]):
     """The application's session dictionary.
 
-    It records logouts explicitly, because a suspended session already appears empty.
+    The flag `is_logged_out` records a logout. The contents alone cannot show a logout, because a
+    suspended session is loaded as an empty dictionary.
     """
 
     def __init__(
@@ -107,18 +108,19 @@ class Sessions:
         old = session.parts
         removed = old.keys() - parts.keys()
         changed = {name: text for name, text in parts.items() if old.get(name) != text}
-        now: Session | None = session
-        while now is not None:
-            new = {name: text for name, text in now.parts.items() if name not in removed}
+        current: Session | None = session
+        while current is not None:
+            merged = {name: text for name, text in current.parts.items() if name not in removed}
             for name, text in changed.items():
-                if name in now.parts or name not in old:
-                    new[name] = text
-            response = await self._put(session.id, now.version, new, user, lifetime)
+                # Do not restore a value that a concurrent request has removed.
+                if name in current.parts or name not in old:
+                    merged[name] = text
+            response = await self._put(session.id, current.version, merged, user, lifetime)
             if not isinstance(response, Refusal):
-                return Session(session.id, response, new, user)
+                return Session(session.id, response, merged, user)
             if response.code is not RefusalCode.VERSION_MISMATCH:
                 return documents.result_or_none(response)
-            now = await self.read(session.id)
+            current = await self.read(session.id)
         return None
 
     async def end(self, id: str) -> bool:
@@ -126,9 +128,10 @@ class Sessions:
         return unwrap(await self._tenant.delete_record(_KIND, id)).existed
 
     async def replace(self, id: str, user: str) -> bool:
-        """Retires a session ID during rotation. Returns False if the session had ended.
+        """Deletes a session whose ID is being replaced. Returns False if it had already ended.
 
-        A concurrent rotation of the same ID also succeeds, unless `user` was revoked since.
+        If a concurrent request has just replaced the same ID, this call also returns True, unless
+        `user` has been revoked since.
         """
         step = self._tenant.step
         done = await self._tenant.transact(
@@ -138,6 +141,7 @@ class Sessions:
             ),
             when=[When.record_exists(_KIND, id)],
         )
+
         if unwrap(done).unmet is None:
             return True
         return (
@@ -154,15 +158,19 @@ class Sessions:
         """
         if (session := values.read) is None:
             if values.cookie and (parts or values.is_logged_out):
-                # Delete the browser's previous session, which a suspension may be hiding.
+                # The cookie's session was not found, but it may only be suspended. Delete it, so
+                # that it does not come back when the suspension is lifted.
                 await self.end(values.cookie)
             return (await self.create(parts, user)).id if parts else None
         if not parts:
             return "" if await self.end(session.id) else None
+
         if session.user == user:
             changed = parts != session.parts and await self.change(session, parts, user)
             return session.id if changed and renew else None
-        # Do not carry data over to the new user if the session was logged out meanwhile.
+
+        # The user has changed, so replace the session. If another request has logged out the
+        # previous user meanwhile, do not copy that user's data into a new session.
         if not await self.end(session.id) and session.user:
             return None
         return (await self.create(parts, user)).id

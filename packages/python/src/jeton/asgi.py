@@ -63,6 +63,7 @@ class RefreshOnce:
         paths = self._path, scope.get("root_path", "") + self._path
         if (scope["type"], scope.get("method")) != ("http", "POST") or scope["path"] not in paths:
             return await self._app(scope, receive, send)
+
         messages, form = await _read_body(receive)
         headers = {
             name.decode("latin-1"): header.decode("latin-1") for name, header in scope["headers"]
@@ -72,9 +73,11 @@ class RefreshOnce:
         if request is not None:
             found = self._authenticate(request)
             identity = await found if isawaitable(found) else found
+
         if request is None or identity is None:
             return await self._app(scope, _replay_messages(messages, receive), send)
         sent: list[Message] = []
+
         # Disable compression, so that the response can be parsed and stored.
         plain = [header for header in scope["headers"] if header[0] != b"accept-encoding"]
         inner_scope = {**scope, "headers": plain, "jeton.client": identity}
@@ -96,6 +99,7 @@ class RefreshOnce:
                 {"type": "http.response.start", "status": status, "headers": pairs},
                 {"type": "http.response.body", "body": body},
             ]
+
         for message in sent:
             await send(message)
 
@@ -127,6 +131,9 @@ def _replay_messages(messages: list[Message], rest: Receive) -> Receive:
 
 
 async def _block_forever() -> Message:
-    """Blocks forever to hide a client disconnect, because a retry still needs the response."""
+    """An ASGI `receive` function that never returns, so the endpoint sees no client disconnect.
+
+    The endpoint must finish the refresh, because the client's retry needs the response.
+    """
     gone: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
     return await gone

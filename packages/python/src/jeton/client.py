@@ -63,7 +63,10 @@ class Core:
         self.settings = settings
         self.states: dict[AbstractEventLoop | None, State] = {}
         self.vaults: dict[tuple[str, bytes], _VaultState] = {}
-        """Vault state by tenant and secret, because programs may create a `Vault` per request."""
+        """The in-memory state of vaults, by tenant and secret.
+
+        The client holds this state, because a program may create a new `Vault` for each request.
+        """
         self._is_closed = False
         _cores.add(self)
 
@@ -103,17 +106,17 @@ class Core:
 
     async def close(self) -> None:
         """Waits for shielded work, and then closes all connections."""
-        here = self.state
+        current_state = self.state
         self._is_closed = True
         for loop, state in list(self.states.items()):
-            if loop is not None and state is not here:
+            if loop is not None and state is not current_state:
                 self.runtime.post(loop, state.finish)
         deadline = monotonic() + self.settings.timeout
         try:
-            for memory in list(self.vaults.values()):
-                await memory.save_pending_grants(deadline)
+            for vault_state in list(self.vaults.values()):
+                await vault_state.save_pending_grants(deadline)
         finally:
-            await here.finish()
+            await current_state.finish()
 
 
 _cores: weakref.WeakSet[Core] = weakref.WeakSet()
@@ -131,9 +134,11 @@ def _after_fork() -> None:
         views += [view for state in core.states.values() for view in state.views]
         core.runtime.abandon()
         core.states = {}
-        for memory in core.vaults.values():
-            memory.running.clear()
-    # Updating the PID lets other threads proceed past `notice_fork`.
+        for vault_state in core.vaults.values():
+            vault_state.running.clear()
+
+    # Update the PID only after the cleanup. Other threads wait in `notice_fork` while it differs
+    # from their own.
     _owner_pid = os.getpid()
     for view in views:
         view._after_fork()
@@ -193,6 +198,7 @@ class Options:
             attempt_timeout=attempt_timeout,
             keep_alive=keep_alive,
         )
+
         settings.members = not only_endpoints
         settings.prefer_leader = prefer_leader
         self._core = Core(self._new_runtime(), settings)

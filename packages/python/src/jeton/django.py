@@ -34,7 +34,10 @@ class SessionStore(SessionBase):
         self._loaded_session: Session | None = None
         """The session as this request last read or wrote it."""
         self._missing_key: str | None = None
-        """The session key that was not found. Its session may only be suspended."""
+        """The session key that `load` did not find.
+
+        `delete` still needs the key, because the session may only be suspended.
+        """
 
     def load(self) -> dict[str, Any]:
         """Returns the session's data, or an empty dictionary if the session has ended."""
@@ -80,6 +83,7 @@ class SessionStore(SessionBase):
         key = self.session_key
         if key is None:
             return self.create()
+
         data = self._get_session(no_load=must_create)  # type: ignore[attr-defined]
         json = self.serializer()
         parts = {name: json.dumps(value).decode("latin-1") for name, value in data.items()}
@@ -91,6 +95,7 @@ class SessionStore(SessionBase):
             except Refused as error:
                 raise CreateError from error
             return
+
         if self._loaded_session is None or self._loaded_session.id != key:
             self._loaded_session = run(self._sessions.read(key))
         if self._loaded_session is not None:
@@ -99,11 +104,14 @@ class SessionStore(SessionBase):
             )
         if self._loaded_session is None:
             raise UpdateError
-        # Merge concurrent changes, so that a second save by this request does not undo them.
-        now = self._loaded_session.parts
-        for name in [name for name in data if name not in now]:
+
+        # Copy other requests' changes into this request's data. Otherwise, a second `save` in this
+        # request would undo them.
+        stored_parts = self._loaded_session.parts
+        for name in [name for name in data if name not in stored_parts]:
             del data[name]
-        changed = {name: text for name, text in now.items() if parts.get(name) != text}
+
+        changed = {name: text for name, text in stored_parts.items() if parts.get(name) != text}
         data.update({name: json.loads(value.encode("latin-1")) for name, value in changed.items()})
 
     def delete(self, session_key: str | None = None) -> None:

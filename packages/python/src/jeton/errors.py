@@ -23,11 +23,11 @@ class Error(Exception):
     """The base class of the library's exceptions."""
 
     reason = "FAILED"
-    """A stable, machine-readable cause. See `docs/reference/requests.md` for the server's."""
+    """A stable, machine-readable cause. `docs/reference/requests.md` lists the server's values."""
     retriable = False
     """Whether the same call may succeed later."""
     outcome_known = True
-    """True if the call certainly had no effect. If False, it may have, or may still take effect."""
+    """True if the call certainly had no effect. False if it may have taken effect, or still may."""
     request_id: bytes | None = None
     """The ID of a failed write. Retry with this `request_id` to apply the write at most once."""
 

@@ -58,6 +58,7 @@ class JetonSessions(SessionInterface):
         assert isinstance(session, _FlaskSession)
         parts = {name: _json.dumps(value) for name, value in session.items()}
         user = subject_of(session.get(self._user))
+
         # Resend the cookie when `permanent` changes, because its expiry changes, too.
         name = "_permanent"
         before = {} if session.read is None else session.read.parts
@@ -65,9 +66,11 @@ class JetonSessions(SessionInterface):
         new = run(self._sessions(app).save(session, parts, user, renew=renew))
         if session.read is not None or parts:
             response.vary.add("Cookie")
+
         if new is None:
             return
         ends = datetime.now(timezone.utc) + timedelta(seconds=LIFETIME_MAX)
+
         # Flask has this setting from 3.1 on.
         partitioned = app.config.get("SESSION_COOKIE_PARTITIONED")
         response.set_cookie(

@@ -35,7 +35,7 @@ class Landed:
     fence: int
     """The flight's fencing token. Pass it as `after` to request a newer result."""
     shared: bool
-    """Whether another caller did the work."""
+    """Whether the result came from another caller's work function."""
 
 
 async def fly(
@@ -57,20 +57,22 @@ async def fly(
     )
     if isinstance(outcome, Landed):
         return outcome
+
     try:
         async with Guard(outcome):
             result = await work(outcome)
             if not isinstance(result, bytes | bytearray | memoryview):
                 raise mistyped("result", result, "bytes")
-            is_late = not outcome.is_held and not outcome._is_released
+            was_lease_lost = not outcome.is_held and not outcome._is_released
             error = await land(
                 tenant, outcome, secret, result, result_ttl, tenant._timeout_seconds(None)
             )
     finally:
         await give_back(outcome)
+
     if error is not None and error.reason in ("INVALID_REQUEST", "TOO_LARGE"):
         raise invalid("result", f"can't be shared with the other callers: {error}")
-    if error is not None and is_late:
+    if error is not None and was_lease_lost:
         outcome.check()
     return Landed(result, outcome.fence, shared=False)
 
@@ -91,10 +93,12 @@ async def join(
         remaining = deadline - monotonic()
         if remaining <= 0:
             raise DeadlineExceeded("no caller finished the work before the deadline")
+
         lease = await acquire(tenant, lock, ttl=ttl, timeout=remaining)
         if isinstance(lease, Lease):
             try:
-                # The previous holder may have published a result before this lock was granted.
+                # The previous holder may have published a result just before this caller got the
+                # lock. If so, use that result instead of repeating the work.
                 published = await landed(0.0)
             except BaseException:
                 await give_back(lease)
@@ -103,9 +107,12 @@ async def join(
                 return lease
             await give_back(lease)
             return published
+
         if lease.code is not RefusalCode.HELD:
             raise Refused(lease)
-        # Reserve a tenth of the time for the round trip.
+
+        # Wait for only 90 % of the remaining time, so that the response can arrive before the
+        # deadline.
         published = await landed(max(0.0, (deadline - monotonic()) * 0.9))
         if published is not None:
             return published
@@ -133,6 +140,7 @@ async def await_landing(
     if published is None:
         required(response.flying or response.grounded, "outcome")
         return None
+
     result = sealing.flight(tenant.name, lock, published.fence, secret).open(
         published.sealed_result
     )
@@ -166,8 +174,8 @@ async def land(
             lease._end()
             done.set()
 
-    # Mark the lease as released, so that the caller's cleanup leaves it alone. It is still renewed
-    # until the background task has published the result.
+    # Set `_is_released`, so that the caller's `give_back` does not release the lock before the
+    # result is published. The client keeps renewing the lease while it publishes.
     lease._is_released = True
     tenant._core.runtime.start(publish, "jeton-publishing")
     await done.wait(timeout)

@@ -55,7 +55,7 @@ VALUE_BYTES_MAX = 256 * 1024
 _READS_MAX = 1_000
 """Maximum number of read positions remembered per task."""
 _LOOKUPS_MAX = 100
-"""Maximum lookup attempts for a value that concurrent key rotation keeps moving."""
+"""Maximum attempts to read a value that other processes keep re-encrypting with other keys."""
 _KEY_MISMATCH_MESSAGE = (
     "values that were stored with another key: give the same key everywhere, or [new, old]"
 )
@@ -94,12 +94,12 @@ class JetonStore(AsyncKeyValue):
         self._peppers = [
             Pepper(hmac.digest(secret, b"jeton/kv/1/names", "sha256")) for secret in secrets
         ]
-        self._openers = [
+        self._record_secrets = [
             Secret(hmac.digest(secret, b"jeton/kv/1/records", "sha256")) for secret in secrets
         ]
         self._check_key = digest(f"jeton/kv/1/check{application}")
         self._application = application
-        self._is_checked = False
+        self._is_key_verified = False
         self._reads: WeakKeyDictionary[Task[Any], dict[bytes, int]] = WeakKeyDictionary()
 
     def __repr__(self) -> str:
@@ -130,7 +130,7 @@ class JetonStore(AsyncKeyValue):
             return await self._get(collection, key, self._task_reads())
 
     def _task_reads(self) -> dict[bytes, int]:
-        """Returns the positions of the current task's reads, by record key."""
+        """Returns the log position at which the current task last read each record."""
         task = current_task()
         return {} if task is None else self._reads.setdefault(task, {})
 
@@ -138,20 +138,24 @@ class JetonStore(AsyncKeyValue):
         self, collection: str | None, key: str, reads: dict[bytes, int], lookups: int = 1
     ) -> tuple[dict[str, Any] | None, float | None]:
         await self._verify_key()
-        locations = list(zip(self._digests(collection, key), self._openers, strict=True))
+        # List the record key and decryption secret for each encryption key, newest first.
+        locations = list(zip(self._digests(collection, key), self._record_secrets, strict=True))
         reads.pop(locations[0][0], None)
         for record_key, opener in locations:
             read = await self._tenant.get_record(_KIND, record_key, timeout=storage_timeout.get())
             if (record := documents.result_or_none(read)) is None:
                 continue
+
             reads[locations[0][0]] = record.read.position
             if len(reads) > _READS_MAX:
                 del reads[next(iter(reads))]
+
             remaining = None
             if record.expires_at is not None:
                 remaining = max(
                     0.0, (record.expires_at - datetime.now(timezone.utc)).total_seconds()
                 )
+
             value = self._open(record_key, record, opener)
             if record_key != locations[0][0]:
                 # Re-encrypt with the new key, unless another process has changed the value
@@ -162,6 +166,7 @@ class JetonStore(AsyncKeyValue):
                 )
                 await self._put(collection, key, sealed, None, when, expires_at=record.expires_at)
             return value, remaining
+
         if len(locations) > 1:
             # Another process may have re-encrypted the value between the reads, which changes its
             # record key. Check all record keys atomically, in a transaction with a no-op step.
@@ -190,7 +195,8 @@ class JetonStore(AsyncKeyValue):
     async def delete(self, key: str, *, collection: str | None = None) -> bool:
         """Deletes a value. Returns whether there was one."""
         await self._verify_key()
-        # Delete under all keys atomically, because another process may be moving the value.
+        # Each encryption key gives the value a different record key. Delete all these records in
+        # one transaction, because another process may be re-encrypting the value.
         locations = self._digests(collection, key)
         removals = (self._tenant.step.delete_record(_KIND, record_key) for record_key in locations)
         return any(response.existed for response in await self._transact(*removals))
@@ -237,7 +243,7 @@ class JetonStore(AsyncKeyValue):
         expires_at: datetime | None = None,
         reads: Mapping[bytes, int] | None = None,
     ) -> None:
-        """Stores a sealed value, in place of one that was stored with an older key."""
+        """Stores an encrypted value, and deletes its copies under older encryption keys."""
         record_key, *older = self._digests(collection, key)
         step = self._tenant.step
         put = (step if older else self._tenant).put_record(
@@ -247,9 +253,11 @@ class JetonStore(AsyncKeyValue):
             authenticated_at=reads.get(record_key) if reads else None,
             timeout=None if older else storage_timeout.get(),
         )
+
         if not older:
             unwrap(await put)
             return
+
         removals = (step.delete_record(_KIND, older_key) for older_key in older)
         await self._transact(put, *removals, when=when)
 
@@ -264,28 +272,28 @@ class JetonStore(AsyncKeyValue):
 
     async def _verify_key(self) -> None:
         """Warns or raises if the tenant's values were encrypted with an unknown key."""
-        if self._is_checked:
+        if self._is_key_verified:
             return
         record_key = self._check_key
         record = documents.result_or_none(await self._tenant.get_record(_KIND, record_key))
-        if record is not None and not self._can_decrypt(record, self._openers):
+        if record is not None and not self._can_decrypt(record, self._record_secrets):
             if self._application:
                 raise SealError(f"{self._application!r} has {_KEY_MISMATCH_MESSAGE}")
-            # Concurrent first calls log only once.
-            if not self._is_checked:
+            # Check the flag again, because a concurrent call may already have logged the warning.
+            if not self._is_key_verified:
                 logging.getLogger("jeton").warning(
                     _KEY_MISMATCH_WARNING, self._tenant.name, _KEY_MISMATCH_MESSAGE
                 )
-        elif record is None or not self._can_decrypt(record, self._openers[:1]):
+        elif record is None or not self._can_decrypt(record, self._record_secrets[:1]):
             # On first use or after key rotation, write the empty record that other processes
             # decrypt to verify their key. Concurrent writes are harmless, because they store
             # equivalent records.
-            value = self._tenant.seal_value(_KIND, record_key, b"", self._openers)
+            value = self._tenant.seal_value(_KIND, record_key, b"", self._record_secrets)
             version = None if record is None else record.version
             await self._tenant.put_record(
                 _KIND, record_key, value, absent=not record, version=version
             )
-        self._is_checked = True
+        self._is_key_verified = True
 
     def _can_decrypt(self, record: Record, openers: Sequence[Secret]) -> bool:
         for opener in openers:
@@ -304,12 +312,14 @@ class JetonStore(AsyncKeyValue):
             raise SerializationError(
                 f"expected a mapping with string keys, not {type(value).__name__}"
             )
+
         try:
             text = json.dumps(dict(value), separators=(",", ":"))
         except (TypeError, ValueError, RecursionError) as error:
             raise SerializationError(f"the value is not JSON-serializable: {error}") from None
+
         record_key = self._digests(collection, key)[0]
-        sealed = self._tenant.seal_value(_KIND, record_key, text.encode(), self._openers[:1])
+        sealed = self._tenant.seal_value(_KIND, record_key, text.encode(), self._record_secrets[:1])
         if len(sealed) > VALUE_BYTES_MAX:
             raise ValueTooLargeError(len(sealed), VALUE_BYTES_MAX, collection, key)
         return sealed

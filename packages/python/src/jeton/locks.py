@@ -36,7 +36,10 @@ if TYPE_CHECKING:
 
 TTL = 15.0
 """The default lease duration in seconds."""
+# The client treats a lease as expired after 96 % of its TTL, to allow for clock drift.
 _USABLE_TTL_FRACTION = 0.96
+# Each of these divisors derives a duration from the TTL. For example, a lease is renewed after a
+# third of its TTL.
 _RENEW_INTERVAL_DIVISOR = 3
 _BATCH_WINDOW_DIVISOR = 6
 _ATTEMPT_TIMEOUT_DIVISOR = 6
@@ -105,7 +108,8 @@ class Lease:
 
         Raises `Error` if the call fails.
         """
-        # Invalidate the lease locally first, because the release may be slow.
+        # Stop using the lease before sending the release, because another caller may get the lock
+        # before the response arrives.
         self._is_released = True
         self._end()
         request = m.ReleaseRequest(lease=self._name)
@@ -130,7 +134,10 @@ class Lease:
         self._ended_signal.set()
 
     async def _renew_before_use(self, timeout: float) -> bool:
-        """Renews a new lease whose remaining time is unknown. Returns whether it is held."""
+        """Renews a lease whose acquisition was slow, and returns whether it is still held.
+
+        The client cannot tell when the cluster started such a lease, and so when it expires.
+        """
         sent = uptime()
         if await _send_renewal([self], timeout):
             return False
@@ -157,13 +164,13 @@ class Keeper:
         """Starts renewing a lease."""
         with self._lock:
             self._leases.append(weakref.ref(lease))
-            begins = not self._is_running
+            must_start_loop = not self._is_running
             self._is_running = True
-            if begins:
-                # The previous signal may belong to a closed event loop.
+            if must_start_loop:
+                # Create a new signal, because the old one may belong to a closed event loop.
                 self._wakeup = self._runtime.signal()
             wakeup = self._wakeup
-        if begins:
+        if must_start_loop:
             self._cancel = self._runtime.start(partial(self._run, wakeup), "jeton-leases")
         wakeup.set()
 
@@ -184,7 +191,8 @@ class Keeper:
                 await wakeup.wait(pause)
         finally:
             with self._lock:
-                # A new renewal loop may have started after this one ran out of leases.
+                # Reset the flag only if no newer renewal loop has started. Each loop has its own
+                # `wakeup` signal.
                 if self._wakeup is wakeup:
                     self._is_running = False
 
@@ -198,13 +206,16 @@ class Keeper:
             held = [lease for ref in self._leases if (lease := ref()) is not None and lease.is_held]
             self._leases = [weakref.ref(lease) for lease in held]
             self._is_running = bool(held)
+
         if not held:
             return None
         if min(lease._renew_at for lease in held) <= now:
             tenants: dict[str, list[Lease]] = {}
             for lease in held:
+                # Also renew leases that are almost due, so that they share the request.
                 if lease._renew_at <= now + lease._ttl / _BATCH_WINDOW_DIVISOR:
-                    # Prevent a second renewal while this one is in flight.
+                    # Postpone the next renewal until the lease's expiry, so that it is not renewed
+                    # twice. `_renew` reschedules it when the request finishes.
                     lease._renew_at = lease._until
                     tenants.setdefault(lease._tenant.name, []).append(lease)
             for leases in tenants.values():
@@ -256,30 +267,34 @@ async def acquire(
     """See `Tenant.acquire`."""
     ttl_ms = ms(ttl, "ttl")
     wait_s = ms(wait, "wait") / 1000
-    extra = tenant._timeout_seconds(timeout)
-    ends = uptime() + wait_s
+    call_timeout = tenant._timeout_seconds(timeout)
+    wait_deadline = uptime() + wait_s
     name = holder or sealing.random_bytes(16).hex()
     while True:
         sent_at = uptime()
-        remaining = max(0.0, ends - sent_at)
+        remaining = max(0.0, wait_deadline - sent_at)
         request = m.AcquireRequest(lock=lock, holder=name, ttl_ms=ttl_ms, wait_ms=ms(remaining))
-        response = await _send_acquire(tenant, request, remaining, extra)
+        response = await _send_acquire(tenant, request, remaining, call_timeout)
         if response.refusal is not None:
-            if response.refusal.code is RefusalCode.LOST and uptime() < ends:
+            if response.refusal.code is RefusalCode.LOST and uptime() < wait_deadline:
                 continue
             return Refusal.of(response.refusal)
-        grant = required(response.granted, "grant")
-        lease_name = m.LeaseName(lock=lock, holder=name, fence=grant.fence)
-        lease = Lease(tenant, lease_name, grant.ttl_ms / 1000, sent_at)
-        is_old = grant.waited or uptime() - sent_at > lease._ttl / _SLOW_ACQUIRE_DIVISOR
+
+        acquisition = required(response.granted, "grant")
+        lease_name = m.LeaseName(lock=lock, holder=name, fence=acquisition.fence)
+        lease = Lease(tenant, lease_name, acquisition.ttl_ms / 1000, sent_at)
+        needs_renewal = (
+            acquisition.waited or uptime() - sent_at > lease._ttl / _SLOW_ACQUIRE_DIVISOR
+        )
         try:
-            if not is_old or await lease._renew_before_use(extra):
+            if not needs_renewal or await lease._renew_before_use(call_timeout):
                 tenant._core.state.keeper.take(lease)
                 return lease
         except BaseException:
             _send_cleanup_request(tenant, m.RELEASE, m.ReleaseRequest(lease=lease_name))
             raise
-        if uptime() >= ends:
+
+        if uptime() >= wait_deadline:
             return Refusal(RefusalCode.LOST, "the lease had ended when its grant came")
 
 
@@ -384,7 +399,9 @@ class Guard(AbstractAsyncContextManager[None]):
         # Python 3.11 and later count a task's cancellations. If other code has also cancelled the
         # task, propagate that cancellation.
         caller = self._interrupted
-        is_own = caller is not None and (sys.version_info < (3, 11) or caller.uncancel() == 0)
+        is_only_canceller = caller is not None and (
+            sys.version_info < (3, 11) or caller.uncancel() == 0
+        )
         is_cancelled = kind is not None and issubclass(kind, CancelledError)
-        if (kind is None and not self._lease._is_released) or (is_own and is_cancelled):
+        if (kind is None and not self._lease._is_released) or (is_only_canceller and is_cancelled):
             self._lease.check()

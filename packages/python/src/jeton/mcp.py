@@ -67,7 +67,10 @@ class AuthorizationCode(sdk.AuthorizationCode):
     subject: str | None = None
     """The user's ID."""
     is_replayed: bool = False
-    """Whether the code was used over `replay_grace` ago. If so, reuse revokes its tokens."""
+    """Whether the code was first exchanged more than `replay_grace` ago.
+
+    If so, another exchange revokes the tokens that were issued for the code.
+    """
 
 
 class RefreshToken(sdk.RefreshToken):
@@ -118,6 +121,7 @@ def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
     tenant = tenant.strict()
     if hasattr(provider, "_get_refresh_lock"):
         replicate(provider, tenant)
+
     refreshes = Refreshes(tenant, grace)
     load = provider.load_refresh_token
     exchange = provider.exchange_refresh_token
@@ -130,11 +134,13 @@ def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
             result = presented.stored_response(found)
             if result is None:
                 return None
-            # These scopes only satisfy the SDK's check. The exchange compares the requested scopes.
+            # Report broad scopes, so that the SDK's scope check passes. `exchange_once` then
+            # compares the requested scopes with those of the first request.
             scopes = f"{client.scope or ''} {result.get('scope') or ''}".split()
             return _ExchangedToken(
                 token=presented.token, client_id=presented.client, scopes=scopes, result=found
             )
+
         leases = [found]
 
         def end(_: object) -> None:
@@ -151,7 +157,8 @@ def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
     async def exchange_once(
         client: OAuthClientInformationFull, refresh_token: Any, scopes: list[str]
     ) -> OAuthToken:
-        # The SDK omits the resource, and passes the token's scope list if none was requested.
+        # If the client requested no scope, the SDK passes the token's own list object. The SDK
+        # never passes the requested resource.
         form = {} if scopes is refresh_token.scopes else {"scope": " ".join(scopes)}
         presented = PresentedRefresh(
             refresh_token.token, client.client_id or "", asked=canonical_scope(form)
@@ -160,9 +167,11 @@ def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
             return OAuthToken.model_validate(
                 _require_granted(presented.stored_response(refresh_token.result))
             )
+
         leases = _leases.get([])
         if not leases or leases[0].lock != presented.lock:
             return await exchange(client, refresh_token, scopes)
+
         lease = leases.pop()
 
         async def work() -> OAuthToken:
@@ -219,7 +228,7 @@ class JetonProvider(
           client and PKCE verifier also revokes the code's tokens.
         """
         self._tenant = tenant.strict()
-        self._openers = [
+        self._record_secrets = [
             Secret(hmac.digest(secret, b"jeton/mcp/1/records", "sha256"))
             for secret in documents.secrets(key)
         ]
@@ -241,7 +250,8 @@ class JetonProvider(
         record = documents.result_or_none(await self._tenant.get_record(_CLIENT_KIND, client_id))
         if record is None:
             return None
-        newest, *older = self._openers
+
+        newest, *older = self._record_secrets
         try:
             value = documents.open_document(self._tenant, _CLIENT_KIND, client_id, record, newest)
         except SealError:
@@ -262,7 +272,7 @@ class JetonProvider(
         if client_info.client_id is None:
             raise sdk.RegistrationError("invalid_client_metadata", "there is no client_id")
         value = client_info.model_dump(mode="json", exclude_none=True)
-        opener = self._openers[0]
+        opener = self._record_secrets[0]
         name = client_info.client_id
         unwrap(await self._put(_CLIENT_KIND, name, value, opener, idle=self._client_idle))
 
@@ -287,6 +297,7 @@ class JetonProvider(
             lifetime=self._login_lifetime,
             roots=Roots(client=login.client_id),
         )
+
         unwrap(await put)
         return construct_redirect_uri(self._login_url, request=name)
 
@@ -306,6 +317,7 @@ class JetonProvider(
         login = await self._consume_request(request)
         if login is None:
             return None
+
         subject = str(subject) if isinstance(subject, int) else subject
         code = OpaqueToken().expose()
         granted = AuthorizationCode(
@@ -319,6 +331,7 @@ class JetonProvider(
             resource=login.resource,
             subject=subject,
         )
+
         put = self._put(
             _CODE_KIND,
             code,
@@ -327,6 +340,7 @@ class JetonProvider(
             roots=Roots(subject=subject, client=login.client_id, grant=random_bytes(16).hex()),
             preconditions={"client": login.client_id},
         )
+
         unwrap(await put)
         return construct_redirect_uri(str(login.redirect_uri), code=code, state=login.state)
 
@@ -349,10 +363,13 @@ class JetonProvider(
     async def load_authorization_code(
         self, client: OAuthClientInformationFull, authorization_code: str
     ) -> AuthorizationCode | None:
-        """Returns a code, or None. The exchange rejects reuse after the client and PKCE checks."""
+        """Returns an authorization code, or None if it is unknown, expired or revoked.
+
+        A used code is returned, too. The exchange rejects it after the client and PKCE checks.
+        """
         code = authorization_code
         record = documents.result_or_none(await self._tenant.get_record(_CODE_KIND, code))
-        # Earlier releases erased the value of a used code.
+        # An empty value means that the code was used under an earlier release, which erased it.
         if record is None or not record.value:
             return None
         value = documents.open_document(self._tenant, _CODE_KIND, code, record, Secret(code))
@@ -365,6 +382,7 @@ class JetonProvider(
         """Consumes a code, and returns the first tokens. Raises `TokenError` if it is refused."""
         granted = authorization_code
         stored = {"scopes": granted.scopes, "resource": granted.resource}
+
         # Keep the code's value after consumption, so that a replayed code goes through the same
         # client and PKCE checks as the first exchange.
         presented = {"client": granted.client_id}
@@ -380,6 +398,7 @@ class JetonProvider(
                 **self._lifetimes,
             )
         )
+
         return await self._issue(
             issued, granted.client_id, granted.subject, granted.scopes, granted.resource
         )
@@ -395,12 +414,14 @@ class JetonProvider(
         """
         family = await self._tenant.get_family(refresh_token)
         if isinstance(family, Refusal):
-            # The revocation endpoint also calls this method with suspended access tokens.
+            # The SDK's revocation endpoint falls back to this method if it finds no access token.
+            # So the string may be a suspended access token, which must still be revoked.
             if await self._read(_ACCESS_KIND, refresh_token) is None:
-                await self._revoke_hidden(client, refresh_token)
+                await self._revoke_suspended_token(client, refresh_token)
             return None
         if documents.has_ended(family) or family.client != client.client_id:
             return None
+
         stored = json.loads(family.payload or b"{}")
         return RefreshToken(
             token=refresh_token,
@@ -441,8 +462,8 @@ class JetonProvider(
         if isinstance(token, AccessToken):
             unwrap(await self._tenant.delete_record(_ACCESS_KIND, token.token))
 
-    async def _revoke_hidden(self, client: OAuthClientInformationFull, token: str) -> None:
-        """Ends the login of an access token that a suspension hides, if it is this client's."""
+    async def _revoke_suspended_token(self, client: OAuthClientInformationFull, token: str) -> None:
+        """Revokes a suspended access token and its family, if the token belongs to `client`."""
         value = await self._read(_ACCESS_KIND, token, include_suspended=True)
         if value is None:
             # Nodes of release 0.3.0 can't return a suspended record, but can delete one. Delete the
@@ -470,6 +491,7 @@ class JetonProvider(
             subject=subject,
             family=issued.family.hex(),
         )
+
         put = await self._put(
             _ACCESS_KIND,
             text,
@@ -477,6 +499,7 @@ class JetonProvider(
             lifetime=self._access_lifetime,
             roots=Roots(subject=subject or "", client=client, family=issued.family),
         )
+
         # The write is refused if the user has logged out during this request.
         _require_granted(put)
         return OAuthToken(

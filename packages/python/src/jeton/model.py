@@ -183,7 +183,8 @@ class Refusal:
             warnings.warn("`dead` is false like every refusal: use `is_active`", stacklevel=2)
         return False
 
-    # Hide `__getattr__` from type checkers, so that they still report unchecked refusals.
+    # Hide `__getattr__` from type checkers. Otherwise they would accept `result.token` on a result
+    # that may be a refusal.
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> NoReturn:
@@ -272,7 +273,7 @@ def unwrap(answer: T | Refusal | Superseded | Stopped) -> T:
 
 @dataclass(slots=True)
 class ReadMark:
-    """The freshness of a read."""
+    """Describes how up to date the result of a read is."""
 
     position: int
     """The read reflects all writes up to this log position."""
@@ -308,7 +309,7 @@ class Issued:
     adopted: bool = False
     """Whether another caller rotated first, and this caller's successor was accepted, too."""
     evicted: tuple[bytes, ...] = ()
-    """The families that the new family's cap revoked, oldest first."""
+    """The IDs of the families that were revoked to stay within the `cap`, oldest first."""
     over_soft_quota: bool = False
     """Whether the tenant exceeds its soft quota of families. Set only by `create_family`."""
 
@@ -398,7 +399,7 @@ class Family:
     created_at: datetime
     """The creation time."""
     origin_position: int
-    """The log position after which revocations apply to the family."""
+    """Revocations after this log position apply to the family. Earlier revocations do not."""
     authenticated_at: int | None
     """Position at which the user's credentials were checked, if that is known."""
     rotated_at: datetime
@@ -416,7 +417,10 @@ class Family:
     parent: bytes
     """The ID of the original family in a token exchange, or empty."""
     dead: Refusal | None
-    """The reason for being inactive, or None. A refusal is falsy too, so test `is_active`."""
+    """The reason why the family is inactive, or None if it is active.
+
+    Test `is_active` instead of this field, because both None and a `Refusal` are falsy.
+    """
     read: ReadMark
     """The freshness of this result."""
 
@@ -523,7 +527,7 @@ class Cutoff:
     matched: Matched | None
     """The match counts, or None if counting timed out. The revocation applies either way."""
     predicate: bool
-    """Whether the criteria go beyond exact keys, and so need a background sweep."""
+    """Whether the cluster must scan its rows in the background to find all matches."""
     kept_families: tuple[bytes, ...]
     """The IDs of the exempted families."""
     kept_sessions: tuple[str, ...]
@@ -555,7 +559,7 @@ class RevocationProgress:
     done_at: datetime | None
     """When the sweep finished, or None. The revocation applies even before then."""
     has_sweep: bool
-    """Whether the criteria go beyond exact keys, and so need a background sweep."""
+    """Whether the cluster must scan its rows in the background to find all matches."""
     read: ReadMark
     """The freshness of this result."""
 
@@ -567,7 +571,7 @@ class Everywhere:
     pending: tuple[str, ...]
     """The client addresses of the members that did not confirm in time."""
     safe_after: float
-    """Seconds after which even bounded-staleness reads reflect the position."""
+    """Seconds after which reads with `max_age` also reflect the awaited log position."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -613,13 +617,16 @@ class Claims:
                 raise invalid(name, "must be text, without control characters")
             if text and len(text.encode()) > _ID_BYTES_MAX:
                 raise invalid(name, f"has more than {_ID_BYTES_MAX} bytes")
+
         position: Any = self.position
         with suppress(ValueError):
             position = int(position) if isinstance(position, str) else position
+
         if position is not None and not (isinstance(position, int) and 0 <= position < 1 << 64):
             raise invalid("position", "must be a whole number that is not negative")
         if self.issued_at is not None:
             unix_ms(self.issued_at, "issued_at")
+
         object.__setattr__(self, "family", family_id(self.family))
         object.__setattr__(self, "position", position)
 
@@ -652,7 +659,10 @@ class Access:
     at: datetime | None = None
     """The time of the revocation."""
     stale: bool = False
-    """Whether the view or the token is too old for a local decision. If so, query the cluster."""
+    """Whether a view could not decide, because it is outdated or the token is too old.
+
+    If so, check the token with the cluster.
+    """
 
     def __bool__(self) -> bool:
         return self.active
@@ -765,7 +775,10 @@ class Session:
     proof: Proof | None
     """How the user authenticated, or None if unknown."""
     dead: Refusal | None
-    """The reason for being inactive, or None. A refusal is falsy too, so test `is_active`."""
+    """The reason why the session is inactive, or None if it is active.
+
+    Test `is_active` instead of this field, because both None and a `Refusal` are falsy.
+    """
     read: ReadMark
     """The freshness of this result."""
 
@@ -848,7 +861,7 @@ class Record:
     created_at: datetime
     """The creation time."""
     origin_position: int
-    """The log position after which revocations apply to the record."""
+    """Revocations after this log position apply to the record. Earlier revocations do not."""
     expires_at: datetime | None
     """The expiry time, or None if the record has none."""
     idle: float | None
@@ -912,7 +925,7 @@ class Collected:
 
 @dataclass(slots=True)
 class Consumed:
-    """A record's value, which only this caller gets."""
+    """The result of `consume`. Only the first caller to consume a record gets this result."""
 
     value: bytes = field(repr=False)
     """The stored bytes."""
@@ -921,7 +934,7 @@ class Consumed:
     created_at: datetime
     """The creation time."""
     origin_position: int
-    """The log position after which revocations apply to the record."""
+    """Revocations after this log position apply to the record. Earlier revocations do not."""
     authenticated_at: int | None
     """The log position at which the user's credentials were checked."""
     expires_at: datetime | None

@@ -412,10 +412,10 @@ class Tenant(_Wrapper[tenant.Tenant]):
     def watch(self, *args: Any, **kwargs: Any) -> Watcher:
         """Returns an iterator that yields each revocation once and in order, across failovers.
 
-        The watch starts now, or after `begin`. It first yields a `Snapshot` of all current
-        revocations if `snapshot` is set, or if `begin` is too old. It probes its node at the
-        interval `probe_every`, and fails over after `silence_max` without a message. Iteration
-        raises `Error` if the tenant is unknown or the credentials are rejected.
+        The watch starts now, or after the cursor `begin`. It first yields a `Snapshot` of all
+        current revocations if `snapshot` is set, or if `begin` is too old. It sends its node a
+        heartbeat at the interval `probe_every`, and fails over after `silence_max` without a
+        message. Iteration raises `Error` if the tenant is unknown or the credentials are rejected.
 
         Another thread may close the watcher.
         """

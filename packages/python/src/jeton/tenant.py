@@ -37,7 +37,10 @@ _WAIT_FOR_ALL = "/jeton.v1.RevocationService/WaitForAll"
 _APPLICATION_ERROR_CODES = ("TENANT_UNKNOWN", "NAME_REUSED", "STALE_REQUEST")
 """Refusal codes that indicate a fault in the application, not an invalid user token."""
 _FROM_NOW = Place(b"", 0, 0)
-"""The default of `begin`. It differs from None, which may mean a caller lost its cursor."""
+"""The default of `begin` in `Tenant.watch`, which starts the watch now.
+
+An explicit None logs a warning, because the caller may have lost its saved cursor.
+"""
 TIMEOUT_MAX = 600.0
 """The maximum timeout in seconds. After this time, the cluster forgets a request ID."""
 
@@ -106,6 +109,7 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
             )
             if len(name) != 16:
                 raise invalid("request_id", f"has {len(name)} bytes: it must have exactly 16")
+
         request = Request(
             operation.key,
             self._encoded_tenant,
@@ -113,6 +117,7 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
             rest or message.encode(),
             began or monotonic(),
         )
+
         try:
             data = await self._core.state.router.call(
                 request, request.first + seconds, attempt_timeout
@@ -121,6 +126,7 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
             refusal = getattr(response, "refusal", None)
             if refusal is None and getattr(response, "position", None) == 0:
                 raise ProtocolError("the response has neither a position nor a refusal")
+
             if refusal is not None and refusal.code.name in _APPLICATION_ERROR_CODES:
                 failure = Error(refusal.message)
                 failure.reason = refusal.code.name
@@ -145,17 +151,22 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
             # Send a separate request: the refusal that another caller received may come from a
             # suspension that was lifted before this call began.
             return await work()
+
         if not is_shared or not isinstance(response, Issued):
             return response
-        # The shared response may be older than a logout or rotation that came before this call.
+
+        # The other caller's request started before this call, so its token may have been revoked or
+        # rotated in between. Validate the token before returning it.
         remaining = max(0.001, began + seconds - monotonic())
         try:
             state = await self.validate(response.token, timeout=remaining)
         except Error as error:
             error.outcome_known = False
             raise
+
         if isinstance(state, Refusal):
             return await work() if state.code.name == "SPENT" else state
+
         # Only the caller that sent the request counts as having rotated the token.
         return replace(response, replayed=True)
 
@@ -197,7 +208,8 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
         try:
             return unwrap(await self.strict()._revoke(request, timeout, request_id))
         except InvalidRequest as error:
-            # Older nodes recommend `whole_tenant`, which would also destroy registered clients.
+            # Older nodes do not know `all_users`, and their error recommends `whole_tenant`.
+            # Replace that error, because `whole_tenant` would also destroy registered clients.
             if any(violation.field == "whole_tenant" for violation in error.violations):
                 raise invalid("all_users", "needs release 0.4.0: upgrade all nodes first") from None
             raise
@@ -357,10 +369,10 @@ class Tenant(Families, Sessions, Records, Revocations, LockStates):
     ) -> Watcher:
         """Returns an iterator that yields each revocation once and in order, across failovers.
 
-        The watch starts now, or after `begin`. It first yields a `Snapshot` of all current
-        revocations if `snapshot` is set, or if `begin` is too old. It probes its node at the
-        interval `probe_every`, and fails over after `silence_max` without a message. Iteration
-        raises `Error` if the tenant is unknown or the credentials are rejected.
+        The watch starts now, or after the cursor `begin`. It first yields a `Snapshot` of all
+        current revocations if `snapshot` is set, or if `begin` is too old. It sends its node a
+        heartbeat at the interval `probe_every`, and fails over after `silence_max` without a
+        message. Iteration raises `Error` if the tenant is unknown or the credentials are rejected.
         """
         if begin is _FROM_NOW:
             begin = None

@@ -83,11 +83,13 @@ class RefreshToken(Secret):
         if len(text) != _TEXT_CHARS:
             message = f"a native token has {_TEXT_CHARS} characters, this text has {len(text)}"
             raise InvalidToken("length", message)
+
         body = text[len(PREFIX) :]
         try:
             raw = base64.b64decode(body.encode("ascii") + b"==", b"-_", validate=True)
         except (binascii.Error, UnicodeEncodeError):
             raw = b""
+
         # Accept only the canonical encoding.
         if base64.urlsafe_b64encode(raw).rstrip(b"=").decode() != body:
             raise InvalidToken("encoding", "the token is not in canonical base64url")
@@ -144,14 +146,16 @@ class OpaqueToken(Secret):
 
     def __init__(self, text: str | None = None) -> None:
         """Wraps a string, or generates a random token. Raises `InvalidToken` if malformed."""
-        # A random string may happen to begin like a native token.
-        is_drawn = text is None
-        while text is None or (is_drawn and text.startswith(PREFIX)):
+        # Generate another random token if one happens to start with the native prefix.
+        is_generated = text is None
+        while text is None or (is_generated and text.startswith(PREFIX)):
             text = base64.urlsafe_b64encode(random_bytes(32)).rstrip(b"=").decode()
+
         try:
             size = len(text.encode())
         except UnicodeEncodeError:
             raise InvalidToken("encoding", "an opaque token is a text in UTF-8") from None
+
         if text.startswith(PREFIX):
             raise InvalidToken("native", f"it begins with {PREFIX}: it is a RefreshToken")
         if size < OPAQUE_BYTES_MIN:

@@ -111,7 +111,7 @@ class Steps(Families, Sessions, Records, Revocations):
 
 
 class _Branch:
-    """The operations of a branch, each waiting for its response."""
+    """The `then` or `otherwise` steps of a transaction, each suspended until it gets a response."""
 
     def __init__(self, field: str, steps: Sequence[Step]) -> None:
         self._steps = list(steps)
@@ -121,13 +121,16 @@ class _Branch:
             owner = getcoroutinelocals(step).get("self")
             if isinstance(owner, RequestSender) and not isinstance(owner, Steps):
                 raise invalid(f"{field}[{index}]", "is a call: make steps with `tenant.step`")
+
+            # Run the step's coroutine until it yields its request.
             try:
                 request = step.send(None)
             except StopIteration:
-                # The token is malformed. Substitute an unknown token, which fails only if this
-                # branch runs.
+                # The step returned without a request, because its token is malformed. Substitute a
+                # step with a random token, which the cluster refuses only if this branch runs.
                 self._steps[index] = Steps("").touch(OpaqueToken())
                 request = self._steps[index].send(None)
+
             name = request.operation.name if isinstance(request, _StepRequest) else "this"
             if name not in _OPERATION_NAMES:
                 raise invalid(f"{field}[{index}]", f"{name} can't be part of a transaction")
@@ -145,6 +148,7 @@ class _Branch:
         response = getattr(result, name)
         if response is None:
             raise ProtocolError("a response type does not match its operation")
+
         try:
             self._steps[index].send(response)
         except StopIteration as done:
@@ -172,15 +176,18 @@ async def transact(
         branch = branches[response.unmet is not None]
         if response.refusal is not None:
             return Refusal.of(response.refusal)
+
         if response.stopped is not None:
             index = response.stopped.operation
             refused = branch.finish(index, response.stopped.answer or m.TransactAnswer())
             if not isinstance(refused, (Refusal, Superseded)):
                 raise ProtocolError("a transaction stopped without a refusal")
             return Stopped(response.position, index, refused, response.unmet)
+
         done = required(response.done, "outcome").answers
         if len(done) != len(branch.operations):
             raise ProtocolError("the number of responses differs from that of operations")
+
         answers = tuple(branch.finish(index, result) for index, result in enumerate(done))
         return Transacted(response.position, answers, response.unmet)
     finally:

@@ -66,7 +66,7 @@ MARGIN = 30.0
 _KIND = "vault"
 _MARKER = "\0marker"
 _MARKER_INDEX_KEY = "jeton/vault/1/marker"
-"""The index key of the marker records, which show that a secret is in use."""
+"""The index key of the marker records. A vault writes one to show that its secret is in use."""
 _SECONDS_MAX = 1e11
 _REFRESH_FAILED_MESSAGE = "the upstream token was not refreshed"
 _ERROR_TTL = 2.0
@@ -81,7 +81,10 @@ _OWNED_ENTRY_LIFETIME = 400 * 86_400.0
 _UPSTREAM_DELAY_MAX = 3_600.0
 """The assumed maximum delay of an upstream response, in seconds."""
 _TRANSIENT_REFUSALS = RefusalCode.SUSPENDED, RefusalCode.LIMIT_REACHED, RefusalCode.STALE_REQUEST
-"""Refusals after which saving must be retried, because the stored refresh token is spent."""
+"""Temporary refusals, after which a refreshed grant stays in memory to be saved later.
+
+Dropping the grant would leave only the stored refresh token, which is already spent.
+"""
 
 
 class Grant:
@@ -101,6 +104,7 @@ class Grant:
         }
         if not isinstance(members.get("access_token"), str):
             raise invalid("access_token", "is missing: pass the token endpoint's response")
+
         seconds = _seconds(members.pop("expires_in", None))
         members.pop("expires_at", None)
         at = _seconds(answer.get("expires_at"))
@@ -194,13 +198,14 @@ class Vault:
         self._check_not_none = tenant._check_not_none
         first, *older = documents.secrets(key)
         self._older = [Vault(tenant, older_key, margin) for older_key in older]
+
         # Derive separate secrets for entry names, stored values and shared refresh results.
         names, records, flights = (
             hmac.digest(first, f"jeton/vault/1/{purpose}".encode(), "sha256")
             for purpose in ("names", "records", "flights")
         )
         self._pepper = Pepper(names)
-        self._opener = Secret(records)
+        self._record_secret = Secret(records)
         self._flight_secret = flights
         self._margin = ms(margin, "margin") / 1000
         self._state = tenant._core.vaults.setdefault((tenant.name, names), _VaultState())
@@ -229,8 +234,9 @@ class Vault:
         rejected_token = refused.access_token if isinstance(refused, Grant) else refused
         if not isinstance(rejected_token, str | None):
             raise invalid("refused", "must be a Grant, or its access token")
+
         request = _GetRequest(name, refresh, self._check_roots(roots), rejected_token, deadline)
-        key = "vault", self._tenant.name, self._opener, name, rejected_token
+        key = "vault", self._tenant.name, self._record_secret, name, rejected_token
         share = partial(
             self._tenant._core.state.sharing.share, key, partial(self._refresh_or_wait, request)
         )
@@ -239,7 +245,8 @@ class Vault:
             grant, has_joined = await share(deadline - monotonic())
             if not has_joined:
                 break
-            # The shared result may be older than a revocation that came before this call.
+            # The other caller's refresh started before this call, so the entry may have been
+            # revoked in between. Read the entry again before returning the grant.
             entry = await self._read(name, deadline)
             if entry.grant and entry.grant.access_token == grant.access_token:
                 break
@@ -261,9 +268,11 @@ class Vault:
         new_grant = grant if isinstance(grant, Grant) else Grant(grant)
         if not new_grant.access_token:
             raise invalid("access_token", "is empty: pass the token endpoint's response")
+
         roots = self._check_roots(roots)
         seconds = self._tenant._timeout_seconds(timeout)
         deadline = monotonic() + seconds
+
         # Reserve part of the timeout for the round trip and the write.
         wait = seconds * 0.7
         rest = seconds * 0.3
@@ -286,22 +295,23 @@ class Vault:
         await self._replace(name)
 
     async def _replace(self, name: str, timeout: Seconds | None = None, **new: Any) -> None:
-        """Deletes the entry under all keys, and recreates it from `new`, if given.
+        """Deletes the entry's record for each encryption key, and writes `new`, if given.
 
-        Overwriting the record instead would keep its old origin position.
+        An overwritten record would keep its origin position, so revocations from before this call
+        could apply to the new entry.
         """
         step = self._tenant.step
-        own, *older = (
+        delete_current, *delete_older = (
             step.delete_record(_KIND, vault._digest(name)) for vault in (self, *self._older)
         )
         put = [step.put_record(_KIND, self._digest(name), **new)] if new else []
-        unwrap(await self._tenant.transact(own, *put, *older, timeout=timeout))
+        unwrap(await self._tenant.transact(delete_current, *put, *delete_older, timeout=timeout))
         self._state.unsaved.pop(name, None)
 
     async def _write_marker(self, timeout: float | None = None) -> None:
         """Records that this secret is in use, so that a vault with a wrong secret can warn."""
-        if not self._state.is_marked:
-            self._state.is_marked = True
+        if not self._state.has_written_marker:
+            self._state.has_written_marker = True
             key = self._digest(_MARKER)
             with suppress(Error):
                 await self._tenant.put_record(
@@ -309,14 +319,14 @@ class Vault:
                 )
 
     async def _check_secret(self) -> None:
-        """Warns once if the tenant has entries, but none under this vault's secrets."""
-        if self._state.is_checked:
+        """Warns once if the tenant's vault entries were all written with other encryption keys."""
+        if self._state.has_checked_secret:
             return
-        self._state.is_checked = True
+        self._state.has_checked_secret = True
         get = partial(self._tenant.get_record, _KIND)
         with suppress(Error):
-            own = [await get(vault._digest(_MARKER)) for vault in (self, *self._older)]
-            if not any(own) and await get(index_key=_MARKER_INDEX_KEY):
+            own_markers = [await get(vault._digest(_MARKER)) for vault in (self, *self._older)]
+            if not any(own_markers) and await get(index_key=_MARKER_INDEX_KEY):
                 message = (
                     "a vault's secret may be wrong: in the tenant %r, only others have entries"
                 )
@@ -336,7 +346,7 @@ class Vault:
         return f"{_KIND}/{self._digest(name).hex()}"
 
     def _seal(self, name: str, value: bytes) -> bytes:
-        return self._tenant.seal_value(_KIND, self._digest(name), value, [self._opener])
+        return self._tenant.seal_value(_KIND, self._digest(name), value, [self._record_secret])
 
     async def _read(self, name: str, deadline: float) -> _Entry:
         """Reads and decrypts an entry."""
@@ -346,11 +356,11 @@ class Vault:
         )
         if record is None:
             return _Entry(None, None, 0)
-        value = documents.open_document(self._tenant, _KIND, key, record, self._opener)
+        value = documents.open_document(self._tenant, _KIND, key, record, self._record_secret)
         return _Entry(_parse_grant(value), record, int(value["fence"]))
 
     async def _read_newest(self, name: str, deadline: float) -> _Entry:
-        """Reads an entry after saving any unsaved grant, which replaces a spent refresh token."""
+        """Reads an entry, after storing any refreshed grant that this process failed to save."""
         if unsaved := self._state.unsaved.get(name):
             await self._store(unsaved, _time_left(deadline))
         return await self._read(name, deadline)
@@ -358,7 +368,11 @@ class Vault:
     def _grant_if_usable(
         self, entry: _Entry, request: _GetRequest, refreshed: int | None = None
     ) -> Grant | None:
-        """Returns the grant if it is valid. The margin does not apply right after a refresh."""
+        """Returns the entry's grant, or None if its access token needs a refresh.
+
+        `refreshed` is the fencing token of a refresh that has just finished. A token from that
+        refresh is accepted even if it expires within the margin.
+        """
         if entry.grant is None or entry.grant.access_token in ("", request.refused):
             return None
         margin = 0 if refreshed == entry.fence else self._margin
@@ -375,7 +389,8 @@ class Vault:
                 return await self._tenant._core.state.shelter.run(work, deadline - monotonic())
             if lease.code is not RefusalCode.HELD:
                 raise Refused(lease)
-            # Ignore results that are older than the stored grant.
+
+            # Wait only for a refresh with a higher fencing token than the stored entry's.
             after = (await self._read(request.name, deadline)).fence
             refreshed = await self._await_refresh(lock, after, _time_left(deadline) * 0.9, deadline)
             if grant := self._grant_if_usable(
@@ -385,7 +400,7 @@ class Vault:
         raise DeadlineExceeded("no process refreshed the token before the deadline")
 
     async def _await_refresh(self, lock: str, after: int, wait: float, end: float) -> int | None:
-        """Waits for another caller's refresh, and returns its fence, or None if there is none.
+        """Waits for another caller's refresh, and returns its fencing token, or None.
 
         Raises `RefreshFailed` if that refresh has failed.
         """
@@ -403,18 +418,22 @@ class Vault:
         name = request.name
         deadline = request.deadline
         try:
-            # Wait for any local refresh that lost its lease, because it has already spent the
-            # stored token. Poll, because that refresh may run in another event loop.
+            # An earlier refresh in this process may still be running after losing its lease. Wait
+            # for it, because it has spent the stored refresh token. Poll, because it may run in
+            # another event loop.
             while self._state.running.setdefault(name, lease) is not lease:
                 if monotonic() >= deadline:
                     raise DeadlineExceeded("an earlier refresh of the token is still under way")
                 await self._tenant._core.runtime.signal().wait(_POLL_INTERVAL)
+
             # Reread the entry, because the previous lock holder may have refreshed it or failed.
             entry = await self._read_newest(name, deadline)
             if entry.grant is None and await self._reencrypt(name, lease, deadline):
                 entry = await self._read(name, deadline)
             if entry.grant is None:
                 await self._check_secret()
+
+            # Subtract 1 to include the result of the refresh that wrote this entry.
             refreshed = await self._await_refresh(
                 lease.lock, max(0, entry.fence - 1), 0.0, deadline
             )
@@ -429,12 +448,18 @@ class Vault:
     async def _renew(self, request: _GetRequest, entry: _Entry, lease: Lease) -> Grant:
         """Calls the upstream server, and saves its response."""
         for vault in (self, *self._older) if entry.record is None else ():
-            # Probe with an impossible version. Unlike a read, the refusal distinguishes a suspended
-            # entry from a missing one.
+            # A read reports a suspended entry as missing, but a refused update distinguishes the
+            # two. Send an update with a version that can never match.
             key = vault._digest(request.name)
-            probe = await self._tenant.update_record(_KIND, key, version=1 << 62, lifetime=1)
-            if isinstance(probe, Refusal) and probe.code is not RefusalCode.NOT_FOUND:
-                raise await self._fail(lease, probe.code.name)
+            update_result = await self._tenant.update_record(
+                _KIND, key, version=1 << 62, lifetime=1
+            )
+            if (
+                isinstance(update_result, Refusal)
+                and update_result.code is not RefusalCode.NOT_FOUND
+            ):
+                raise await self._fail(lease, update_result.code.name)
+
         source: tuple[str, bytes] | None = None
         if entry.record is None and request.roots is not None:
             # Store a placeholder record before the refresh, and derive the new entry from it. A
@@ -481,6 +506,7 @@ class Vault:
             failed = RefreshFailed(f"the refreshed token could not be stored: {error}")
             failed.unsaved = new.grant
             raise failed from error
+
         if not new.is_usable:
             raise await self._fail(lease, "the response has no access token")
         await self._publish(lease, _serialize_grant(new.grant, lease.fence))
@@ -488,7 +514,7 @@ class Vault:
         return new.grant
 
     async def _store(self, new: _RefreshResult, timeout: float) -> Refusal | None:
-        """Writes a refreshed grant, and keeps it in memory until the outcome is final.
+        """Stores a refreshed grant. After a temporary failure, it stays in memory for a retry.
 
         The write happens even if the lease was lost, because no other caller has this refresh
         token.
@@ -504,6 +530,7 @@ class Vault:
             # Also compare the creation position, because a recreated record restarts at version 1.
             update = self._tenant.update_record
             store = partial(update, version=old.version, created=old.created_position)
+
         lifetime = _OWNED_ENTRY_LIFETIME if (roots if old is None else old.expires_at) else None
         key = self._digest(name)
         response = await store(_KIND, key, value=value, lifetime=lifetime, timeout=timeout)
@@ -514,7 +541,7 @@ class Vault:
         return response if isinstance(response, Refusal) else None
 
     async def _reencrypt(self, name: str, lease: Lease, deadline: float) -> bool:
-        """Re-encrypts an entry from an older key, and returns whether such an entry existed.
+        """Re-encrypts an entry with the newest key. Returns False if no older key has the entry.
 
         Also takes the older key's lock, because a process that still uses that key may be
         refreshing.
@@ -543,7 +570,7 @@ class Vault:
         return False
 
     async def _fail(self, lease: Lease, reason: str) -> RefreshFailed:
-        """Publishes a failure, and returns it for this caller."""
+        """Reports a failed refresh to the waiting callers, and returns the error to raise."""
         await self._publish(lease, json.dumps({"failed": reason}).encode())
         return RefreshFailed(f"{_REFRESH_FAILED_MESSAGE}: {reason}")
 
@@ -590,8 +617,8 @@ class _VaultState:
 
     unsaved: dict[str, _RefreshResult] = field(default_factory=dict)
     running: dict[str, Lease] = field(default_factory=dict)
-    is_marked: bool = False
-    is_checked: bool = False
+    has_written_marker: bool = False
+    has_checked_secret: bool = False
 
     async def save_pending_grants(self, deadline: float) -> None:
         """Retries storing unsaved grants before the client closes."""
@@ -613,18 +640,24 @@ def _successor(old: Grant | None, response: Grant | Mapping[str, Any]) -> tuple[
     if not is_rotated:
         # The old refresh token remains valid (RFC 6749 section 6).
         refresh = None if old is None else old.refresh_token
+
     tokens = {} if refresh is None else {"refresh_token": refresh}
     if isinstance(access, str) and access:
         return Grant({**members, **tokens}), True
     if not is_rotated:
         raise invalid("access_token", "is missing: pass the token endpoint's response")
-    # Store the rotated refresh token anyway, with an access token marked as expired.
+
+    # The response has a new refresh token, but no access token. Store the refresh token anyway. Set
+    # the expiry to a time in the past, so that the next call refreshes again.
     before = {"access_token": ""} if old is None else old._members
     return Grant({**before, **tokens, "expires_at": 0.001}), False
 
 
 def _describe_error(error: Exception) -> str:
-    """Returns an error's class name and OAuth code. Its message may contain a token."""
+    """Returns an error's class name and OAuth code.
+
+    The message is omitted, because it may contain a token.
+    """
     for name in ("error", "code"):
         code = getattr(error, name, None)
         if isinstance(code, str) and re.fullmatch(r"[\w.-]{1,40}", code, re.ASCII):

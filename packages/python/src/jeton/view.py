@@ -1,10 +1,10 @@
 """An in-memory replica of a tenant's revocations, for checking access tokens without I/O.
 
 A `Watcher` supplies a snapshot, and then every event. Staleness is the time since the latest
-answered probe was sent, including system suspend where supported. Beyond `max_staleness`, the view
-reports no token as active, unless `on_stale` allows it. Known revocations always apply. The view
-accepts no token before it has loaded, and no token so old that the feed may have dropped its
-revocations.
+acknowledged heartbeat was sent, including system suspend where supported. Beyond `max_staleness`,
+the view reports no token as active, unless `on_stale` allows it. Known revocations always apply.
+The view accepts no token before it has loaded. It also rejects a token that is older than the
+revocation history that the cluster retains.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from jeton._operations.base import warn_once
 from jeton._transport.runtime import Signal
 from jeton.errors import DeadlineExceeded, Error, invalid, mistyped
 from jeton.model import Access, Basis, Claims, Seconds, instant, unix_ms, unwrap
-from jeton.watching import Change, Event, Snapshot, Watcher, _ProbeResponse
+from jeton.watching import Change, Event, Snapshot, Watcher, _HeartbeatResponse
 
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
@@ -37,7 +37,10 @@ _TOKEN_TOO_OLD_WARNING = (
 _FORKED_MESSAGE = "this view was created before the process forked: create a new view here"
 _PRUNE_INTERVAL = 60.0
 _SKEW_MS = 5_000
-"""Allowed clock skew: a cutoff also denies tokens without `jpos` issued this long after it."""
+"""The allowed clock skew for access tokens that have no log position (`jpos`).
+
+A cutoff also denies such a token if its `iat` is up to this long after the cutoff.
+"""
 
 
 class _RevocationEntry(NamedTuple):
@@ -54,28 +57,35 @@ class Marks:
     """Current revocations and suspensions, indexed by their criteria."""
 
     def __init__(self) -> None:
-        self._marks: dict[tuple[str | bytes, ...], _RevocationEntry] = {}
+        self._revocations: dict[tuple[str | bytes, ...], _RevocationEntry] = {}
         self._cutoff_field_sets: set[tuple[bool, bool, bool, bool]] = set()
-        """The combinations of subject, client, device and session that cutoffs use."""
+        """The field combinations that known cutoffs use, so that a check looks up only those.
+
+        Each tuple has one flag each for subject, client, device and session.
+        """
 
     def __len__(self) -> int:
-        return len(self._marks)
+        return len(self._revocations)
 
     def take(self, event: Event) -> None:
         """Applies an event's changes."""
         for change in event.changes:
             key = self._key(change)
-            known = self._marks.get(key)
+            known = self._revocations.get(key)
             if known is not None and known.position > event.position:
                 continue
             if change.kind == "resumed":
-                self._marks.pop(key, None)
+                self._revocations.pop(key, None)
                 continue
-            # A suspension lasts until it is lifted. A suspended family issues no new tokens, so its
-            # entry can expire.
-            lasts = change.kind == "suspended" and not change.family
-            until = None if lasts else event.until
-            self._marks[key] = _RevocationEntry(event.position, event.place.unix_ms, until, change)
+
+            # Keep the suspension of a subject, client or tenant until it is lifted. A family's
+            # suspension can be dropped once its access tokens have expired, because a suspended
+            # family issues no new tokens.
+            lasts_until_resumed = change.kind == "suspended" and not change.family
+            until = None if lasts_until_resumed else event.until
+            self._revocations[key] = _RevocationEntry(
+                event.position, event.place.unix_ms, until, change
+            )
 
     def _key(self, change: Change) -> tuple[str | bytes, ...]:
         if change.kind == "cutoff":
@@ -92,50 +102,54 @@ class Marks:
 
     def forget(self, now: datetime) -> None:
         """Removes revocations whose affected access tokens have all expired."""
-        for key, mark in list(self._marks.items()):
-            if mark.until is not None and mark.until <= now:
-                del self._marks[key]
+        for key, entry in list(self._revocations.items()):
+            if entry.until is not None and entry.until <= now:
+                del self._revocations[key]
 
     def judge(self, claims: Claims) -> Access | None:
         """Returns the first denial that applies, or None, by the rules of `CheckAccess`."""
-        find = self._marks.get
-        if mark := find(("access_token_revoked", claims.jti, claims.client)):
-            return _denied(Basis.JTI, mark)
+        find = self._revocations.get
+        if entry := find(("access_token_revoked", claims.jti, claims.client)):
+            return _denied(Basis.JTI, entry)
+
         # A suspension without criteria covers the whole tenant.
         roots = ("", ""), (claims.subject, ""), ("", claims.client)
-        if suspended := [mark for root in roots if (mark := find(("suspended", *root, b"")))]:
+        if suspended := [entry for root in roots if (entry := find(("suspended", *root, b"")))]:
             return _denied(Basis.SUSPENSION, *suspended)
-        if mark := find(("session_ended", claims.session)):
-            return _denied(Basis.SESSION, mark)
+        if entry := find(("session_ended", claims.session)):
+            return _denied(Basis.SESSION, entry)
+
         family = claims.family
-        if mark := find(("family_revoked", family)) or find(("suspended", "", "", family)):
-            return _denied(Basis.FAMILY, mark)
+        if entry := find(("family_revoked", family)) or find(("suspended", "", "", family)):
+            return _denied(Basis.FAMILY, entry)
+
         cutoffs = self._cutoffs(claims)
         if claims.position is not None:
-            hits = [mark for mark in cutoffs if claims.position < mark.position]
+            hits = [entry for entry in cutoffs if claims.position < entry.position]
             return _denied(Basis.POSITION, *hits) if hits else None
-        # A token without an issue time may be older than any cutoff.
+
+        # Treat a token without an issue time as older than every cutoff.
         issued_at = 0 if claims.issued_at is None else unix_ms(claims.issued_at)
-        hits = [mark for mark in cutoffs if issued_at <= mark.at + _SKEW_MS]
+        hits = [entry for entry in cutoffs if issued_at <= entry.at + _SKEW_MS]
         return _denied(Basis.IAT, *hits) if hits else None
 
     def _cutoffs(self, claims: Claims) -> list[_RevocationEntry]:
         """Returns the newest cutoffs and the reauthentication requirement that match the claims."""
-        mark = self._marks.get(("reauthentication", claims.subject))
-        found = [] if mark is None else [mark]
+        entry = self._revocations.get(("reauthentication", claims.subject))
+        found = [] if entry is None else [entry]
         names = claims.subject, claims.client, claims.device, claims.session
         for mask in tuple(self._cutoff_field_sets):
             chosen = tuple(name if wanted else "" for name, wanted in zip(names, mask, strict=True))
-            mark = self._marks.get(("cutoff", *chosen))
-            if mark is None or claims.family in mark.change.except_families:
+            entry = self._revocations.get(("cutoff", *chosen))
+            if entry is None or claims.family in entry.change.except_families:
                 continue
-            if claims.session not in mark.change.except_sessions:
-                found.append(mark)
+            if claims.session not in entry.change.except_sessions:
+                found.append(entry)
         return found
 
 
 def _denied(basis: Basis, *marks: _RevocationEntry) -> Access:
-    first = min(marks, key=lambda mark: mark.position)
+    first = min(marks, key=lambda entry: entry.position)
     return Access(False, basis, first.change.cause, first.position, instant(first.at))
 
 
@@ -149,10 +163,10 @@ class RevocationView:
         self._watcher = watcher
         self._max_staleness = max_staleness
         self._on_stale = on_stale
-        self._marks = Marks()
-        self._confirmed: float | None = None
-        self._probe_response: _ProbeResponse | None = None
-        """The node's latest response to a probe, or None until the view has loaded."""
+        self._revocations = Marks()
+        self._confirmed_at: float | None = None
+        self._last_heartbeat: _HeartbeatResponse | None = None
+        """The node's latest heartbeat response, or None until the view has loaded."""
         self._prune_at = uptime() + _PRUNE_INTERVAL
         self._position = 0
         self._error: Error | None = None
@@ -165,7 +179,7 @@ class RevocationView:
     def _after_fork(self) -> None:
         """Restarts a blocking view after a fork.
 
-        Disables an asyncio view, which has no loop yet.
+        An asyncio view is disabled instead, because the child process has no running event loop.
         """
         if self._watcher._is_closed:
             return
@@ -190,30 +204,30 @@ class RevocationView:
             for signal in list(self._waiting):
                 signal.set()
 
-    def _apply(self, notice: Snapshot | Event | _ProbeResponse) -> None:
+    def _apply(self, notice: Snapshot | Event | _HeartbeatResponse) -> None:
         if isinstance(notice, Snapshot):
             marks = Marks()
             for event in notice.events:
                 marks.take(event)
             if (
-                self._probe_response is not None
-                and self._probe_response.place.cluster != notice.place.cluster
+                self._last_heartbeat is not None
+                and self._last_heartbeat.place.cluster != notice.place.cluster
             ):
-                # Discard the previous cluster's probe response, because the new cluster's
-                # revocations may not reach as far back.
-                self._probe_response = self._confirmed = None
-            self._marks = marks
-        elif isinstance(notice, _ProbeResponse):
-            self._probe_response = notice
+                # The snapshot comes from another cluster, which may retain a shorter revocation
+                # history. Accept no token until that cluster has responded to a heartbeat.
+                self._last_heartbeat = self._confirmed_at = None
+            self._revocations = marks
+        elif isinstance(notice, _HeartbeatResponse):
+            self._last_heartbeat = notice
             if not notice.is_incomplete:
-                self._confirmed = notice.sent
+                self._confirmed_at = notice.sent
             if uptime() >= self._prune_at:
                 self._prune_at = uptime() + _PRUNE_INTERVAL
-                self._marks.forget(instant(notice.place.unix_ms))
+                self._revocations.forget(instant(notice.place.unix_ms))
             if notice.is_incomplete:
                 return
         else:
-            self._marks.take(notice)
+            self._revocations.take(notice)
         self._position = notice.place.position
 
     def check(self, claims: Claims) -> Access:
@@ -227,22 +241,25 @@ class RevocationView:
             raise Error(_FORKED_MESSAGE)
         if not isinstance(claims, Claims):
             raise mistyped("claims", claims, "a jeton.Claims")
+
         # Read the confirmation time before the revocations, and the clock after them. A process
         # that is paused in between then treats its view as stale.
-        confirmed = self._confirmed
-        is_loaded = self._probe_response is not None
-        denied = self._marks.judge(claims)
+        confirmed = self._confirmed_at
+        is_loaded = self._last_heartbeat is not None
+        denied = self._revocations.judge(claims)
         if denied is not None:
             return denied
+
         if claims.jti and not claims.client:
             raise invalid("client", "is empty: name the client that the jti was issued to")
         is_stale = confirmed is None or uptime() - confirmed > self._max_staleness
-        # Read the probe response after the revocations. If another thread has just pruned this
+
+        # Read the heartbeat response after the revocations. If another thread has just pruned this
         # token's revocation, the response then reports the token as too old to check.
-        echo = self._probe_response if is_loaded else None
-        if echo is None or (is_stale and self._on_stale != "allow"):
+        heartbeat = self._last_heartbeat if is_loaded else None
+        if heartbeat is None or (is_stale and self._on_stale != "allow"):
             return Access(active=False, stale=True)
-        if not echo.covers(claims):
+        if not heartbeat.covers(claims):
             warn_once(_TOKEN_TOO_OLD_WARNING)
             return Access(active=False, stale=True)
         return Access(active=True)
@@ -260,7 +277,7 @@ class RevocationView:
     @property
     def staleness(self) -> float | None:
         """Seconds since the view was last confirmed as current, or None if it never was."""
-        confirmed = self._confirmed
+        confirmed = self._confirmed_at
         return None if confirmed is None else uptime() - confirmed
 
     @property
@@ -270,7 +287,7 @@ class RevocationView:
 
     def __len__(self) -> int:
         """Returns the number of revocations in the view."""
-        return len(self._marks)
+        return len(self._revocations)
 
     def __bool__(self) -> bool:
         return True
@@ -283,6 +300,7 @@ class RevocationView:
         self._tenant._core.notice_fork()
         if self._is_inherited:
             raise Error(_FORKED_MESSAGE)
+
         deadline = uptime() + self._tenant._timeout_seconds(timeout)
         signal = self._tenant._core.runtime.signal()
         earlier = self._error
@@ -294,14 +312,15 @@ class RevocationView:
                 if age is not None and age <= self._max_staleness and self._position >= position:
                     return
                 if (
-                    self._probe_response is None
+                    self._last_heartbeat is None
                     and self._error is not None
                     and self._error is not earlier
                 ):
                     raise self._error
+
                 if not await signal.wait(deadline - uptime()):
                     reason = self._watcher.why_left
-                    if self._probe_response is not None and self._probe_response.is_incomplete:
+                    if self._last_heartbeat is not None and self._last_heartbeat.is_incomplete:
                         reason = "the cluster is still writing the events of a revocation"
                     message = f"the view did not become fresh{': ' if reason else ''}{reason}"
                     raise DeadlineExceeded(message)

@@ -5,10 +5,10 @@
                   ▲──────────────────────── from the place of the last event ──────────────┘
 ```
 
-The watcher sends probes while the stream is open. A node's response to a probe is an echo. An echo
-proves that the node has applied everything committed before the probe was sent. Staleness is
-measured from that moment on the local monotonic clock, so neither a partitioned node nor a paused
-watcher can appear fresh.
+The watcher sends heartbeats while the stream is open. The protocol calls them probes, and their
+responses echoes. A response proves that the node has applied everything committed before the
+heartbeat was sent. Staleness is measured from that moment on the local monotonic clock, so neither
+a partitioned node nor a paused watcher can appear fresh.
 """
 
 from __future__ import annotations
@@ -38,11 +38,14 @@ _SNAPSHOT = "/jeton.v1.WatchService/SnapshotRevocations"
 _BACKOFF_INITIAL = 0.05
 _BACKOFF_MAX = 3.0
 _SNAPSHOT_TIMEOUT = 60.0
-_PROBES_MAX = 32
+_PENDING_HEARTBEATS_MAX = 32
 _PERMANENT_FAILURES = ("TENANT_UNKNOWN", "INVALID_REQUEST")
-"""Failures that every node would report."""
+"""Failure reasons for which a failover cannot help, because every node would report them."""
 _NO_CLUSTER = bytes(16)
-"""The cluster ID for events within a snapshot. Resuming from one loads a new snapshot."""
+"""The placeholder cluster ID in the cursors of a snapshot's events.
+
+A watch that resumes from such a cursor loads a new snapshot.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,24 +141,24 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class Fresh:
-    """Confirms that all events committed before a probe was sent have been received."""
+    """Confirms that the watcher has received all events committed before the time `sent`."""
 
     place: Place
     """The cursor from which a watch can resume."""
     sent: float
-    """When the probe was sent, on the `uptime` clock."""
+    """When the watcher sent the heartbeat that the node acknowledged, on the `uptime` clock."""
 
 
 Notice = Snapshot | Event | Fresh
 
 
 @dataclass(frozen=True, slots=True)
-class _ProbeResponse:
-    """A node's response to a probe. It reports how far back the feed's revocations reach."""
+class _HeartbeatResponse:
+    """A node's response to a heartbeat. It reports where the retained revocation history starts."""
 
     place: Place
     sent: float
-    """When the probe was sent, on the `uptime` clock."""
+    """When the heartbeat was sent, on the `uptime` clock."""
     message: m.WatchEcho
 
     @property
@@ -164,11 +167,12 @@ class _ProbeResponse:
         return self.message.incomplete
 
     def covers(self, claims: Claims) -> bool:
-        """Whether an access token is young enough for the feed to have all its revocations."""
+        """Returns whether an access token was issued within the retained revocation history."""
         echo = self.message
         if claims.issued_at is None:
             return claims.position is None or claims.position >= echo.horizon_position
-        # A token issued before this cluster was formed has another cluster's position.
+        # If the token was issued before this cluster was formed, its log position belongs to
+        # another cluster, and cannot be compared with this cluster's positions.
         formed_unix_ms = 0 if claims.position is None else echo.formed_unix_ms
         return unix_ms(claims.issued_at) >= max(echo.horizon_unix_ms, formed_unix_ms)
 
@@ -191,6 +195,7 @@ def _parse_change(message: m.RevocationChange) -> Change:
             except_families=tuple(cut.except_family_ids),
             except_sessions=tuple(cut.except_sessions),
         )
+
     if message.reauthentication_of is not None:
         subject = message.reauthentication_of
         return Change("reauthentication", subject=subject, cause=Cause.REAUTHENTICATION)
@@ -199,10 +204,12 @@ def _parse_change(message: m.RevocationChange) -> Change:
         return Change(
             "access_token_revoked", client=token.client, jti=token.jti, cause=Cause.ACCESS_TOKEN
         )
+
     root = message.suspended or message.resumed
     if root is None or not (root.subject or root.client or root.family_id or root.whole_tenant):
         # An unknown change may be a new kind of revocation, so skipping it would be unsafe.
         raise WireError("the node sent a change that this client doesn't know: upgrade it")
+
     return Change(
         "suspended" if message.suspended else "resumed",
         subject=root.subject or "",
@@ -213,7 +220,8 @@ def _parse_change(message: m.RevocationChange) -> Change:
 
 
 def _parse_event(message: m.RevocationEvent, in_snapshot: bool = False) -> Event:
-    # Snapshots are not ordered by position, so resuming from this event would skip others.
+    # A snapshot's events are not ordered by position, so resuming from one of them could skip
+    # revocations. Give them a cursor that forces a new snapshot.
     place = (
         replace(Place.of(message.at), cluster=_NO_CLUSTER) if in_snapshot else Place.of(message.at)
     )
@@ -223,25 +231,25 @@ def _parse_event(message: m.RevocationEvent, in_snapshot: bool = False) -> Event
 
 
 class _WatchStream:
-    """An open watch stream and its unacknowledged probes."""
+    """An open watch stream and its unacknowledged heartbeats."""
 
     def __init__(self, link: Link, call: Call) -> None:
         self.link = link
         self.call = call
         self.sent: deque[tuple[int, float]] = deque()
         self.nonce = 0
-        self.probe_at = self.received_at = monotonic()
+        self.next_heartbeat_at = self.received_at = monotonic()
 
     def probe(self, every: float) -> None:
         now = monotonic()
-        self.probe_at = now + every
-        if len(self.sent) < _PROBES_MAX:
+        self.next_heartbeat_at = now + every
+        if len(self.sent) < _PENDING_HEARTBEATS_MAX:
             self.nonce += 1
             self.sent.append((self.nonce, uptime()))
             self.call.send(m.WatchRequest(probe=m.WatchProbe(nonce=self.nonce)).encode())
 
-    def echoed(self, nonce: int) -> float | None:
-        """Returns when the probe with this nonce was sent, and discards earlier probes."""
+    def acknowledge_heartbeat(self, nonce: int) -> float | None:
+        """Returns when the heartbeat with this nonce was sent, and discards earlier heartbeats."""
         while self.sent and self.sent[0][0] <= nonce:
             known, at = self.sent.popleft()
             if known == nonce:
@@ -263,9 +271,10 @@ class Watcher:
         self._open: _WatchStream | None = None
         if not isinstance(begin, Place | None):
             raise mistyped("begin", begin, "a jeton.Place")
+
         self._tenant = tenant
         self._snapshot = snapshot or (begin is not None and begin.cluster == _NO_CLUSTER)
-        self._probe_every = probe_every
+        self._heartbeat_interval = probe_every
         self._silence_timeout = silence
         self._next = random.randrange(len(tenant._core.settings.addresses))
         self._address: Address | None = None
@@ -300,13 +309,13 @@ class Watcher:
         Raises `Error` if the tenant is unknown or the credentials are rejected. The next call
         retries.
         """
-        while isinstance(notice := await self._receive(), _ProbeResponse):
+        while isinstance(notice := await self._receive(), _HeartbeatResponse):
             if not notice.is_incomplete:
                 return Fresh(notice.place, notice.sent)
         return notice
 
-    async def _receive(self) -> Snapshot | Event | _ProbeResponse | None:
-        """Like `next`, but also returns the raw probe responses, which views need."""
+    async def _receive(self) -> Snapshot | Event | _HeartbeatResponse | None:
+        """Returns the next snapshot, event or heartbeat response, or None after `close`."""
         self._tenant._core.notice_fork()
         while not self._is_closed:
             try:
@@ -315,7 +324,7 @@ class Watcher:
                     return notice
             except CallFailed as error:
                 failure = error.failure
-                is_new = self._open is None
+                is_new_connection = self._open is None
                 if failure.reason == "NOT_FOUND":
                     failure.reason = "TENANT_UNKNOWN"
                 # The cursor is older than 24 hours, or belongs to another cluster.
@@ -324,7 +333,9 @@ class Watcher:
                 self._fail_over(str(error), failure.retry_after or 0.0)
                 # Give up only if a new connection fails. An older connection may have used an API
                 # key that has since been replaced.
-                if is_new and (failure.is_denial or failure.reason in _PERMANENT_FAILURES):
+                if is_new_connection and (
+                    failure.is_denial or failure.reason in _PERMANENT_FAILURES
+                ):
                     raise failure.error() from None
             except (CallError, WireError) as error:
                 self._fail_over(str(error))
@@ -353,21 +364,28 @@ class Watcher:
         """Connects to the next node after the backoff. Returns a snapshot if one was needed."""
         core = self._tenant._core
         self._backoff_signal = core.runtime.signal()
-        # Check after creating the signal, so that a concurrent `close` is never missed.
+
+        # Create the signal before checking `_is_closed`. A concurrent `close` is then either seen
+        # here, or interrupts the backoff through the signal.
         if self._is_closed or await self._backoff_signal.wait(
             max(0.0, self._backoff_until - monotonic())
         ):
             return None
+
         addresses = core.state.router.hints.addresses
         current = core.state.router.address
+
         # Prefer the client's current node, unless the watch has just failed there.
         if self._failovers <= 1 and current and current in addresses and current != self._address:
             self._next = addresses.index(current)
+
         self._address = addresses[self._next % len(addresses)]
         self._next += 1
         deadline = monotonic() + core.settings.connect_timeout
         link = await core.runtime.connect(self._address, core.settings, deadline, pipeline=False)
-        # Advance the cursor only on return, so that a cancelled caller misses nothing.
+
+        # Leave `self.place` unchanged until the snapshot can be returned. Otherwise, a caller that
+        # is cancelled in between would resume after a snapshot that it never received.
         notice = None
         begin = self.place
         try:
@@ -380,12 +398,14 @@ class Watcher:
             link.close()
             if notice is None:
                 raise
-            # The snapshot is valid. Only the watch must restart on another node.
+            # The snapshot was received completely, so return it. The next call starts the watch
+            # stream on another node.
             self.place = notice.place
             self.why_left = str(error)
         except BaseException:
             link.close()
             raise
+
         self._snapshot = False
         if self._is_closed and self._open is not None:
             self._open.link.close()
@@ -412,32 +432,34 @@ class Watcher:
         self.place = Place.of(response.started)
         return _WatchStream(link, call)
 
-    async def _listen(self, stream: _WatchStream) -> Event | _ProbeResponse | None:
-        """Waits for the next message, and sends a probe when the probe interval has passed."""
-        if monotonic() >= stream.probe_at:
-            stream.probe(self._probe_every)
+    async def _listen(self, stream: _WatchStream) -> Event | _HeartbeatResponse | None:
+        """Waits for the next message, and sends a heartbeat once per heartbeat interval."""
+        if monotonic() >= stream.next_heartbeat_at:
+            stream.probe(self._heartbeat_interval)
         silent_at = stream.received_at + self._silence_timeout
         try:
-            data = await stream.call.next(min(silent_at, stream.probe_at))
+            data = await stream.call.next(min(silent_at, stream.next_heartbeat_at))
         except TimedOut:
             if stream.link.broken:
                 raise NotSent(stream.link.broken) from None
             if monotonic() < silent_at:
                 return None
             raise NotSent(f"it sent nothing for {self._silence_timeout} s") from None
+
         if data is None:
             raise NotSent("it ended the stream")
         response = m.WatchResponse.decode(data)
         stream.received_at = monotonic()
-        notice: Event | _ProbeResponse | None = None
+        notice: Event | _HeartbeatResponse | None = None
         if response.event is not None:
             notice = _parse_event(response.event)
             self.place = notice.place
         elif (echo := response.echo) is not None:
             self.place = Place.of(echo.at)
-            if (sent := stream.echoed(echo.nonce)) is not None:
-                notice = _ProbeResponse(self.place, sent, echo)
+            if (sent := stream.acknowledge_heartbeat(echo.nonce)) is not None:
+                notice = _HeartbeatResponse(self.place, sent, echo)
         else:
             raise WireError("the node sent a message that this client doesn't know: upgrade it")
+
         self._failovers = 0
         return notice

@@ -60,12 +60,14 @@ class RefreshOnce:
         where = environ.get("REQUEST_METHOD"), environ.get("PATH_INFO")
         if where != ("POST", self._path) or not length.isdecimal() or int(length) > FORM_BYTES_MAX:
             return self._app(environ, start_response)
+
         body = environ["wsgi.input"].read(int(length))
         environ = {**environ, "wsgi.input": BytesIO(body)}
         request = refresh_request(_headers(environ), body, environ)
         identity = None if request is None else self._authenticate(request)
         if request is None or identity is None:
             return self._app(environ, start_response)
+
         # Disable compression, so that the response can be parsed and stored.
         environ.pop("HTTP_ACCEPT_ENCODING", None)
         environ["jeton.client"] = identity
@@ -80,6 +82,7 @@ class RefreshOnce:
             line = f"{status} {HTTPStatus(status).phrase}"
         else:
             ((line, headers, text),) = responses
+
         start_response(line, headers)
         return [text]
 

@@ -52,6 +52,7 @@ def replica(
         require_authorization_consent="external",
         **more,
     )
+
     server: FastMCP[None] = FastMCP(
         "tests", auth=refresh_once(auth, acme, grace=grace), lifespan=lifespan
     )

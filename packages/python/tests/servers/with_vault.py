@@ -17,24 +17,27 @@ from typing import Any
 import jeton
 import jeton.sync
 
-way, end, node, upstream, name = sys.argv[1:]
+runtime, exit_mode, node, upstream, name = sys.argv[1:]
 KEY = bytes(range(32))
 Answer = dict[str, Any]
-begun = threading.Event()
+refresh_started = threading.Event()
 
 
 def fetch(old: jeton.Grant | None) -> Answer:
     assert old is not None
-    begun.set()
+    refresh_started.set()
     request = urllib.request.Request(upstream, str(old.refresh_token).encode())
     with urllib.request.urlopen(request, timeout=60) as response:
         return dict(json.load(response))
 
 
 async def refresh(old: jeton.Grant | None) -> Answer:
-    """Refreshes without a helper thread, which would outlive the event loop anyway."""
+    """Refreshes the upstream token with asyncio streams.
+
+    A request in a thread would survive the event loop's shutdown even without the vault's help.
+    """
     assert old is not None
-    begun.set()
+    refresh_started.set()
     host, _, port = upstream.removeprefix("http://").partition(":")
     token = str(old.refresh_token).encode()
     reader, writer = await asyncio.open_connection(host, int(port))
@@ -46,22 +49,24 @@ async def refresh(old: jeton.Grant | None) -> Answer:
 
 def leave() -> None:
     print("ending", flush=True)
-    if end == "exception":
+    if exit_mode == "exception":
         raise RuntimeError("something else went wrong")
 
 
 async def main() -> None:
     client = jeton.Client(node, timeout=60)
     vault = client.tenant("acme").vault(KEY)
-    asking = asyncio.create_task(vault.get(name, refresh))
-    while not begun.is_set():
+    get_task = asyncio.create_task(vault.get(name, refresh))
+    while not refresh_started.is_set():
         await asyncio.sleep(0.01)
-    if end == "sigterm":
+
+    if exit_mode == "sigterm":
         await asyncio.sleep(60)
+
     # The caller stops waiting while the refresh continues.
-    asking.cancel()
+    get_task.cancel()
     leave()
-    if end == "closed":
+    if exit_mode == "closed":
         await client.close()
 
 
@@ -69,22 +74,22 @@ def threads() -> None:
     client = jeton.sync.Client(node, timeout=60)
     vault = client.tenant("acme").vault(KEY)
     threading.Thread(target=vault.get, args=(name, fetch), daemon=True).start()
-    begun.wait()
-    if end == "sigterm":
+    refresh_started.wait()
+    if exit_mode == "sigterm":
         time.sleep(60)
     leave()
-    if end == "closed":
+    if exit_mode == "closed":
         client.close()
 
 
 def run() -> None:
-    if way == "asyncio":
+    if runtime == "asyncio":
         asyncio.run(main())
     else:
         threads()
 
 
-if end == "worker":
+if exit_mode == "worker":
     worker = multiprocessing.get_context("fork").Process(target=run)
     worker.start()
     worker.join()

@@ -83,7 +83,10 @@ class RequestSender(ABC):
             logging.getLogger("jeton").warning("%r: %s. %s", str(error), otherwise, advice)
 
     def _check_not_none(self, values: Mapping[str, object]) -> None:
-        """Reports criteria or roots that are None, which usually indicates an unset variable."""
+        """Checks for revocation criteria or record owners that are None, usually by mistake.
+
+        A strict tenant raises `InvalidRequest`. Other tenants log a warning.
+        """
         for name, value in values.items():
             if value is None:
                 error = invalid(name, "is None or empty: leave it out if you don't mean it")
@@ -98,21 +101,25 @@ def warn_once(message: str) -> None:
 
 
 def with_criteria(method: F) -> F:
-    """Decorates a method to report empty criteria, which would silently widen the match."""
-    # For compatibility, a criterion that equals its default value counts as omitted.
-    blanks = {**(getattr(method, "__kwdefaults__", None) or {}), "attributes": {}}
+    """Decorates a method to raise or warn if a filter argument, such as `subject`, is empty.
+
+    The cluster ignores an empty filter, so the call would match more than the caller intended.
+    """
+    # For compatibility with earlier releases, passing a filter's default value, such as
+    # `device=""`, is the same as passing None.
+    defaults = {**(getattr(method, "__kwdefaults__", None) or {}), "attributes": {}}
 
     @wraps(method)
     def checked(self: RequestSender, /, **arguments: Any) -> Any:
         if arguments.get("attributes"):  # An iterator is true even if it is empty.
             arguments["attributes"] = pairs(arguments["attributes"])
-        named = {name: value for name, value in arguments.items() if name in _CRITERIA}
-        named |= {name: None for name in named if named[name] == blanks.get(name)}
-        self._check_not_none(named)
-        for name, value in named.items():
+        criteria = {name: value for name, value in arguments.items() if name in _CRITERIA}
+        criteria |= {name: None for name in criteria if criteria[name] == defaults.get(name)}
+        self._check_not_none(criteria)
+        for name, value in criteria.items():
             if value is not None and not value and name != "created_before":
-                wanted = "be text, and not empty" if name in _TEXT_CRITERIA else "not be empty"
-                raise invalid(name, f"must {wanted}: leave it out if you don't mean it")
+                requirement = "be text, and not empty" if name in _TEXT_CRITERIA else "not be empty"
+                raise invalid(name, f"must {requirement}: leave it out if you don't mean it")
         return method(self, **arguments)
 
     @wraps(method)

@@ -62,7 +62,7 @@ _REQUEST_ID_TTL = 600.0
 
 
 class _Unbound(str):
-    """Sentinel type that distinguishes an omitted session from an accidental empty string."""
+    """The type of the default `session`, which tells an omitted argument from an explicit ""."""
 
 
 _UNBOUND = _Unbound()
@@ -202,6 +202,7 @@ class Families(RequestSender):
             new_secret = _check_opaque(token, "token") or idempotency_key._bytes
             family = idempotency_key._family_id
             request_id = idempotency_key._request_id
+
         request = m.CreateFamilyRequest(
             family_id=family,
             secret_digest=_digest(new_secret),
@@ -224,12 +225,15 @@ class Families(RequestSender):
             grant=grant,
             parent_family_id=family_id(parent),
         )
+
         response = await self._request(m.CREATE_FAMILY, request, timeout, request_id)
         if response.refusal is not None:
             return Refusal.of(response.refusal)
+
         created = required(response.created, "token")
         if created.family_id != family or created.generation:
             raise ProtocolError("the first token is of another family or generation")
+
         issued = self._build_issued(created, response.position, new_secret)
         issued.evicted = tuple(response.evicted_family_ids)
         issued.over_soft_quota = response.over_soft_quota
@@ -277,6 +281,7 @@ class Families(RequestSender):
         if isinstance(presented, RefreshToken) and (successor is not None or adopt):
             field = "adopt" if adopt else "successor"
             raise invalid(field, "is for opaque tokens: this one is native")
+
         request = m.RotateRequest(
             token=presented._to_message(),
             client=client,
@@ -284,10 +289,14 @@ class Families(RequestSender):
             origin=m.Origin(device=device, ip=ip) if device or ip else None,
             losers=m.Losers.ADOPT if adopt else m.Losers.UNSPECIFIED,
         )
+
         successor = _check_opaque(successor, "successor")
         rotate = partial(
             self._rotate, presented, request, successor, timeout, request_id, monotonic()
         )
+
+        # A call with its own successor, adoption or request ID needs its own request. Other
+        # concurrent refreshes of the same token can share one request.
         if successor is not None or adopt or request_id is not None:
             return await rotate()
         return await self._coalesce(
@@ -323,6 +332,9 @@ class Families(RequestSender):
         else:
             new_secret = successor or OpaqueToken()
             seal = sealing.opaque(self.name, token.digest, client, token._bytes)
+
+        # Encrypt the successor with a key derived from the presented token. The cluster returns
+        # this ciphertext to callers that present the same token later.
         sealed = seal.close(
             new_secret._bytes if isinstance(new_secret, OpaqueToken) else new_secret
         )
@@ -330,20 +342,25 @@ class Families(RequestSender):
         response = await self._request(m.ROTATE, request, timeout, request_id, began)
         if response.superseded is not None:
             return Superseded(response.superseded.head_generation, response.position)
+
         if response.refusal is not None:
             return Refusal.of(response.refusal)
         if response.adopted is not None and request.losers is not m.Losers.ADOPT:
             raise ProtocolError("a successor was adopted without a request for that")
+
         message = response.rotated or response.adopted
         secret = new_secret
         if response.replayed is not None:
             message = response.replayed.token
             secret = _parse_successor(token, seal.open(response.replayed.seal))
+
         issued = self._build_issued(required(message, "token"), response.position, secret)
         predecessor = issued.family, issued.generation - 1
         if isinstance(token, RefreshToken) and predecessor != (token.family, token.generation):
             raise ProtocolError("the successor is not of the next generation")
-        # A rotation by an earlier attempt of this call does not count as a replay.
+
+        # If the cluster returned this call's own secret, an earlier attempt of this call rotated
+        # the token. Report a replay only if the secret came from another caller.
         issued.replayed = secret != new_secret
         issued.adopted = response.adopted is not None
         return issued
@@ -357,6 +374,7 @@ class Families(RequestSender):
             message.mac and (len(message.mac) != 16 or len(message.family_id) != 16)
         ):
             raise ProtocolError("a native token has no mac, or an opaque one has one")
+
         token: Token
         if isinstance(new_secret, OpaqueToken):
             token = new_secret
@@ -365,6 +383,7 @@ class Families(RequestSender):
             token = RefreshToken._from_parts(
                 tag, message.kid, message.family_id, message.generation, new_secret, message.mac
             )
+
         return Issued(
             token=token,
             family=message.family_id,
@@ -402,12 +421,14 @@ class Families(RequestSender):
         presented = parse_or_none(token)
         if presented is None:
             return NO_TOKEN
+
         request = m.ValidateRequest(
             token=presented._to_message(),
             client=client,
             binding=to_message(binding, Binding),
             consistency=consistency(at_least, max_age),
         )
+
         response = await self._request(m.VALIDATE, request, timeout)
         return outcome_or_refusal(
             response,
@@ -511,6 +532,7 @@ class Families(RequestSender):
             request.token = presented._to_message()
         else:
             return NO_TOKEN
+
         response = await self._request(m.GET_FAMILY, request, timeout)
         return outcome_or_refusal(
             response,

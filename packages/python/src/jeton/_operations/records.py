@@ -95,6 +95,7 @@ class Records(RequestSender):
         if absent and (version, created) != (None, None):
             field = "created" if version is None else "version"
             raise invalid(field, "is given together with absent")
+
         request = m.PutRecordRequest(
             kind=kind,
             key=key_digest(key),
@@ -114,6 +115,7 @@ class Records(RequestSender):
             else m.RecordKey(kind=made_from[0], key=key_digest(made_from[1])),
             created_position=created,
         )
+
         if request.roots is not None:
             self._check_not_none({name: getattr(roots, name) for name in Roots.__slots__})
         response = await self._request(m.PUT_RECORD, request, timeout, request_id)
@@ -162,6 +164,7 @@ class Records(RequestSender):
             index_keys=None if index_keys is None else m.IndexKeys(keys=_digests(index_keys)),
             created_position=created,
         )
+
         response = await self._request(m.UPDATE_RECORD, request, timeout, request_id)
         return result_or_refusal(response, lambda: Updated(response.position, response.version))
 
@@ -198,6 +201,7 @@ class Records(RequestSender):
             consistency=consistency(at_least, max_age),
             include_suspended=include_suspended,
         )
+
         response = await self._request(m.GET_RECORD, request, timeout)
         return outcome_or_refusal(
             response,
@@ -273,6 +277,7 @@ class Records(RequestSender):
             index_key=None if index_key is None else key_digest(index_key),
             guesser=key_digest(guesser),
         )
+
         response = await self._request(m.LOOK_UP_RECORD, request, timeout, request_id)
         read = ReadMark(response.position, None)
         return outcome_or_refusal(
@@ -399,6 +404,7 @@ class Records(RequestSender):
         response = await self._request(m.CONSUME, request, timeout, request_id)
         if response.refusal is not None:
             return Refusal.of(response.refusal)
+
         message = required(response.first, "value")
         return Consumed(
             value=message.value,
@@ -447,7 +453,7 @@ class Records(RequestSender):
         return result_or_refusal(response, lambda: Done(response.position))
 
     def seal_value(self, kind: str, key: Key, value: bytes, openers: Sequence[Secret]) -> bytes:
-        """Returns `value` encrypted for this record, so that any of `openers` can decrypt it.
+        """Encrypts `value` for one record, so that each secret in `openers` can decrypt it.
 
         Use `Secret(key)` for a random key, and `Pepper.opener(key)` for a guessable key. The
         overhead is 42 bytes, plus 72 per opener. Raises `InvalidRequest` unless there are 1 to 9
@@ -462,7 +468,8 @@ class Records(RequestSender):
     def open_value(self, kind: str, key: Key, sealed: bytes, opener: Secret) -> bytes:
         """Decrypts the output of `seal_value`, and returns the plaintext.
 
-        Raises `SealError` if the value was altered, or belongs to another record or opener.
+        `opener` is one of the secrets that were passed to `seal_value`. Raises `SealError` if the
+        value was altered, belongs to another record, or was encrypted for other secrets.
         """
         return sealing.open_record(self._seal_context(kind, key), opener._bytes, sealed)
 

@@ -43,7 +43,7 @@ from jeton.model import (
 from jeton.tokens import Token
 
 _UNIX_MS_MIN = 978_307_200_000
-"""The start of 2001. An earlier timestamp indicates a wrong unit."""
+"""The start of 2001 in Unix milliseconds. An earlier timestamp probably has the wrong unit."""
 
 
 class Revocations(RequestSender):
@@ -179,6 +179,7 @@ class Revocations(RequestSender):
         if before is not None and before < _UNIX_MS_MIN:
             error = invalid("created_before", "is before 2001: give seconds since 1970")
             self._raise_if_strict(error, "it matches nothing")
+
         request = m.RevokeWhereRequest(
             subject=subject or "",
             client=client or "",
@@ -237,6 +238,7 @@ class Revocations(RequestSender):
         response = await self._request(m.GET_REVOCATION, request, timeout)
         if response.refusal is not None:
             return Refusal.of(response.refusal)
+
         message = required(response.revocation, "revocation")
         sweep = message.sweep or m.RevocationSweep()
         return RevocationProgress(
@@ -304,8 +306,8 @@ class Revocations(RequestSender):
         Refusal codes: `NOT_FOUND`, `REVOKED`, `EXPIRED`, `TENANT_UNKNOWN`, `NAME_REUSED` or
         `STALE_REQUEST`.
         """
-        what = _suspendable(subject, client, family, whole_tenant)
-        request = m.SuspendRequest(what=what, reason=reason)
+        target = _suspendable(subject, client, family, whole_tenant)
+        request = m.SuspendRequest(what=target, reason=reason)
         response = await self._request(m.SUSPEND, request, timeout, request_id)
         return result_or_refusal(response, lambda: Suspension(response.position, response.already))
 
@@ -375,6 +377,7 @@ class Revocations(RequestSender):
         creation of the family or session then applies, too. Raises `Error` if the call fails or the
         tenant does not exist.
         """
+        # Check empty claims, only to get the log position that comes with the response.
         request = m.CheckAccessRequest(tokens=[m.AccessClaims()])
         response = await self._request(m.CHECK_ACCESS, request, timeout)
         return unwrap(
@@ -440,7 +443,10 @@ class Revocations(RequestSender):
         return result_or_refusal(response, lambda: Done(response.position))
 
     def _zoned_unix_ms(self, at: datetime | float | None, field: str) -> int | None:
-        """Converts to Unix milliseconds. Reports naive datetimes, which may revoke too little."""
+        """Converts a time to Unix milliseconds, and warns or raises if it has no time zone.
+
+        Such a time is read as local time, so a revocation could miss tokens.
+        """
         if isinstance(at, datetime) and at.utcoffset() is None:
             error = invalid(field, "has no time zone: give one, such as timezone.utc")
             self._raise_if_strict(error, "it counts as local time")
@@ -470,8 +476,10 @@ def _parse_access(message: m.Access) -> Access:
     if message.active:
         return Access(active=True)
     denied = required(message.denied, "verdict")
-    by = denied.revoked or m.Revoked()
-    return Access(False, denied.basis, by.cause, by.position, instant(by.at_unix_ms))
+    revocation = denied.revoked or m.Revoked()
+    return Access(
+        False, denied.basis, revocation.cause, revocation.position, instant(revocation.at_unix_ms)
+    )
 
 
 def _suspendable(

@@ -77,9 +77,11 @@ class Sessions(RequestSender):
             authenticated_at_position=authenticated_at,
             proof=to_message(proof, Proof),
         )
+
         response = await self._request(m.CREATE_SESSION, request, timeout, request_id)
         if response.refusal is not None:
             return Refusal.of(response.refusal)
+
         message = required(response.created, "session")
         ends = instant(message.expires_at_unix_ms)
         idle_ends = instant(message.idle_expires_at_unix_ms)
@@ -120,9 +122,11 @@ class Sessions(RequestSender):
             client=client,
             proof=to_message(proof, Proof),
         )
+
         response = await self._request(m.TOUCH_SESSION, request, timeout, request_id)
         if response.refusal is not None:
             return Refusal.of(response.refusal)
+
         message = required(response.touched, "session")
         return TouchedSession(
             response.position, message.version, instant(message.idle_expires_at_unix_ms)

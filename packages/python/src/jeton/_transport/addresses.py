@@ -29,40 +29,43 @@ def connect(host: str, port: int, timeout: float) -> socket.socket:
 
 def interleave_families(found: list[AddressInfo]) -> Iterator[AddressInfo]:
     """Interleaves IPv6 and IPv4 addresses, because often only one address family works."""
-    one = [item for item in found if item[0] == found[0][0]]
-    other = [item for item in found if item[0] != found[0][0]]
-    return (item for pair in zip_longest(one, other) for item in pair if item)
+    first_family = [item for item in found if item[0] == found[0][0]]
+    other_family = [item for item in found if item[0] != found[0][0]]
+    return (item for pair in zip_longest(first_family, other_family) for item in pair if item)
 
 
 def connect_any(addresses: Iterator[AddressInfo], deadline: float) -> socket.socket:
-    failed: OSError = socket.gaierror("the host has no address")
+    last_error: OSError = socket.gaierror("the host has no address")
     with selectors.DefaultSelector() as selector:
         try:
             while True:
-                following = next(addresses, None)
-                if following is not None:
+                next_address = next(addresses, None)
+                if next_address is not None:
                     try:
-                        selector.register(_start_connect(following), selectors.EVENT_WRITE)
+                        selector.register(_start_connect(next_address), selectors.EVENT_WRITE)
                     except OSError as error:
-                        failed = error
+                        last_error = error
                         continue
                 elif not selector.get_map():
-                    raise failed
+                    raise last_error
+
                 remaining = deadline - monotonic()
                 if remaining <= 0:
                     raise TimeoutError("it did not answer in time")
+
                 for key, _ in selector.select(
-                    min(remaining, CONNECTION_ATTEMPT_DELAY) if following else remaining
+                    min(remaining, CONNECTION_ATTEMPT_DELAY) if next_address else remaining
                 ):
-                    done: socket.socket = key.fileobj  # type: ignore[assignment]
-                    selector.unregister(done)
-                    code = done.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+                    sock: socket.socket = key.fileobj  # type: ignore[assignment]
+                    selector.unregister(sock)
+                    code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                     if code == 0:
-                        # The deadline may have passed while the process was paused.
-                        done.settimeout(max(0.001, deadline - monotonic()))
-                        return done
-                    done.close()
-                    failed = OSError(code, os.strerror(code))
+                        # Keep the timeout positive: the deadline may have passed while the process
+                        # was paused.
+                        sock.settimeout(max(0.001, deadline - monotonic()))
+                        return sock
+                    sock.close()
+                    last_error = OSError(code, os.strerror(code))
         finally:
             for key in list(selector.get_map().values()):
                 key.fileobj.close()  # type: ignore[union-attr]

@@ -63,7 +63,11 @@ class AsyncLink(Link, asyncio.Protocol):
         return waiter.future.done() or await waiter.wait(deadline - monotonic())
 
     def flush(self) -> None:
-        """Sends a lone operation immediately, and batches several until the next loop iteration."""
+        """Writes queued data to the socket.
+
+        If several operations are in flight, the write waits for the next event loop iteration, so
+        that they can share one message.
+        """
         pipeline = self.pipeline
         if self.http.out or pipeline is None or len(pipeline.slots) < 2:
             self._send()
@@ -98,7 +102,10 @@ class AsyncLink(Link, asyncio.Protocol):
         self._abort(str(exc) if exc else "the node closed the connection")
 
     def _check_keep_alive(self) -> None:
-        """Pings a silent node with pending requests, and disconnects if the ping times out."""
+        """Pings the node if requests are pending and no data has arrived since the last check.
+
+        Disconnects if the previous ping is still unacknowledged.
+        """
         keep_alive = self.settings.keep_alive
         self._timer = self._loop.call_later(keep_alive, self._check_keep_alive)
         if self._has_received:
@@ -126,7 +133,10 @@ class AsyncLink(Link, asyncio.Protocol):
 
 
 class _Signal(Signal):
-    """An event that waits without a helper task, which `asyncio.run` would cancel at exit."""
+    """An event flag that shielded work can wait for while the event loop shuts down.
+
+    It avoids `asyncio.wait_for`, whose helper task `asyncio.run` would cancel at exit.
+    """
 
     def __init__(self) -> None:
         self._is_set = False
@@ -233,7 +243,8 @@ class AsyncRuntime(Runtime):
             )
             return link
 
-        # Before Python 3.12, `wait_for` creates a task, which must survive the loop's shutdown.
+        # Before Python 3.12, `wait_for` wraps a coroutine in a task that `asyncio.run` cancels at
+        # exit. Pass a shielded task, so that shielded work can still connect during shutdown.
         work = (
             connecting() if sys.version_info >= (3, 12) else _ShieldedTask(connecting(), loop=loop)
         )

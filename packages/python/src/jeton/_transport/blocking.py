@@ -69,7 +69,10 @@ class _Waiter:
 
 
 class _Tls:
-    """TLS over memory buffers, so that the link's lock can protect OpenSSL's state."""
+    """A TLS session that works on memory buffers instead of a socket.
+
+    Threads can then hold the link's lock for OpenSSL calls, and release it for socket I/O.
+    """
 
     def __init__(self, context: ssl.SSLContext, name: str) -> None:
         self._in = ssl.MemoryBIO()
@@ -121,6 +124,7 @@ class BlockingLink(Link):
         self._in = sock
         self._timeout: float | None = None
         self._pinged_at = 0.0
+
         # Duplicate the socket, so that reads and writes have separate timeouts.
         self._out = sock.dup()
         self._out.settimeout(settings.attempt_timeout)
@@ -173,6 +177,7 @@ class BlockingLink(Link):
             read_timeout = min(deadline - monotonic(), keep_alive)
             if read_timeout <= 0:
                 return
+
             try:
                 if read_timeout != self._timeout:
                     self._in.settimeout(read_timeout)
@@ -209,6 +214,8 @@ class BlockingLink(Link):
 
     def _sleep(self, waiter: _Waiter, deadline: float) -> None:
         """Blocks until the response arrives, or this thread must take over reading."""
+        # Use a lock as a one-shot event: the second `acquire` blocks until another thread releases
+        # the lock.
         wakeup_lock = threading.Lock()
         wakeup_lock.acquire()
         with self.lock:
@@ -216,6 +223,7 @@ class BlockingLink(Link):
                 return
             waiter.wakeup_lock = wakeup_lock
             self._sleepers[waiter] = None
+
         try:
             # Sleep only while another thread is reading, because only a reader wakes sleeping
             # threads.
@@ -260,7 +268,9 @@ class BlockingLink(Link):
                 self._disconnect(str(error))
             finally:
                 self._write_lock.release()
-            # Other threads rely on this thread to send the requests they queued meanwhile.
+
+            # A thread that finds the write lock taken returns without sending. So repeat the loop
+            # until the queue is empty or the connection has broken.
             if self.broken:
                 self._close_sockets()
                 return
@@ -270,7 +280,8 @@ class BlockingLink(Link):
     def poll_idle(self) -> None:
         """Reads from an idle connection, because nodes disconnect clients that ignore pings.
 
-        Sends a ping, too: callers may wait too briefly to notice a silent node.
+        Also pings the node, because calls with short timeouts end before they can detect that it
+        has stopped responding.
         """
         if self.broken or not self._read_lock.acquire(blocking=False):
             return
@@ -312,7 +323,8 @@ class BlockingLink(Link):
         self._close_sockets()
 
     def abandon(self) -> None:
-        # Take no locks: after a fork, their holders may exist only in the parent.
+        # Take no locks: after a fork, a lock may be held by a thread that exists only in the parent
+        # process.
         self.broken = "it belongs to another process"
         self._in.close()
         self._out.close()
@@ -380,7 +392,7 @@ _worker_finalizer: Any = None
 
 
 def _register_worker_finalizer() -> None:
-    """Registers the shutdown wait in `multiprocessing` workers, which skip `atexit`."""
+    """Makes a `multiprocessing` worker wait for shielded work at exit. Workers skip `atexit`."""
     global _worker_finalizer
     from multiprocessing.util import Finalize
 
@@ -403,4 +415,5 @@ def _idle_poll_loop(reference: weakref.ref[BlockingLink]) -> None:
         if (link := reference()) is None or link.broken:
             return
         link.poll_idle()
+        # Drop the strong reference, so that the link can be garbage-collected during the sleep.
         del link

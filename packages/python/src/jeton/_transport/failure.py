@@ -85,11 +85,14 @@ class Failure:
             return cls(
                 code, f"the response is not gRPC: HTTP status {http.decode('ascii', 'replace')}"
             )
+
         code = int(status) if status.isdigit() else Code.UNKNOWN
         if code == Code.OK:
             return None
+
         message = unquote(found.get(b"grpc-message", b"").decode("ascii", "replace"))
         failure = cls(code, message)
+
         # The code and message remain usable if the details are malformed.
         with suppress(WireError, binascii.Error):
             failure._add_details(found.get(b"grpc-status-details-bin", b""))
@@ -115,6 +118,7 @@ class Failure:
         else:
             name = Code(self.code).name if 0 <= self.code < len(Code) else "UNKNOWN"
             error = errors.Error(f"{self.message} ({name})")
+
         error.reason = self.reason
         return error
 

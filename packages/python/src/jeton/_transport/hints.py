@@ -40,7 +40,10 @@ class Hints:
         return self.knows(address) and now >= self._unreachable.get(address, now)
 
     def should_confirm(self, address: Address, now: float) -> bool:
-        """Returns whether to verify an unknown address with a rate-limited status request."""
+        """Returns whether to fetch the member list to check that `address` is a member.
+
+        Returns True only for an unknown address, and at most once a second.
+        """
         if (
             self.knows(address)
             or not self._discovers_members

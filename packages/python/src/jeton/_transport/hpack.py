@@ -27,6 +27,7 @@ def encode(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
     for name, value in headers:
         out += b"\x00"
         for part in (name, value):
+            # The length has a 7-bit prefix (RFC 7541 section 5.1).
             out += varint(len(part)) if len(part) < 127 else b"\x7f" + varint(len(part) - 127)
             out += part
     return bytes(out)

@@ -74,7 +74,7 @@ class Stream:
     buffer: bytearray = field(default_factory=bytearray)
     """The received part of an incomplete message."""
     bytes_needed: int = 0
-    """The buffer length required before parsing can continue."""
+    """The number of bytes that `buffer` must hold before the next message can be parsed."""
     pending: deque[tuple[bytes, bool]] = field(default_factory=deque)
     """Chunks blocked by flow control, each with its END_STREAM flag."""
     unacknowledged_bytes: int = 0
@@ -85,6 +85,7 @@ class Connection:
     """The state of an HTTP/2 connection. The I/O layer sends and clears `out`."""
 
     def __init__(self, scheme: str, authority: str, headers: hpack.Headers) -> None:
+        # Set ENABLE_PUSH (2) to 0, and INITIAL_WINDOW_SIZE (4) to the receive window.
         settings = struct.pack(">HIHI", 2, 0, 4, _RECEIVE_WINDOW)
         self.out = bytearray(_PREFACE)
         self._write_frame(_SETTINGS, 0, 0, settings)
@@ -121,6 +122,7 @@ class Connection:
             (b"content-type", b"application/grpc"),
             *self._own_headers,
         ]
+
         if timeout is not None:
             headers.append((b"grpc-timeout", b"%dm" % max(1, min(int(timeout * 1000), 99_999_999))))
         self._write_frame(_HEADERS, _END_HEADERS, stream.id, hpack.encode(headers))
@@ -160,6 +162,8 @@ class Connection:
             data = self._partial_frame + data
         offset = 0
         end = len(data)
+
+        # A frame header has 9 bytes: length (3), type (1), flags (1) and stream ID (4).
         while end - offset >= 9:
             size = data[offset] << 16 | data[offset + 1] << 8 | data[offset + 2]
             stop = offset + 9 + size
@@ -167,6 +171,7 @@ class Connection:
                 raise WireError("oversized frame: the peer may not speak HTTP/2")
             if stop > end:
                 break
+
             stream = int.from_bytes(data[offset + 5 : offset + 9], "big") & _WINDOW_MAX
             if data[offset + 3] == _DATA and self._block is None:
                 self._handle_data(data[offset + 4], stream, data[offset + 9 : stop])
@@ -224,9 +229,11 @@ class Connection:
         if self._unacknowledged_bytes > _RECEIVE_WINDOW // 2:
             self._write_frame(_WINDOW_UPDATE, 0, 0, struct.pack(">I", self._unacknowledged_bytes))
             self._unacknowledged_bytes = 0
+
         stream = self._streams.get(id)
         if stream is None:
             return
+
         stream.unacknowledged_bytes += size
         if stream.unacknowledged_bytes > _RECEIVE_WINDOW // 2:
             self._write_frame(_WINDOW_UPDATE, 0, id, struct.pack(">I", stream.unacknowledged_bytes))
@@ -236,6 +243,7 @@ class Connection:
         if stream.buffer:
             stream.buffer += payload
             payload = b"" if len(stream.buffer) < stream.bytes_needed else bytes(stream.buffer)
+
         if payload:
             self._deliver_messages(stream, payload)
         if flags & _END_STREAM:
@@ -246,6 +254,8 @@ class Connection:
         """Delivers complete messages to the sink, and buffers the remainder."""
         offset = 0
         end = len(data)
+
+        # A gRPC message has a 5-byte prefix: compression flag (1) and length (4).
         bytes_needed = 5
         while end - offset >= 5:
             length = int.from_bytes(data[offset + 1 : offset + 5], "big")
@@ -257,6 +267,7 @@ class Connection:
                 break
             stream.sink.received(data[offset + 5 : stop])
             offset = stop
+
         if offset < end or stream.buffer:
             stream.buffer = bytearray(data[offset:])
             stream.bytes_needed = bytes_needed
@@ -268,6 +279,7 @@ class Connection:
             raise WireError("headers are too large")
         if not flags & _END_HEADERS:
             return
+
         self._block = None
         headers = self._decoder.decode(bytes(block))
         stream = self._streams.get(id)
@@ -295,6 +307,8 @@ class Connection:
         if len(payload) % 6:
             raise WireError("settings are truncated")
         for key, value in struct.iter_unpack(">HI", payload):
+            # Only INITIAL_WINDOW_SIZE (4) matters here. It also changes the windows of open
+            # streams.
             if key == 4:
                 if value > _WINDOW_MAX:
                     raise WireError("a window is too large")
@@ -325,6 +339,7 @@ class Connection:
             capacity = min(stream.window, self._window, _FRAME_MAX)
             if data and capacity <= 0:
                 return
+
             part = data[:capacity] if data else b""
             rest = data[capacity:] if data else b""
             stream.window -= len(part)
@@ -336,10 +351,10 @@ class Connection:
                 stream.pending.popleft()
 
     def _handle_goaway(self, payload: bytes) -> None:
-        last = _read_uint32(payload[:4]) & _WINDOW_MAX
+        last_accepted_stream_id = _read_uint32(payload[:4]) & _WINDOW_MAX
         message = payload[8:].decode("utf-8", "replace")
         self.goaway_reason = f"the node accepts no more calls{': ' if message else ''}{message}"
-        for id in [id for id in self._streams if id > last]:
+        for id in [id for id in self._streams if id > last_accepted_stream_id]:
             self._end(id, Failure(Code.UNAVAILABLE, self.goaway_reason, not_executed=True))
 
 

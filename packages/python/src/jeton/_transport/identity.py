@@ -44,11 +44,13 @@ class Tls:
             raise ValueError("has a key and no certificate: name both")
         for file in self._files():
             _read(file)
+
         try:
             context = ssl.create_default_context(cafile=self.ca)
         except ssl.SSLError as error:
             message = f"{self.ca}: contains no certificate in PEM ({error.reason})"
             raise ValueError(message) from None
+
         context.minimum_version = ssl.TLSVersion.TLSv1_2 if self.or_1_2 else ssl.TLSVersion.TLSv1_3
         context.set_alpn_protocols(["h2"])
         if self.certificate is not None:

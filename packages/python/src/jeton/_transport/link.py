@@ -46,6 +46,7 @@ class Link(ABC):
             headers.append((b"authorization", credentials.authorization))
         if settings.cluster and address not in settings.addresses:
             headers.append((b"jeton-cluster", settings.cluster.hex().encode()))
+
         self.address = address
         self.settings = settings
         self.credentials = credentials
@@ -84,12 +85,14 @@ class Link(ABC):
     async def start(self, deadline: float) -> None:
         """Opens the pipeline, and waits until the node has accepted it.
 
-        A TCP connection proves nothing, because a paused process also accepts one. Raises
-        `NotSent`, or `CallFailed` if the node rejects the credentials.
+        An established TCP connection does not show that the node works, because the kernel also
+        accepts connections for a paused process. Raises `NotSent`, or `CallFailed` if the node
+        rejects the credentials.
         """
         waiter = self.waiter()
         with self.lock:
             self.pipeline = Pipeline(self.http, waiter.wake)
+
         self.flush()
         await self.wait(waiter, deadline)
         refused = self.pipeline.refused
@@ -97,6 +100,7 @@ class Link(ABC):
             raise CallFailed(refused)
         if not self.is_open and self.not_started is None:
             raise NotSent(self.broken or self.pipeline.close_reason())
+
         if not self.pipeline.has_begun and self.not_started is None:
             raise NotSent("it did not answer in time")
 
@@ -107,16 +111,19 @@ class Link(ABC):
             raise NotSent(self.broken or "the connection is not open")
         if not pipeline.is_open and self.not_started is not None:
             raise CallFailed(self.not_started)
+
         waiter = self.waiter()
         slot = PendingOperation(request, deadline, waiter.wake)
         with self.lock:
             pipeline.submit(slot)
+
         try:
             self.flush()
             if slot.answer is None:
                 await self.wait(waiter, deadline)
         finally:
             pipeline.drop(slot)
+
         response = slot.answer
         if response is None:
             raise TimedOut(sent=slot.sent > 0)
@@ -136,6 +143,7 @@ class Link(ABC):
             raise
         finally:
             call.cancel()
+
         if response is None:
             raise ConnectionLost("the call ended without an answer")
         return response
@@ -178,10 +186,13 @@ class Link(ABC):
 
 
 class Call(Sink):
-    """A call with a stream of its own."""
+    """A gRPC call on a separate HTTP/2 stream, outside the pipeline."""
 
     def __init__(self, link: Link, path: str, message: bytes, timeout: float | None = None) -> None:
-        """Sends the first message. With a `timeout`, also half-closes the stream."""
+        """Starts the call, and sends its first message.
+
+        A call with a `timeout` sends no further messages, so its stream is half-closed.
+        """
         self._link = link
         self._messages: deque[bytes] = deque()
         self._has_ended = False

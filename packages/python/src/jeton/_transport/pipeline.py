@@ -55,6 +55,7 @@ def _trace_parent() -> bytes:
     span = current().get_span_context()
     if not span.is_valid:
         return b""
+    # 0x7a is the field's protobuf key, and 0x37 is the length of the W3C trace context.
     return b"\x7a\x3700-%032x-%016x-%02x" % (span.trace_id, span.span_id, span.trace_flags & 1)
 
 
@@ -73,13 +74,15 @@ class Request:
     first: float = field(default_factory=monotonic)
     """Monotonic time of the first attempt, from which the request's age is measured."""
     parent: bytes = field(default_factory=_trace_parent)
-    """The caller's span, as a field of the operation."""
+    """The caller's OpenTelemetry span, encoded as the `traceparent` field, or empty."""
 
     def encode(self, now: float) -> bytes:
         """Encodes the request with its age at `now`."""
         rest = self.rest if isinstance(self.rest, bytes) else self.rest()
         if self.name is None:
             return self.head + rest
+        # Encode field 2 by hand. It contains the request ID (key 0x0a) and, unless it is zero, the
+        # age in milliseconds (key 0x10).
         age = max(0, int((now - self.first) * 1000))
         if not age:
             return b"%b\x12\x12\x0a\x10%b%b" % (self.head, self.name, rest)
@@ -102,7 +105,7 @@ class PendingOperation:
 
 
 class Pipeline(Sink):
-    """The client's side of one stream."""
+    """The client's end of the gRPC stream that multiplexes a connection's operations."""
 
     def __init__(self, http: Connection, accepted: Callable[[], None]) -> None:
         self._http = http
@@ -151,14 +154,17 @@ class Pipeline(Sink):
                 # Skip operations that were cancelled or have timed out.
                 if slot.tag not in self.slots or slot.deadline <= now:
                     continue
+
                 operation = self._encode(slot, now)
                 if len(operation) > OPERATION_BYTES_MAX:
                     message = f"the request has {len(operation)} bytes: too large for any node"
                     self._complete(slot, _too_large(Code.INVALID_ARGUMENT, message))
                     continue
+
                 slot.sent = len(operation)
                 size += slot.sent
                 operations.append(operation)
+
             if operations:
                 self._http.send(self._stream, b"".join(operations))
 
@@ -167,6 +173,7 @@ class Pipeline(Sink):
         request = slot.request
         body = request.encode(now)
         remaining = max(1, int((slot.deadline - now) * 1000))
+        # Encode an `Operation` by hand: tag (key 0x08), timeout (key 0x10), span and request.
         head = b"\x08%b\x10%b%b%b%b" % (
             varint(slot.tag),
             varint(remaining),
@@ -214,18 +221,22 @@ class Pipeline(Sink):
         self.refused = failure
         reason = self.close_reason()
         slots = list(self.slots.values())
-        is_size = failure is not None and failure.code == Code.OUT_OF_RANGE
+
+        # If the node rejected an oversized message, fail only the largest operation permanently.
+        # The other operations get errors that are retried.
+        was_message_too_large = failure is not None and failure.code == Code.OUT_OF_RANGE
         largest = max(
             (slot.sent for slot in slots if slot.sent > _ALWAYS_ACCEPTED_BYTES), default=0
         )
         for slot in slots:
             if not slot.sent:
                 self._complete(slot, NotSent(reason))
-            elif is_size and slot.sent == largest:
+            elif was_message_too_large and slot.sent == largest:
                 message = f"the request exceeds the node's size limit: {reason}"
                 self._complete(slot, _too_large(Code.OUT_OF_RANGE, message))
             else:
                 self._complete(slot, ConnectionLost(reason))
+
         self._queue.clear()
         self._on_started()
 

@@ -6,7 +6,8 @@
 * A family's rotation limit is retried only after an attempt with an unknown outcome.
 * Other failures are final. `INTERNAL` makes the outcome unknown.
 
-An unknown outcome stays unknown until a response arrives.
+Once an attempt's outcome is unknown, later failed attempts cannot change that. Only a response
+shows whether the operation took effect.
 
 Backoff is exponential with jitter, and respects the cluster's retry delay. The first redirect to a
 leader skips the backoff. Later redirects do not, because two nodes may point to each other.
@@ -77,8 +78,8 @@ class Retry:
     def begin(self, now: float) -> float:
         """Starts an attempt, and returns its deadline.
 
-        The attempt timeout doubles only after timeouts. If fast failures also raised it, one
-        unresponsive node could use up the whole deadline.
+        The attempt timeout doubles after each attempt that timed out. If it doubled after every
+        failure, a few quick failures would let one unresponsive node use up the remaining time.
         """
         self._attempts += 1
         self._attempt_deadline = min(
@@ -87,13 +88,14 @@ class Retry:
         return self._attempt_deadline
 
     def redirect(self, backoff: float) -> float:
-        """Counts a redirect to the leader, and returns the backoff before it."""
+        """Counts a redirect, and returns its delay: 0 the first time, and then `backoff`."""
         self._redirects += 1
         return backoff if self._redirects > 1 else 0.0
 
     def decide(self, error: CallError, now: float) -> RetryDecision:
         """Decides how to retry a failed attempt. Raises `errors.Error` if the failure is final."""
-        # A node reports a timeout slightly before the attempt's deadline.
+        # A node reports `DEADLINE_EXCEEDED` slightly before the attempt's deadline, so count that
+        # failure as a timeout regardless of the time.
         is_late = isinstance(error, CallFailed) and error.failure.code == Code.DEADLINE_EXCEEDED
         # `TimedOut` counts even before the deadline, because timers can fire slightly early.
         self._timeouts += is_late or isinstance(error, TimedOut) or now >= self._attempt_deadline
@@ -101,6 +103,7 @@ class Retry:
             return self._decide_on_failure(error.failure, now)
         if isinstance(error, PipelineFull) and not self._is_outcome_unknown:
             raise errors.Overloaded(f"{error}: wait for some, or use another client")
+
         if isinstance(error, TimedOut):
             self._has_reached_node = True
         if isinstance(error, ConnectionLost) or (isinstance(error, TimedOut) and error.sent):
@@ -110,15 +113,18 @@ class Retry:
     def _decide_on_failure(self, failure: Failure, now: float) -> RetryDecision:
         self._has_reached_node = True
         is_transient = failure.code in _TRANSIENT_CODES
-        is_limit = failure.reason == "RATE_LIMITED"
-        is_load = failure.code == Code.RESOURCE_EXHAUSTED and not is_limit
-        if not failure.not_executed and (is_transient or is_load or failure.code == Code.INTERNAL):
+        is_rate_limited = failure.reason == "RATE_LIMITED"
+        is_overloaded = failure.code == Code.RESOURCE_EXHAUSTED and not is_rate_limited
+        if not failure.not_executed and (
+            is_transient or is_overloaded or failure.code == Code.INTERNAL
+        ):
             self._mark_outcome_unknown()
-        if not (is_transient or is_load or (is_limit and self._is_outcome_unknown)):
+        if not (is_transient or is_overloaded or (is_rate_limited and self._is_outcome_unknown)):
             error = failure.error()
             # An earlier attempt may have taken effect, even though this one did not.
             error.outcome_known = not self._is_outcome_unknown
             raise error
+
         self._cluster_message = failure.message
         hint = (
             failure.metadata.get("leader")
@@ -133,22 +139,28 @@ class Retry:
             if not hint or self._redirects or now >= self.deadline:
                 raise
             decision = RetryDecision(max(0.0, self.deadline - now))
+
         decision.leader = hint
         return decision
 
     def _back_off(self, at_least: float, reason: str, now: float) -> RetryDecision:
-        bound = _BACKOFF_INITIAL * (1 << min(max(self._attempts - 1, 0), 16))
-        backoff = at_least + random.uniform(0, min(bound, _BACKOFF_MAX))
+        jitter_max = _BACKOFF_INITIAL * (1 << min(max(self._attempts - 1, 0), 16))
+        backoff = at_least + random.uniform(0, min(jitter_max, _BACKOFF_MAX))
+
         # If little time remains, report the cluster's last failure. Another attempt would probably
         # time out, and leave the outcome unknown.
-        spare = _ATTEMPT_TIME_MIN if self._cluster_message and not self._is_outcome_unknown else 0.0
-        if now + backoff + spare < self.deadline:
+        reserved_time = (
+            _ATTEMPT_TIME_MIN if self._cluster_message and not self._is_outcome_unknown else 0.0
+        )
+        if now + backoff + reserved_time < self.deadline:
             self._previous_error = reason
             return RetryDecision(backoff)
-        # Include the previous error, in case the last attempt merely ran out of time.
-        before = self._cluster_message or self._previous_error
-        if before and before != reason:
-            reason = f"{reason}; before it: {before}"
+
+        # Also report the previous error, which is more informative if the last attempt only timed
+        # out.
+        previous_error = self._cluster_message or self._previous_error
+        if previous_error and previous_error != reason:
+            reason = f"{reason}; before it: {previous_error}"
         raise self.final_error(reason)
 
     def final_error(self, reason: str) -> errors.Error:

@@ -76,6 +76,7 @@ class Router:
         tried = None
         now = monotonic()
         attempt_timeout = attempt_timeout or self.settings.attempt_timeout
+
         # Fast path: the first attempt on an open connection needs no retry state.
         if link is not None and link.is_open:
             try:
@@ -85,6 +86,7 @@ class Router:
             else:
                 self._select_node_if_due(link)
                 return response
+
         retry = Retry(request.name is not None, deadline, attempt_timeout)
         return await self._retry(lambda link, end: link.call(request, end), retry, tried)
 
@@ -104,7 +106,7 @@ class Router:
         await self._retry(check_started, Retry(False, deadline, self.settings.connect_timeout))
 
     async def discover_members(self, link: Link, end: float) -> None:
-        """Learns the other members from a new connection, in case its node fails."""
+        """Fetches the member list once per connection, to enable failover to any member."""
         if self.settings.members and not link.has_discovered_members:
             link.has_discovered_members = True
             await self._learn_members(link, end)
@@ -139,9 +141,12 @@ class Router:
                     return response
                 except CallError as raised:
                     error = raised
+
             if link is not None and is_node_specific(error):
-                # Fail over even if this call is out of time, for the benefit of later calls.
+                # Switch nodes even if this call has no time left to retry, so that later calls
+                # avoid the failed node.
                 self._fail_over(link, error)
+
             is_unauthenticated = (
                 isinstance(error, CallFailed) and error.failure.code == Code.UNAUTHENTICATED
             )
@@ -149,9 +154,11 @@ class Router:
                 # The credentials were renewed, so reconnect with the new ones.
                 link.close()
                 continue
+
             decision = retry.decide(error, monotonic())
             if self.is_closed:
                 raise retry.final_error("the client was closed")
+
             leader = None
             backoff = decision.backoff
             if decision.leader is not None and link is not None:
@@ -164,17 +171,18 @@ class Router:
     async def _link_to(self, leader: Address | None, end: float) -> Link:
         """Returns a connection to `leader` if it is reachable, and otherwise to any node."""
         if leader is not None:
+            # Spend at most half of the time on the leader, to leave time for another node.
             now = monotonic()
-            half = now + (end - now) / 2
-            await self._acquire_connect_lock(half)
+            leader_deadline = now + (end - now) / 2
+            await self._acquire_connect_lock(leader_deadline)
             try:
                 # Another caller may have marked the leader as unreachable meanwhile.
                 if self.hints.may_call(leader, monotonic()):
-                    return await self._open(leader, half)
+                    return await self._open(leader, leader_deadline)
             except CallError:
                 # Mark the leader as unreachable only if connecting failed before the time limit,
                 # because the caller's limit may simply be too short.
-                if monotonic() < half:
+                if monotonic() < leader_deadline:
                     self.hints.unreachable(leader, monotonic())
             finally:
                 self._connecting.release()
@@ -190,6 +198,7 @@ class Router:
         link = self._current
         if link is not None and link.is_open:
             return link
+
         await self._acquire_connect_lock(end)
         try:
             # Another caller may have connected while this one waited.
@@ -198,15 +207,17 @@ class Router:
                 return link
             if link is not None:
                 self._fail_over(link, link.broken or "the node ended the stream")
+
             self._close_former_members()
             failures: list[str] = []
-            waiting = None
+            unstarted_link = None
             addresses = self.hints.addresses
             for _ in addresses:
                 if self.is_closed:
                     raise NotSent("the client was closed")
                 if failures and monotonic() >= end:
                     break
+
                 self._next %= len(addresses)
                 address = addresses[self._next]
                 self._next += 1
@@ -217,13 +228,17 @@ class Router:
                     self._selector.forget(address)
                     self.report(address, error)
                     continue
+
                 if link.not_started is None:
                     self._current = link
                     await self.discover_members(link, (monotonic() + end) / 2)
                     return link
-                waiting = link
-            if waiting is not None:
-                return waiting
+                unstarted_link = link
+
+            # If the only reachable nodes have no cluster yet, return one, so that the caller gets
+            # its `NOT_STARTED` failure.
+            if unstarted_link is not None:
+                return unstarted_link
             raise NotSent("; ".join(failures))
         finally:
             self._connecting.release()
@@ -243,13 +258,16 @@ class Router:
     async def _connect(self, address: Address, end: float) -> Link:
         """Opens a connection. If it completes after `end`, it is kept for later calls.
 
-        Otherwise, calls with a timeout shorter than the handshake would never succeed.
+        If late connections were dropped, calls with a timeout shorter than the handshake would
+        never succeed.
         """
         now = monotonic()
         time_limit = self.settings.connect_timeout
         if self.runtime.loop() is None and end - now > 0.9 * time_limit:
-            # A blocking caller cannot be cancelled, so it connects on its own thread.
+            # A blocking caller cannot be cancelled, and this caller has time for the handshake. So
+            # connect directly, without a background thread.
             return await self.runtime.connect(address, self.settings, min(end, now + time_limit))
+
         connect = partial(self.runtime.connect, address, self.settings, now + time_limit)
 
         async def keep(link: Link) -> None:
@@ -267,14 +285,14 @@ class Router:
             link.close()
             return known
         self._links[address] = link
-        # Checked after the link is stored: if the client is closed now, either `close` or this
-        # check closes the link.
+        # Check only after storing the link. If another thread is closing the client, either that
+        # thread sees the link, or this thread sees `is_closed`.
         if self.is_closed:
             link.close()
         return link
 
     def _fail_over(self, link: Link, reason: object) -> None:
-        """Deselects a failed node, so that the next call fails over."""
+        """Stops using `link` as the current connection, so that the next call picks a node."""
         if self._current is link:
             self._current = None
             self._selector.forget(link.address)
@@ -293,7 +311,8 @@ class Router:
             leader = Address.parse(hint)
         except ValueError:
             return None
-        # A node that redirects to itself may be stepping down, so back off before retrying.
+        # Ignore a node's redirect to itself. The node may be stepping down as leader, so the retry
+        # should back off as usual.
         if leader == link.address:
             return None
         if self.hints.should_confirm(leader, monotonic()):
@@ -308,23 +327,25 @@ class Router:
                 self.runtime.start(partial(self._select_node, link), "jeton-scout")
 
     async def _select_node(self, link: Link) -> None:
-        """Switches to a better node, if one is available."""
+        """Switches to the leader or to a node with lower latency, according to `prefer_leader`."""
         prefer_leader = self.settings.prefer_leader
-        within = self.settings.connect_timeout
+        connect_timeout = self.settings.connect_timeout
         if not prefer_leader and not self.is_closed:
             await self._selector.survey(link.address, monotonic() + _NODE_SELECTION_INTERVAL)
+
         best = None if prefer_leader is False else await self._learn_members(link, inf)
         if not prefer_leader:
             best = self._selector.choose(link.address, best)
         if best is None or best == link.address or self._current is not link:
             return
+
         with suppress(CallError):
-            found = await self._link_to(best, monotonic() + 2 * within)
-            if found.address != best or found.not_started is not None:
+            new_link = await self._link_to(best, monotonic() + 2 * connect_timeout)
+            if new_link.address != best or new_link.not_started is not None:
                 self._selector.forget(best)
             # Do not override a failover that happened in the meantime.
             elif self._current is link:
-                self._current = found
+                self._current = new_link
 
     async def _learn_members(self, link: Link, deadline: float) -> Address | None:
         """Updates the member list from a node's status, and returns the leader's address."""
@@ -333,13 +354,17 @@ class Router:
             status = await link.status(until)
         except CallError:
             return None
+
+        # Trust only a configured endpoint for the cluster ID. Ignore other clusters' members.
         if status.members and link.address in self.settings.addresses:
             self.settings.cluster = status.cluster_id
         if not status.members or status.cluster_id != self.settings.cluster:
             return None
+
         addresses = {}
         for member in status.members:
             with suppress(ValueError):
                 addresses[member.node_id] = Address.parse(member.client_address)
+
         self.hints.set_members(addresses.values())
         return addresses.get(status.leader_id)

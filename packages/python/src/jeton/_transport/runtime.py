@@ -50,7 +50,8 @@ class Mutex:
     async def acquire(self, deadline: float) -> bool:
         """Acquires the lock. Returns False on timeout."""
         while True:
-            # Clear the signal first, so that a release after the attempt is not missed.
+            # Clear the signal before trying the lock. Clearing it afterwards could erase the
+            # notification of a release that happened in between.
             self._released.clear()
             if self._lock.acquire(blocking=False):
                 return True

@@ -16,7 +16,7 @@ from jeton._transport.runtime import Cancel, Runtime, Signal
 from jeton._transport.settings import Address, Settings
 
 _LATENCY_TOLERANCE = 0.005
-"""Nodes within this many seconds of the lowest latency count as near."""
+"""A node counts as nearby if its latency exceeds the lowest by at most this many seconds."""
 _MEASURE_INTERVAL = 60.0
 """Seconds between measurements of a healthy node."""
 _MEASURE_RETRY_INTERVAL = 2.0
@@ -24,7 +24,7 @@ _MEASURE_RETRY_INTERVAL = 2.0
 
 
 class NodeSelector:
-    """Measures the endpoints in the background, and chooses a near one."""
+    """Measures the endpoints' latencies in the background, and selects a nearby node."""
 
     def __init__(self, runtime: Runtime, settings: Settings) -> None:
         self._runtime = runtime
@@ -47,6 +47,7 @@ class NodeSelector:
             self._next_measurement_at[address] = inf
             measure = partial(self._measure, address, done)
             self._cancels[address] = self._runtime.start(measure, "jeton-distance")
+
         for done in due.values():
             await done.wait(end - monotonic())
 
@@ -58,9 +59,12 @@ class NodeSelector:
         """
         latencies = dict(self._latencies)
         nearest = min(latencies, key=latencies.__getitem__)
+
+        # Stay with the current node while its latency is unknown and still being measured.
         is_pending = latencies.get(current) == inf == self._next_measurement_at[current]
         if latencies[nearest] == inf or is_pending:
             return current
+
         near = [
             candidate
             for candidate, latency in latencies.items()

@@ -41,6 +41,7 @@ class Address:
             host, _, port = text.partition(":")
             if not port:
                 raise ValueError("has no port after its colon")
+
         number = int(port) if port.isascii() and port.isdigit() else PORT
         if port and (not port.isascii() or not port.isdigit() or not 0 < number < 65536):
             raise ValueError("has an invalid port: write host:port")
@@ -104,6 +105,7 @@ class Settings:
             violations.append(
                 Violation("endpoints", f"has {len(texts)}: give 1 to {ENDPOINTS_MAX}")
             )
+
         addresses = []
         encrypted = tls not in (False, None) or any(
             endpoint.startswith("https://") for endpoint in texts
@@ -120,6 +122,7 @@ class Settings:
                 addresses.append(Address.parse(bare.removesuffix("/")))
             except ValueError as error:
                 violations.append(Violation(f"endpoints[{index}]", str(error)))
+
         key = None
         if api_key is not None and api_key_file is not None:
             violations.append(
@@ -133,12 +136,14 @@ class Settings:
                 violations.append(Violation(name, str(error)))
             if not encrypted and not all(is_loopback(candidate.host) for candidate in addresses):
                 violations.append(Violation(name, "would be sent unencrypted: enable TLS"))
+
         encryption = None
         if encrypted:
             try:
                 encryption = Encryption(Tls() if tls is None or isinstance(tls, bool) else tls)
             except ValueError as error:
                 violations.append(Violation("tls", str(error)))
+
         seconds: dict[str, Any] = {}
         for name, given in durations.items():
             seconds[name] = duration = (
@@ -146,6 +151,7 @@ class Settings:
             )
             if not isinstance(duration, int | float) or not 0.001 <= duration <= 600:
                 violations.append(Violation(name, f"is {duration!r} s: give 0.001 to 600"))
+
         if violations:
             raise InvalidRequest(violations)
         return cls(addresses, encryption, key, **seconds)

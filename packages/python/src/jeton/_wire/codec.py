@@ -168,6 +168,7 @@ def fields(data: bytes) -> list[tuple[int, Any]]:
     add = decoded.append
     offset = 0
     end = len(data)
+
     # This loop dominates a call's CPU time, so varint decoding is inlined, and unrolled for the
     # first two bytes.
     try:
@@ -179,6 +180,7 @@ def fields(data: bytes) -> list[tuple[int, Any]]:
                 key, offset = read_varint(data, offset - 2)
                 value = data[offset]
                 offset += 1
+
             kind = key & 7
             if kind != 0 and kind != 2:
                 offset = _read_fixed(key, data, offset - 1, decoded)
@@ -186,6 +188,7 @@ def fields(data: bytes) -> list[tuple[int, Any]]:
             if value > 127:
                 byte = data[offset]
                 offset += 1
+                # Subtracting 128 removes the continuation bit of the previous byte.
                 value += (byte << 7) - 128
                 if byte > 127:
                     value -= 128 << 7
@@ -198,6 +201,7 @@ def fields(data: bytes) -> list[tuple[int, Any]]:
                     offset += 1
                     if shift > 63:
                         raise WireError("a number has more than ten bytes")
+
             if kind:
                 add((key, data[offset : offset + value]))
                 offset += value
@@ -205,6 +209,7 @@ def fields(data: bytes) -> list[tuple[int, Any]]:
                 add((key, value))
     except IndexError:
         raise WireError("the message is truncated") from None
+
     if offset > end:
         raise WireError("the message is truncated")
     return decoded

@@ -10,11 +10,11 @@ from jeton.authlib.kept import Token
 from jeton.authlib.store import Store
 
 _CLUSTER_LEEWAY = 60
-"""How many seconds before its `iat` the cluster assumes that a proof can be accepted."""
+"""The clock skew that the cluster allows for an assertion's `iat`, in seconds."""
 
 
 class RevocationEndpoint(rfc7009.RevocationEndpoint):
-    """The revocation endpoint (RFC 7009). A revocation applies on all nodes once it responds."""
+    """The revocation endpoint (RFC 7009). It responds after the revocation has taken effect."""
 
     store: Store
     CLIENT_AUTH_METHODS = ["client_secret_basic", "client_secret_post", "none"]
@@ -77,7 +77,7 @@ class ClientAssertion(rfc7523.JWTBearerClientAssertion):
     def validate_jti(self, claims: dict[str, Any], jti: Any) -> bool:
         """Records the assertion, and returns True only for its first use across all processes."""
         ends = claims["exp"] + self.leeway
-        # RFC 7523 makes `iat` optional, and an unusable one counts as missing.
+        # RFC 7523 makes `iat` optional. Ignore an `iat` that is not a number or is out of range.
         iat = claims.get("iat")
         issued_at = None
         if isinstance(iat, int | float) and self.leeway < iat < ends:

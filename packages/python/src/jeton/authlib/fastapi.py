@@ -121,7 +121,8 @@ class AuthorizationServer(_AuthorizationServer):
         try:
             return super().get_consent_grant(request, end_user)  # type: ignore[no-untyped-call]
         except ValueError:
-            # Authlib echoes the input in its error description, which rejects some characters.
+            # Authlib copies request parameters into its error descriptions, and raises `ValueError`
+            # if they contain characters that OAuth forbids there.
             raise InvalidRequestError("The request has characters that are not allowed.") from None
 
     def create_endpoint_response(self, name: str, request: OAuth2Request) -> Response:  # type: ignore[override]
@@ -136,7 +137,7 @@ class AuthorizationServer(_AuthorizationServer):
         try:
             response: Response = create(request)
         except UnicodeError:
-            # Authlib assumes that credentials are valid UTF-8.
+            # Authlib raises this error for credentials that are not valid UTF-8.
             return self.handle_error_response(request, InvalidRequestError())
         return response
 
@@ -170,6 +171,6 @@ class AuthorizationServer(_AuthorizationServer):
 
 
 def _random(**_: object) -> str:
-    """Generates a random token. The store replaces refresh tokens with native ones."""
+    """Generates a random token. `Store.save_token` replaces refresh tokens with Jeton's own."""
     text: str = generate_token(42)
     return text

@@ -18,7 +18,7 @@ from jeton.errors import Error
 
 @contextmanager
 def _tenant_must_exist() -> Iterator[None]:
-    """Reports a wrong tenant as OAuth's `server_error`, which clients can read."""
+    """Converts a `TENANT_UNKNOWN` error to an OAuth `server_error` response, and logs it."""
     try:
         yield
     except Error as error:

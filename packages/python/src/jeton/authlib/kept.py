@@ -87,7 +87,10 @@ class AuthorizationCode(AuthorizationCodeMixin):
     auth_time: int
     """The time of the user's consent, in Unix seconds."""
     is_replayed: bool = False
-    """Whether the code was used over `replay_grace` ago. If so, reuse revokes its tokens."""
+    """Whether the code was first exchanged more than `replay_grace` ago.
+
+    If so, another exchange revokes the tokens that were issued for the code.
+    """
 
     def get_redirect_uri(self) -> str:
         """Returns the redirect URI of the authorization request."""

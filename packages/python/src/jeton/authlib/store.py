@@ -42,7 +42,10 @@ _POLL_KIND = "authlib/poll"
 _NONCE_KIND = "authlib/nonce"
 _ASSERTION_KIND = "authlib/assertion"
 _DAY = 86_400
-"""Seconds for which nonces are kept, and an expired access token can be used to log out."""
+"""One day in seconds: the retention of nonces, and of access tokens after their expiry.
+
+An expired access token is retained so that a client can still present it to log out.
+"""
 
 
 def identify(user: Any) -> str:
@@ -153,6 +156,7 @@ class Store:
                 revoke_on_replay=source.is_replayed,
                 keep_value=True,
             )
+
         if isinstance(source, DeviceCredential):
             return Code(_DEVICE_KIND, source.text, {"client": source.client_id})
         return None
@@ -182,6 +186,7 @@ class Store:
         lifetime = min(int(token.get("expires_in") or LIFETIME_MAX), LIFETIME_MAX)
         if token.get("expires_in"):
             token["expires_in"] = lifetime
+
         value = {
             "client": client,
             "user": user,
@@ -190,6 +195,7 @@ class Store:
             "exp": now + lifetime,
             "family": family.hex(),
         }
+
         put = self._put(
             _ACCESS_KIND,
             token["access_token"],
@@ -198,6 +204,7 @@ class Store:
             roots=Roots(subject=user or "", client=client, family=family),
             made_from=None if source is None else (source.kind, source.key),
         )
+
         # The write is refused if the user has logged out during this request.
         _require_granted(put)
 
@@ -300,6 +307,7 @@ class Store:
             "nonce": data.get("nonce"),
             "auth_time": int(time()),
         }
+
         put = self._put(
             _CODE_KIND,
             code,
@@ -308,6 +316,7 @@ class Store:
             roots=Roots(subject=user, client=client, grant=random_bytes(16).hex()),
             preconditions={"client": client},
         )
+
         unwrap(put)
 
         if data.get("nonce"):
@@ -319,14 +328,19 @@ class Store:
         return self._get(_NONCE_KIND, json.dumps([client, nonce])) is not None
 
     def query_code(self, text: str, client: Any) -> AuthorizationCode | None:
-        """Returns this client's code, or None. `save_token` rejects reuse after the PKCE check."""
+        """Returns an authorization code, or None if it is unknown or belongs to another client.
+
+        A used code is returned, too. `save_token` rejects it after Authlib's PKCE check.
+        """
         record = self._get(_CODE_KIND, text)
-        # Earlier releases erased the value of a used code.
+        # An empty value means that the code was used under an earlier release, which erased it.
         if record is None or not record.value:
             return None
+
         value = self._open(_CODE_KIND, text, record)
         if value["client"] != client.get_client_id():
             return None
+
         return AuthorizationCode(
             text=text,
             client_id=value["client"],
@@ -355,6 +369,7 @@ class Store:
             "user_code": data["user_code"],
             "interval": data["interval"],
         }
+
         put = self._put(
             _DEVICE_KIND,
             data["device_code"],
@@ -363,6 +378,7 @@ class Store:
             roots=Roots(client=client, grant=random_bytes(16).hex()),
             preconditions={"client": client},
         )
+
         unwrap(put)
         # A second record maps the user code to the device, and later holds the user's decision.
         device = digest(data["device_code"]).hex()
@@ -406,23 +422,26 @@ class Store:
         record = self._get(_DECISION_KIND, key)
         if record is None:
             return False
+
         value = self._open(_DECISION_KIND, key, record, opener)
         if "user" in value:
             return False
+
         result = {**value, "user": self._user_id(user), "approved": approved}
         sealed = documents.seal(self._tenant, _DECISION_KIND, key, result, opener)
         step = self._tenant.step
         steps: list[Step] = [
             step.update_record(_DECISION_KIND, key, version=record.version, value=sealed)
         ]
+
         # Earlier releases did not store the device code's digest.
         if "device" in value:
             device = bytes.fromhex(value["device"])
             waiting = self._get(_DEVICE_KIND, device)
             if waiting is None:
                 return False
-            # Recreate the record, so that earlier revocations, such as by a password reset, do not
-            # apply to this login.
+            # Recreate the device record, so that the login counts as starting now. Otherwise, a
+            # revocation before the approval, such as a password reset, would revoke the new login.
             steps += [
                 step.delete_record(_DEVICE_KIND, device),
                 step.put_record(

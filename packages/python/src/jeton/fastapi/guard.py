@@ -56,9 +56,9 @@ ALGORITHMS = (
 _CLOCK_SKEW = 5.0
 """The allowed clock skew for time claims, in seconds."""
 _CHECK_TIMEOUT = 1.0
-"""Timeout in seconds for checking a token with the cluster when the view cannot decide."""
+"""Timeout in seconds for a revocation check at the cluster, used if the local view is stale."""
 _REFRESH_TIMEOUT = 15.0
-"""Timeout in seconds for awaiting another request's refresh. The refresh itself has none."""
+"""Seconds that a request waits for another request's refresh. The refresh has no time limit."""
 _SECRET_BYTES_MIN = 16
 _WARNING_INTERVAL = 10.0
 _log = logging.getLogger("jeton")
@@ -111,18 +111,22 @@ class Guard(SecurityBase):
         """
         needed = {"issuer": issuer, "audience": audience}
         violations = [Violation(name, "is missing") for name, value in needed.items() if not value]
+
         # Reject an empty or non-string claim name, which would silently disable a revocation check.
         for name, claim in {"family_claim": family_claim, "device_claim": device_claim}.items():
             if not (claim and isinstance(claim, str)):
                 violations.append(Violation(name, f"is {claim!r}: name a claim, or leave it out"))
+
         if secure not in (True, False):
             violations.append(Violation("secure", f"is {secure!r}: give True or False"))
         if (refresh is None) != (refresh_cookie is None) or (refresh and not cookie):
             violations.append(Violation("refresh", "needs refresh_cookie and cookie, too"))
+
         try:
             self._keys = Keys(keys)
         except ValueError as error:
             violations.append(Violation("keys", str(error)))
+
         if violations:
             raise InvalidRequest(violations)
         self.model = HTTPBearer(bearerFormat="JWT")
@@ -163,6 +167,7 @@ class Guard(SecurityBase):
             if token is None:
                 raise _auth_error(401, None, "a token is needed")
             raise _auth_error(401, "invalid_token", "the token has ended")
+
         await self._refuse_revoked(claims)
         scope = claims.get("scope") or claims.get("scp")
         granted_scopes = (
@@ -170,6 +175,7 @@ class Guard(SecurityBase):
         )
         if not all(required in granted_scopes for required in wanted.scopes):
             raise _auth_error(403, "insufficient_scope", f"it takes the scope {wanted.scope_str}")
+
         request.state.claims = claims
         return claims
 
@@ -183,7 +189,9 @@ class Guard(SecurityBase):
                 message = "the header and the cookie have different tokens"
                 raise _auth_error(401, "invalid_request", message)
             return header, False
-        # Prevent CSRF: browsers also send cookies cross-site. A WebSocket has no method.
+
+        # Prevent CSRF by rejecting cross-site requests that can change state. WebSocket handshakes
+        # have no method in ASGI, so they count as such requests.
         is_safe = request.scope.get("method") in ("GET", "HEAD", "OPTIONS")
         if not is_safe and request.headers.get("sec-fetch-site") == "cross-site":
             raise _auth_error(403, "invalid_request", "another site has sent this")
@@ -217,10 +225,12 @@ class Guard(SecurityBase):
                 if other.is_closed():
                     self._views.pop(other, None)
             view = self._views[loop] = self._tenant.view(max_staleness=self._max_staleness)
+
         try:
             access = await view.check_or_ask(self._claims(claims), timeout=_CHECK_TIMEOUT)
         except Error as error:
             raise self._unavailable("revocations can't be checked", error) from error
+
         if not access:
             raise _auth_error(401, "invalid_token", "the token is revoked")
 
@@ -240,6 +250,7 @@ class Guard(SecurityBase):
             position = text("jpos", "[0-9]{1,19}")
             if type(issued_at := token.get("iat", 0)) not in (int, float) or issued_at < 0:
                 raise ValueError("the claim iat is not a timestamp")
+
             return Claims(
                 subject=text("sub"),
                 client=client,
@@ -263,6 +274,7 @@ class Guard(SecurityBase):
             # Don't refresh for a WebSocket. If the route closed the socket immediately, no cookies
             # would be sent, and the new tokens would be lost.
             return None
+
         cookies = cookies_of(request)
         try:
             # Shield the exchange from cancellation, because the old token can be used only once.
@@ -274,9 +286,12 @@ class Guard(SecurityBase):
             )
         except Exception as error:
             raise self._unavailable("the token can't be refreshed", error) from error
+
         if tokens is None:
             return None
-        # Even without an access token, the browser needs the new refresh token.
+
+        # Set the cookies even if the response has no access token, because the old refresh token
+        # may be spent.
         token: str = tokens.get("access_token") or ""
         cookies[self._cookie] = token
         cookies[self._refresh_cookie] = tokens.get("refresh_token") or old
@@ -290,15 +305,19 @@ class Guard(SecurityBase):
         assert self._refresh is not None
         tenant = self._tenant
         name = f"guard/{digest(old).hex()}"
-        # Padding a short token is safe: an attacker who guesses it could use it directly.
+
+        # Pad a short token to the minimum length of a secret. This weakens nothing, because an
+        # attacker who can guess the token could also refresh it directly.
         secret = encoded(old.ljust(_SECRET_BYTES_MIN, "\0"))
         found = await flight.join(tenant, name, secret, ttl=TTL, after=0, timeout=_REFRESH_TIMEOUT)
         if isinstance(found, flight.Landed):
             # Other client libraries may publish null for a refused refresh.
             shared: dict[str, Any] | None = json.loads(found.result)
             return shared
+
         try:
-            # Once the exchange has begun, it continues even if the lease is lost.
+            # Check the lease only before the exchange. Interrupting the exchange after a lost lease
+            # would lose the new tokens.
             found.check()
             # A refusal is not published: the next caller asks the issuer again.
             if tokens := dict(await self._refresh(old) or {}):

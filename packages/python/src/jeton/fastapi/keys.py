@@ -23,7 +23,7 @@ _FETCH_INTERVAL_MIN = 10.0
 """Minimum seconds between fetches triggered by unknown keys."""
 _FETCH_TIMEOUT = 5.0
 _CACHE_TTL = 300.0
-"""Seconds for which keys are cached, and so for which a withdrawn key is still accepted."""
+"""Seconds for which keys are cached. A key that the issuer withdraws is accepted for this long."""
 
 
 class FetchFailed(Exception):
@@ -57,24 +57,26 @@ class Keys:
         Raises `jwt.InvalidTokenError`, or `FetchFailed`.
         """
         header = jwt.get_unverified_header(token)
-        name = header.get("kid")
+        kid = header.get("kid")
         algorithm = header.get("alg", "")
         if algorithm not in algorithms:
             raise jwt.InvalidAlgorithmError(f"tokens signed with {algorithm} are not accepted")
 
         def verify() -> dict[str, Any] | None:
             for key in self._keys_for(algorithm):
-                if name is None or key.key_id in (name, None):
+                if kid is None or key.key_id in (kid, None):
                     with suppress(jwt.InvalidSignatureError, jwt.InvalidKeyError):
                         return dict(jwt.decode(token, key, algorithms, **options))
             return None
 
-        tried = self._jwks
+        cached_jwks = self._jwks
         claims = verify()
-        # Without a `kid`, only a valid signature shows that the key is known.
-        is_named = name is not None and any(jwk.get("kid") == name for jwk in tried)
-        await self._renew(is_named or claims is not None)
-        if self._jwks is not tried:
+
+        # The token's key is in the cache if its `kid` matches or its signature is valid. Otherwise,
+        # the issuer may have a new key, so refetch the keys early.
+        is_kid_cached = kid is not None and any(jwk.get("kid") == kid for jwk in cached_jwks)
+        await self._renew(is_kid_cached or claims is not None)
+        if self._jwks is not cached_jwks:
             claims = verify()
         if claims is None:
             raise jwt.InvalidSignatureError("no key of the issuer has signed the token")
@@ -95,11 +97,14 @@ class Keys:
         due = self._cache_expires_at if is_known else self._fetched_at + _FETCH_INTERVAL_MIN
         if not self._fetch or monotonic() < due:
             return
-        # One task fetches for all callers in its event loop, and continues if its caller is gone.
+
+        # All callers in an event loop share one fetch task. `shield` keeps the task running if a
+        # caller is cancelled.
         loop = asyncio.get_running_loop()
         if loop not in self._fetching:
             task = self._fetching[loop] = loop.create_task(self._get(self._fetch))
             task.add_done_callback(lambda _: self._fetching.pop(loop))
+
         try:
             await asyncio.shield(self._fetching[loop])
         except Exception as error:
