@@ -9,9 +9,10 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-// Claims holds the claims of an access token. The cluster doesn't store access tokens, and decides from their claims
-// alone. A missing claim matches no revocation, so set every claim that the token has. A [View] needs all of them, and
-// is exact only with Position. See docs/reference/access.md for the claims to put into access tokens.
+// Claims holds the claims of an access token. The cluster doesn't store access tokens, so it uses only their claims to
+// decide whether they are revoked. Set every claim that the token has: a revocation can't match a claim that is
+// missing. A [View] needs all claims, and its result is exact only if Position is set. See docs/reference/access.md for
+// the claims to put into access tokens.
 type Claims struct {
 	ID       string    // The token's id (`jti`). Requires Client, because ids are compared per client.
 	Subject  string    // The user (`sub`).
@@ -32,8 +33,8 @@ func (c Claims) toProto() *pb.AccessClaims {
 
 // AccessDenied is the error for an access token that must be rejected. It matches [ErrRevoked] in [errors.Is].
 type AccessDenied struct {
-	// Basis is the reason for the denial: JTI, FAMILY, SESSION, POSITION, SUSPENSION or IAT. Only IAT depends on
-	// clocks.
+	// Basis names the check that denied the token: JTI, FAMILY, SESSION, POSITION, SUSPENSION or IAT. Only the IAT check,
+	// which compares the issue time with the revocation time, is affected by clock skew.
 	Basis string
 	Revocation
 }
@@ -54,10 +55,12 @@ func (t *Tenant) CheckAccess(ctx context.Context, tokens []Claims, options ...Re
 	if err != nil {
 		return nil, err
 	}
+
 	lacksVerdict := func(access *pb.Access) bool { return !access.GetActive() && access.GetDenied() == nil }
 	if len(response.Answers) != len(tokens) || slices.ContainsFunc(response.Answers, lacksVerdict) {
 		return nil, malformedResponse("a token has no result")
 	}
+
 	return mapSlice(response.Answers, func(access *pb.Access) *AccessDenied {
 		if access.GetActive() {
 			return nil
@@ -70,13 +73,15 @@ func (t *Tenant) CheckAccess(ctx context.Context, tokens []Claims, options ...Re
 // Position returns the cluster's current position in its order of writes. Read it before you check a password, and pass
 // it as [NewFamily.AuthenticatedAt], so that a concurrent revocation also applies to the new login.
 func (t *Tenant) Position(ctx context.Context) (uint64, error) {
+	// Every read reports the cluster's position, so check a token with no claims and ignore the verdict.
 	response, err := call[*pb.CheckAccessResponse](ctx, t, &pb.CheckAccessRequest{Tokens: []*pb.AccessClaims{{}}})
 	return response.GetRead().GetPosition(), err
 }
 
-// RevokeAccessToken revokes an access token (RFC 7009), identified by its `jti` and client, until expiresAt. The zero
-// time means the latest expiry that the tenant allows, as does any time before 2001, which indicates a wrong unit. An
-// expiry beyond the tenant's limit fails with [ErrInvalidRequest].
+// RevokeAccessToken revokes an access token (RFC 7009), identified by its `jti` and client. Pass the token's expiry as
+// expiresAt. If expiresAt is zero, the revocation lasts as long as the tenant allows. A time before 2001 is treated as
+// zero, because it was probably computed with the wrong unit. An expiry beyond the tenant's limit fails with
+// [ErrInvalidRequest].
 func (t *Tenant) RevokeAccessToken(ctx context.Context, id, client string, expiresAt time.Time) (RevocationResult, error) {
 	if expiresAt.UnixMilli() < plausibleUnixMsMin {
 		expiresAt = time.Time{}

@@ -19,6 +19,7 @@ func TestClientAuthenticatesWithCertificateOrAPIKey(t *testing.T) {
 	if testing.Short() || os.Getenv("JETON") == "" {
 		t.Skip("it needs a node of its own: set JETON, without -short")
 	}
+
 	home := t.TempDir()
 	var environment []string
 	run := func(arguments ...string) {
@@ -31,6 +32,8 @@ func TestClientAuthenticatesWithCertificateOrAPIKey(t *testing.T) {
 		}
 	}
 	file := func(names ...string) string { return filepath.Join(append([]string{home}, names...)...) }
+
+	// Create a CA and certificates, and start a node that requires them.
 	run("pki", "authority")
 	run("pki", "node", "node.example.com", "127.0.0.1", "--to", "node")
 	run("pki", "client", "admin.example.com", "--to", "admin")
@@ -46,6 +49,8 @@ access_operators = ["admin.example.com"]
 		t.Fatal(err)
 	}
 	address := jetontest.Secured(t, file("jeton.toml"))
+
+	// As the operator, authorize one client by certificate and another by API key.
 	environment = []string{"JETON_ENDPOINTS=" + address}
 	for name, text := range map[string]string{"CA": "ca", "CERT": "cert", "KEY": "key"} {
 		environment = append(environment, "JETON_TLS_"+name+"="+file("admin", text+".pem"))
@@ -59,7 +64,7 @@ access_operators = ["admin.example.com"]
 	run("access", "grant", "app", "auth-server", "--tenant", "acme")
 	run("access", "key", "add", "app", "--to", file("app.key"))
 
-	use := func(config jeton.Config) error {
+	exerciseClient := func(config jeton.Config) error {
 		config.Endpoints = []string{address}
 		config.Timeout = 20 * time.Second
 		client := must[*jeton.Client](t)(jeton.New(config))
@@ -80,17 +85,20 @@ access_operators = ["admin.example.com"]
 		}
 		return err
 	}
+
 	ca := file("pki", "ca.pem")
-	if err := use(jeton.Config{TLS: jeton.TLSFiles(ca, file("web", "cert.pem"), file("web", "key.pem"))}); err != nil {
+	if err := exerciseClient(jeton.Config{TLS: jeton.TLSFiles(ca, file("web", "cert.pem"), file("web", "key.pem"))}); err != nil {
 		t.Errorf("with a certificate: %v", err)
 	}
-	if err := use(jeton.Config{TLS: jeton.TLSFiles(ca, "", ""), APIKeyFile: file("app.key")}); err != nil {
+	if err := exerciseClient(jeton.Config{TLS: jeton.TLSFiles(ca, "", ""), APIKeyFile: file("app.key")}); err != nil {
 		t.Errorf("with a key: %v", err)
 	}
-	err := use(jeton.Config{TLS: jeton.TLSFiles(ca, "", "")})
+
+	err := exerciseClient(jeton.Config{TLS: jeton.TLSFiles(ca, "", "")})
 	if !errors.Is(err, jeton.ErrUnauthenticated) || !strings.Contains(err.Error(), "key") {
 		t.Errorf("without credentials: %v", err)
 	}
+
 	unknown := jeton.Config{Endpoints: []string{address}, TLS: jeton.TLSFiles(ca, "", ""), APIKey: "unknown", Timeout: 20 * time.Second}
 	unauthenticated := must[*jeton.Client](t)(jeton.New(unknown))
 	defer unauthenticated.Close()

@@ -17,8 +17,8 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-// step describes a write. It builds the request for a tenant, and returns a decoder for the response. [Tenant] executes
-// a step on its own, and [Branch] adds it to a transaction.
+// step is a write that has not been sent yet. Calling it returns the request for the given tenant, and a function that
+// decodes the response. [Tenant] sends a step as a separate request, and [Branch] adds it to a transaction.
 type step[A any] func(*Tenant) (proto.Message, func(proto.Message) (A, error), error)
 
 // newStep builds a step from a request and a response decoder. The decoder is not called for refusals.
@@ -35,8 +35,8 @@ func invalidStep[A any](violation Violation) step[A] {
 	}
 }
 
-// rejectedIf wraps the step so that it fails on a strict tenant if isInvalid is true. On other tenants, the step logs
-// a warning and runs.
+// rejectedIf adds an argument check to the step. If isInvalid is true, the step fails on a strict tenant, whereas on a
+// non-strict tenant it logs a warning and still runs.
 func (s step[A]) rejectedIf(isInvalid bool, warned *sync.Once, mistake Violation) step[A] {
 	return func(t *Tenant) (proto.Message, func(proto.Message) (A, error), error) {
 		if isInvalid && t.rejectOrWarn(warned, invalidRequest(mistake)) {
@@ -60,7 +60,7 @@ func execute[A any](ctx context.Context, t *Tenant, write step[A]) (A, error) {
 	return decode(response)
 }
 
-// call sends a request whose response needs no further checks.
+// call sends a request with the default attempt timeout, and returns the response as type R.
 func call[R proto.Message](ctx context.Context, t *Tenant, request proto.Message) (R, error) {
 	return callWithAttemptTimeout[R](ctx, t, request, 0)
 }
@@ -123,14 +123,15 @@ func paginate[T any](fetch func(pageToken string) ([]T, string, error)) iter.Seq
 	}
 }
 
-// send sends a request over the pipeline, and returns refusals as errors. If attemptTimeout is 0, the first attempt
-// uses [Config.AttemptTimeout].
+// send sends a request over the client's shared stream, and returns the response. A refusal is returned as an error. If
+// attemptTimeout is 0, the first attempt uses [Config.AttemptTimeout].
 func (t *Tenant) send(ctx context.Context, request proto.Message, attemptTimeout time.Duration) (proto.Message, error) {
 	id, ok := ctx.Value(requestIDKey{}).(*requestID)
 	if !ok || id.id == [16]byte{} {
 		id = new(requestID)
 		_, _ = rand.Read(id.id[:]) // rand.Read never fails.
 	}
+
 	o, err := encodeRequest(t.name, request, id.id)
 	if err != nil {
 		return nil, err
@@ -138,22 +139,27 @@ func (t *Tenant) send(ctx context.Context, request proto.Message, attemptTimeout
 	if parent := t.client.config.Traceparent; parent != nil {
 		o.Traceparent = strings.ToValidUTF8(parent(ctx), "")
 	}
+
 	response, err := t.client.call(ctx, o, attemptTimeout)
 	if err == nil {
 		err = refusalIn(response)
 		if isReused := errors.Is(err, ErrNameReused); isReused && id.hasResponse.Load() {
-			// The caller has reused the context, and its request id, for a different write. Only the cluster can distinguish
-			// that from a retry, and it has refused the id. Send the write again with a random id.
+			// An earlier write with this context's request id has completed, and the cluster reports that the current write is
+			// not a retry of it. The caller has merely reused the context, so resend the write with a random id.
 			return t.send(withoutRequestID(ctx), request, attemptTimeout)
 		} else if !isReused && o.name != nil && !errors.Is(err, ErrMalformedResponse) {
 			id.hasResponse.Store(true)
 		}
 	}
+
+	// These refusals indicate a mistake in the application, not in the user's token. A strict tenant returns them as an
+	// *Error, so that the application doesn't report them as invalid_grant.
 	if refusal, ok := err.(*Refusal); ok && (refusal.Code == ErrTenantUnknown || refusal.Code == ErrNameReused || refusal.Code == ErrStaleRequest) {
 		if t.rejectOrWarn(&warnedOfRefusal, refusal) {
 			err = &Error{Code: refusal.Code, Message: refusal.Message, OutcomeKnown: refusal.Code != ErrStaleRequest}
 		}
 	}
+
 	if callErr, ok := err.(*Error); ok && o.name != nil {
 		callErr.RequestID = id.id
 	}
@@ -163,16 +169,19 @@ func (t *Tenant) send(ctx context.Context, request proto.Message, attemptTimeout
 	return response, nil
 }
 
-// encodeRequest sets the tenant and, for a write, the request id. It fails if the request can't be encoded.
+// encodeRequest wraps a request in a pipeline operation, and fills in the tenant and, for a write, the request id. It
+// fails if the request can't be serialized.
 func encodeRequest(tenant string, request proto.Message, id [16]byte) (*operation, error) {
 	message := request.ProtoReflect()
 	fields := message.Descriptor().Fields()
 	message.Set(fields.ByName("tenant"), protoreflect.ValueOfString(tenant))
+
 	o := &operation{Operation: new(pb.Operation), startedAt: monotonic()}
 	if field := fields.ByName("request"); field != nil {
 		o.name = &pb.RequestName{Id: id[:]}
 		message.Set(field, protoreflect.ValueOfMessage(o.name.ProtoReflect()))
 	}
+
 	setOneof(o.Operation, "request", request)
 	if _, err := o.encode(0, 0); err != nil {
 		return nil, invalidRequest(Violation{string(message.Descriptor().Name()), err.Error()})
@@ -184,6 +193,7 @@ func encodeRequest(tenant string, request proto.Message, id [16]byte) (*operatio
 func (c *Client) call(ctx context.Context, o *operation, attemptTimeout time.Duration) (response proto.Message, err error) {
 	ctx, cancel := c.withDeadline(ctx, 0)
 	defer cancel()
+
 	err = c.withRetries(ctx, o.name == nil, cmp.Or(attemptTimeout, c.config.AttemptTimeout), func(ctx context.Context, n *node) (attemptErr *failure) {
 		response, attemptErr = n.pipe.call(ctx, o)
 		return attemptErr
@@ -194,8 +204,8 @@ func (c *Client) call(ctx context.Context, o *operation, attemptTimeout time.Dur
 	return response, err
 }
 
-// withDeadline applies the configured timeout plus wait to a context that has no deadline. It caps every deadline at 10
-// minutes.
+// withDeadline returns the context for one call. If ctx has no deadline, the call may take [Config.Timeout] plus the
+// duration wait. No call may take longer than 10 minutes.
 func (c *Client) withDeadline(ctx context.Context, wait time.Duration) (context.Context, context.CancelFunc) {
 	timeout := callTimeoutMax
 	if _, ok := ctx.Deadline(); !ok {
@@ -204,7 +214,8 @@ func (c *Client) withDeadline(ctx context.Context, wait time.Duration) (context.
 	return context.WithTimeout(ctx, timeout)
 }
 
-// refusalIn returns the refusal in a response, or an error if the response has no outcome at all.
+// refusalIn returns nil if the response reports success, and a [*Refusal] if it reports a refusal. If the response
+// reports neither, the error is [ErrMalformedResponse].
 func refusalIn(response proto.Message) error {
 	position := uint64(0)
 	switch typed := response.(type) {
@@ -213,9 +224,12 @@ func refusalIn(response proto.Message) error {
 	case interface{ GetRead() *pb.ReadMark }:
 		position = typed.GetRead().GetPosition()
 	}
+
 	if message, ok := response.(interface{ GetRefusal() *pb.Refusal }); ok && message.GetRefusal() != nil {
 		return decodeRefusal(message.GetRefusal(), position)
 	}
+
+	// A successful response sets its "outcome" field. If its type has no such field, it must have a position.
 	message := response.ProtoReflect()
 	isDecided := position != 0
 	if outcome := message.Descriptor().Oneofs().ByName("outcome"); outcome != nil {
@@ -227,7 +241,8 @@ func refusalIn(response proto.Message) error {
 	return nil
 }
 
-// isResponseTo reports whether a response belongs to the same operation as a request.
+// isResponseTo reports whether the message types of a response and a request match, as RotateResponse and RotateRequest
+// do.
 func isResponseTo(response, request proto.Message) bool {
 	return string(proto.MessageName(response)) == strings.TrimSuffix(string(proto.MessageName(request)), "Request")+"Response"
 }

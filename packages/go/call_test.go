@@ -20,11 +20,14 @@ func TestAResponseWithoutItsOutcomeIsMalformed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	acme := client.Tenant("acme")
 	ctx := t.Context()
 	token := Token(strings.Repeat("a", 32))
 	read := &pb.ReadMark{Position: 7}
 	adopted := &pb.RotateResponse_Adopted{Adopted: new(pb.IssuedToken)}
+
+	// The first three responses lack a result. The last reports an adoption that the caller did not request.
 	for response, call := range map[proto.Message]func() (any, error){
 		&pb.ValidateResponse{Read: read}:     func() (any, error) { return acme.Validate(ctx, token, "") },
 		&pb.RevokeTokenResponse{Position: 7}: func() (any, error) { return acme.RevokeToken(ctx, token, "web") },

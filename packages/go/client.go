@@ -37,13 +37,14 @@ func (c *Client) Tenant(name string) *Tenant {
 }
 
 // Close disconnects the client, and fails pending calls. If a [Vault] is refreshing an upstream token, Close first
-// waits until the new tokens are stored, because they exist nowhere else. Call Close before the process exits,
-// including after SIGTERM.
+// waits until the new tokens are stored in the cluster, because they would otherwise be lost. Call Close before the
+// process exits, including after SIGTERM.
 func (c *Client) Close() {
 	c.mu.Lock()
 	c.closing = true
 	c.mu.Unlock()
 	c.refreshes.Wait()
+
 	ctx, cancel := c.withDeadline(context.Background(), 0)
 	defer cancel()
 	for _, state := range c.vaults.Range {
@@ -51,6 +52,7 @@ func (c *Client) Close() {
 			_, _ = pending.(*unsavedGrant).save(ctx) // Last attempt to save tokens that were refreshed during an outage.
 		}
 	}
+
 	c.router.close()
 }
 
@@ -100,7 +102,8 @@ func WithRequestID(ctx context.Context, id [16]byte) context.Context {
 	return context.WithValue(ctx, requestIDKey{}, &requestID{id: id})
 }
 
-// withoutRequestID removes the id set by [WithRequestID], for operations that send several requests.
+// withoutRequestID returns a context without the id set by [WithRequestID]. Operations that send several requests use
+// it, because each request needs a different id.
 func withoutRequestID(ctx context.Context) context.Context {
 	return context.WithValue(ctx, requestIDKey{}, nil)
 }

@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// suspendThreshold is the smallest jump of the wall clock, relative to the monotonic clock, that counts as a system
-// suspend.
+// suspendThreshold is used to detect that the machine was suspended. If the wall clock advances by at least this much
+// more than the monotonic clock, the client assumes a suspend.
 const suspendThreshold = time.Second
 
 var clock struct {
 	sync.Mutex
-	suspended time.Duration
-	ahead     time.Duration
+	suspended       time.Duration
+	wallClockOffset time.Duration
 }
 
 var processStart = time.Now()
@@ -24,13 +24,15 @@ var processStart = time.Now()
 func monotonic() time.Duration {
 	now := time.Now()
 	running := now.Sub(processStart)
-	ahead := now.Round(0).Sub(processStart.Round(0)) - running
+	// Round(0) strips the monotonic reading, so that Sub compares wall clock times.
+	wallClockOffset := now.Round(0).Sub(processStart.Round(0)) - running
+
 	clock.Lock()
 	defer clock.Unlock()
-	if ahead-clock.ahead >= suspendThreshold {
-		clock.suspended += ahead - clock.ahead
+	if wallClockOffset-clock.wallClockOffset >= suspendThreshold {
+		clock.suspended += wallClockOffset - clock.wallClockOffset
 	}
-	clock.ahead = ahead
+	clock.wallClockOffset = wallClockOffset
 	return running + clock.suspended
 }
 

@@ -46,8 +46,8 @@ type Config struct {
 	// KeepAlive is the idle time after which the client pings a connection, and also the timeout of the ping. The
 	// default is 1 s.
 	KeepAlive time.Duration
-	// OnlyEndpoints prevents connections to members that Endpoints doesn't list. Set it behind network address
-	// translation.
+	// OnlyEndpoints makes the client connect only to Endpoints, never to other cluster members that it discovers. Set it
+	// if the members' advertised addresses are unreachable, for example because of network address translation.
 	OnlyEndpoints bool
 	// Traceparent returns a context's span as a traceparent header, so that the nodes' spans become its children. Use
 	// jetonotel.Traceparent with OpenTelemetry. If it is nil, no trace context is sent.
@@ -65,7 +65,7 @@ const (
 	Auto Preference = iota
 	// Always uses the leader regardless of latency, even if it is not a configured endpoint.
 	Always
-	// Never keeps clients spread over their nearest endpoints, whichever node leads.
+	// Never ignores which node is the leader. Each client uses a nearby endpoint, which spreads clients over the nodes.
 	Never
 )
 
@@ -107,6 +107,7 @@ func (c Config) validate() (Config, error) {
 	}) {
 		c.TLS = TLSFiles("", "", "")
 	}
+
 	if count := len(c.Endpoints); count == 0 || count > endpointsMax {
 		violations = append(violations, Violation{"Endpoints", fmt.Sprintf("has %d addresses: give 1 to %d", count, endpointsMax)})
 	}
@@ -120,6 +121,7 @@ func (c Config) validate() (Config, error) {
 		}
 		c.Endpoints[i] = origin
 	}
+
 	if c.TLS != nil {
 		if _, err := c.TLS(); err != nil {
 			violations = append(violations, Violation{"TLS", err.Error()})
@@ -128,7 +130,8 @@ func (c Config) validate() (Config, error) {
 	if c.APIKey != "" && c.APIKeyFile != "" {
 		violations = append(violations, Violation{"APIKeyFile", "is set together with APIKey: set only one of them"})
 	}
-	for _, value := range []struct {
+
+	for _, setting := range []struct {
 		name         string
 		value        *time.Duration
 		defaultValue time.Duration
@@ -138,11 +141,12 @@ func (c Config) validate() (Config, error) {
 		{"ConnectTimeout", &c.ConnectTimeout, time.Second},
 		{"KeepAlive", &c.KeepAlive, time.Second},
 	} {
-		*value.value = cmp.Or(*value.value, value.defaultValue)
-		if *value.value < time.Millisecond || *value.value > callTimeoutMax {
-			violations = append(violations, Violation{value.name, fmt.Sprintf("is %v: give 1 ms to %v", *value.value, callTimeoutMax)})
+		*setting.value = cmp.Or(*setting.value, setting.defaultValue)
+		if *setting.value < time.Millisecond || *setting.value > callTimeoutMax {
+			violations = append(violations, Violation{setting.name, fmt.Sprintf("is %v: give 1 ms to %v", *setting.value, callTimeoutMax)})
 		}
 	}
+
 	if len(violations) > 0 {
 		return c, invalidRequest(violations...)
 	}
@@ -161,11 +165,13 @@ func (c Config) authorization(origin string) (string, error) {
 	} else if text == "" {
 		return "", nil
 	}
+
 	// Pasted keys often include a trailing newline, quotes or the prefix "Bearer".
 	key := strings.Trim(strings.TrimSpace(strings.TrimPrefix(text, "\ufeff")), "\"'`")
 	if len(key) > 7 && strings.EqualFold(key[:7], "bearer ") {
 		key = key[7:]
 	}
+
 	if key == "" || strings.ContainsFunc(key, func(value rune) bool { return value <= ' ' || value > '~' }) {
 		return "", errors.New("the API key is empty, or has characters that a header can't have")
 	}
@@ -188,6 +194,7 @@ func normalizeOrigin(address string, encrypted bool) (string, error) {
 	case !strings.EqualFold(given, scheme):
 		return "", fmt.Errorf("has the scheme %s instead of %s: set or unset TLS", given, scheme)
 	}
+
 	host, port, err := net.SplitHostPort(strings.TrimSuffix(rest, "/"))
 	number, numberErr := strconv.ParseUint(port, 10, 16)
 	if err != nil || numberErr != nil || number == 0 || host == "" || strings.ContainsAny(host, "/?#@, ") {

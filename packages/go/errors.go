@@ -21,7 +21,7 @@ func (c Code) Error() string { return "jeton: " + string(c) }
 const (
 	// ErrNotFound means that the object doesn't exist, its retention period has passed, or the token is forged.
 	ErrNotFound Code = "NOT_FOUND"
-	// ErrRevoked means that the object, or one of its roots such as its subject or session, is revoked or suspended.
+	// ErrRevoked means that the object, or one of its owners such as its subject or session, is revoked or suspended.
 	ErrRevoked Code = "REVOKED"
 	// ErrExpired means that the object is past its absolute or idle lifetime.
 	ErrExpired Code = "EXPIRED"
@@ -29,7 +29,7 @@ const (
 	ErrClientMismatch Code = "CLIENT_MISMATCH"
 	// ErrBindingMismatch means that the client did not prove possession of the key that the token is bound to.
 	ErrBindingMismatch Code = "BINDING_MISMATCH"
-	// ErrIntegrity means that the token is genuine, but this store has not issued it. Raise an alarm.
+	// ErrIntegrity means that the token is authentic, but the cluster has no record of issuing it. Alert an operator.
 	ErrIntegrity Code = "INTEGRITY"
 	// ErrReused means that a spent token was presented again.
 	ErrReused Code = "REUSED"
@@ -54,7 +54,7 @@ const (
 	ErrCapReached Code = "CAP_REACHED"
 	// ErrSessionDead means that the session to bind to has ended, or doesn't exist.
 	ErrSessionDead Code = "SESSION_DEAD"
-	// ErrSuspended means that a root of the new object, such as its subject or client, is suspended.
+	// ErrSuspended means that an owner of the new object, such as its subject or client, is suspended.
 	ErrSuspended Code = "SUSPENDED"
 	// ErrDigestInUse means that the opaque token already exists in the tenant. Generate another token.
 	ErrDigestInUse Code = "DIGEST_IN_USE"
@@ -68,7 +68,7 @@ const (
 	ErrAlready Code = "ALREADY"
 	// ErrAttemptsExceeded means that too many lookups have presented a key that doesn't exist, which suggests guessing.
 	ErrAttemptsExceeded Code = "ATTEMPTS_EXCEEDED"
-	// ErrReplay means that the proof was presented before.
+	// ErrReplay means that a single-use [Proof], such as a DPoP proof, was already used.
 	ErrReplay Code = "REPLAY"
 	// ErrCodeNotFound means that the record in [NewFamily.Code] doesn't exist.
 	ErrCodeNotFound Code = "CODE_NOT_FOUND"
@@ -81,8 +81,8 @@ const (
 	ErrCodeExpired Code = "CODE_EXPIRED"
 )
 
-// Failure codes: those of the client library, and the most common ones of nodes. See [Error] for the accompanying
-// details.
+// Codes of an [Error]. This list has the codes that the client library generates, and the most common codes that nodes
+// return.
 const (
 	// ErrUnreachable means that no node can be reached.
 	ErrUnreachable Code = "UNREACHABLE"
@@ -100,7 +100,7 @@ const (
 	ErrPermissionDenied Code = "PERMISSION_DENIED"
 	// ErrRateLimited means that the family rotates faster than its tenant allows.
 	ErrRateLimited Code = "RATE_LIMITED"
-	// ErrOverloaded means that the node is overloaded, or that a caller limit is reached.
+	// ErrOverloaded means that the node is overloaded, or that the caller has reached one of its usage limits.
 	ErrOverloaded Code = "OVERLOADED"
 	// ErrMalformedResponse means that the response violates the protocol.
 	ErrMalformedResponse Code = "MALFORMED_RESPONSE"
@@ -137,7 +137,7 @@ type Refusal struct {
 	// ConsumedAt is when the record was consumed. Family is the family created from the record, if known.
 	ConsumedAt time.Time
 	Family     FamilyID
-	// RetryAfter is how long to wait before the next look-up.
+	// RetryAfter is how long to wait before looking up another record, if the code is [ErrAttemptsExceeded].
 	RetryAfter time.Duration
 	// Holder is the lock's current holder. Remaining is the time until its lease expires, unless it is renewed.
 	Holder    string
@@ -169,7 +169,8 @@ type Revocation struct {
 
 // Reuse describes how a spent token was reused.
 type Reuse struct {
-	// Class is PREDECESSOR, RECENT (one of the last four) or ANCESTOR.
+	// Class describes how old the reused token is: PREDECESSOR (directly before the newest token), RECENT (one of the last
+	// four tokens) or ANCESTOR (any older token).
 	Class string
 	// Age is the time since the token was rotated, or 0 if that is no longer known.
 	Age time.Duration

@@ -15,7 +15,7 @@ import (
 // failure describes a failed attempt, whether a node reported the failure or the client detected it.
 type failure struct {
 	code connect.Code
-	// reason is empty if the client detected the failure itself.
+	// reason is the error code that the node reported. It is empty if the client detected the failure itself.
 	reason  Code
 	message string
 	// unsent is true if no node can have received the request.
@@ -48,7 +48,8 @@ func (f *failure) isTransient() bool {
 	return f.code == connect.CodeUnavailable || f.code == connect.CodeDeadlineExceeded || f.code == connect.CodeCanceled
 }
 
-// isClientRejected reports whether the node has rejected the client's credentials or has not started yet.
+// isClientRejected reports whether the node was reachable but refused to serve the client, either because of the
+// client's credentials or because the node has not started yet.
 func (f *failure) isClientRejected() bool {
 	return f.reason == "NOT_STARTED" || f.reason == ErrUnauthenticated || f.reason == ErrPermissionDenied
 }
@@ -69,7 +70,7 @@ func decodeFailure(message *pb.Failure) *failure {
 	return attemptErr
 }
 
-// streamFailure returns the failure that ended a stream or a single call.
+// streamFailure converts the error of a gRPC stream or unary call to a failure, including its error details.
 func streamFailure(err error) *failure {
 	var status *connect.Error
 	if !errors.As(err, &status) || !connect.IsWireError(err) {
@@ -78,6 +79,7 @@ func streamFailure(err error) *failure {
 		}
 		return connectionFailure(err.Error())
 	}
+
 	attemptErr := &failure{code: status.Code(), message: status.Message()}
 	for _, detail := range status.Details() {
 		value, _ := detail.Value() // Ignore a malformed detail, because the status is usable without it.
@@ -94,6 +96,7 @@ func streamFailure(err error) *failure {
 			}
 		}
 	}
+
 	if attemptErr.reason == "" && (attemptErr.code == connect.CodeUnauthenticated || attemptErr.code == connect.CodePermissionDenied) {
 		attemptErr.reason = Code(strings.ToUpper(attemptErr.code.String())) // A proxy sent the status.
 	}

@@ -22,7 +22,8 @@ type fakeNode struct {
 	status status
 	// mux lets tests register additional procedures.
 	mux *http.ServeMux
-	// isSweeping makes the node report in its probe responses that some revocation events are not written yet.
+	// isSweeping simulates a bulk revocation whose events have not all been written yet. While it is true, the node's
+	// heartbeat responses report that the revocation feed is incomplete.
 	isSweeping atomic.Bool
 
 	mu         sync.Mutex
@@ -47,6 +48,7 @@ func newFakeNode(t *testing.T) *fakeNode {
 	mux.HandleFunc("/admin/v1/ClusterService/GetStatus", func(w http.ResponseWriter, _ *http.Request) {
 		_ = json.NewEncoder(w).Encode(fake.status)
 	})
+
 	server := httptest.NewUnstartedServer(mux)
 	server.Config.Protocols = new(http.Protocols)
 	server.Config.Protocols.SetUnencryptedHTTP2(true)
@@ -57,9 +59,11 @@ func newFakeNode(t *testing.T) *fakeNode {
 }
 
 func (f *fakeNode) serve(_ context.Context, stream *connect.BidiStream[pb.PipelineRequest, pb.PipelineResponse]) error {
+	// Sending nil flushes the response headers, which the client waits for.
 	if err := stream.Send(nil); err != nil {
 		return err
 	}
+
 	for {
 		request, err := stream.Receive()
 		if err != nil {
@@ -70,6 +74,7 @@ func (f *fakeNode) serve(_ context.Context, stream *connect.BidiStream[pb.Pipeli
 			f.operations = append(f.operations, operation)
 			handler := f.handler
 			f.mu.Unlock()
+
 			result, err := handler(operation)
 			if err != nil {
 				return err

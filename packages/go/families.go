@@ -90,9 +90,8 @@ func (t *Tenant) Validate(ctx context.Context, token Token, client string, optio
 	return decodeFamily(response.GetActive()), err
 }
 
-// Touch confirms that the OAuth client has received the newest token, which ends the predecessor's grace period soon
-// afterwards. An unknown token is refused with [ErrNotFound]. Other refusals include [ErrRevoked], [ErrExpired],
-// [ErrIntegrity] and [ErrSpent].
+// Touch confirms that the OAuth client has received the family's newest token. Soon afterwards, the grace period of the
+// previous token ends. Refusals include [ErrNotFound], [ErrRevoked], [ErrExpired], [ErrIntegrity] and [ErrSpent].
 func (t *Tenant) Touch(ctx context.Context, token Token) error {
 	_, err := execute(ctx, t, touch(token))
 	return err
@@ -132,7 +131,7 @@ type FamilyFilter struct {
 	Subject, Client, Device, Session, Grant string
 	// Attributes selects families that have each of these attributes with the given value.
 	Attributes map[string]string
-	// IncludeDead also selects suspended families, and for 24 hours those that were revoked or have expired.
+	// IncludeDead also selects families that are suspended, or that were revoked or expired in the last 24 hours.
 	IncludeDead bool
 	// AnySubject confirms that Subject is intentionally empty. A strict tenant requires either Subject or AnySubject.
 	AnySubject bool
@@ -198,7 +197,8 @@ type FamilyChange struct {
 	Payload []byte
 	// Grace is how long a spent token can still be exchanged for its successor.
 	Grace *time.Duration
-	// GraceUntilUsed enables [NewFamily.GraceUntilUsed] if true. False disables it only if Grace is also set.
+	// GraceUntilUsed, if true, extends a spent token's grace period until its successor is first used. To turn that
+	// behaviour off, leave this field false and set Grace.
 	GraceUntilUsed bool
 }
 

@@ -14,11 +14,11 @@ import (
 
 const (
 	defaultResultTTL = 30 * time.Second
-	// resultBytesMax is 64 KiB minus the overhead of sealing.
+	// resultBytesMax is the maximum size of a single flight's result: 64 KiB minus the encryption overhead.
 	resultBytesMax = 65_495
-	// publishWait is how long a caller waits for its result to be published.
+	// publishWait is how long SingleFlight waits for the cluster to store a result before it returns the result anyway.
 	publishWait = 5 * time.Second
-	// publishTimeout is how long publishing continues in the background.
+	// publishTimeout is how long the client keeps trying, in the background, to store a single flight's result.
 	publishTimeout = 10 * time.Minute
 )
 
@@ -36,7 +36,7 @@ type Flight struct {
 	After uint64
 }
 
-// FlightResult is the result of shared work.
+// FlightResult is the result of [Tenant.SingleFlight].
 type FlightResult struct {
 	// Result holds the bytes that the work returned.
 	Result []byte
@@ -46,19 +46,23 @@ type FlightResult struct {
 	Shared bool
 }
 
-// SingleFlight runs work in only one of all concurrent callers, across processes, and returns its result to each of
-// them. The result may have at most 65,495 bytes. The work should stop when its context is done. If it fails or panics,
-// its caller gets an error, and the next caller runs the work. [Config.Timeout] limits only the wait for another
-// caller, which then fails with [ErrDeadlineExceeded].
+// SingleFlight deduplicates work across processes. Of all concurrent callers with the same lock name, one runs the
+// function work, and all receive its result, which may have at most 65,495 bytes. The function should stop when its
+// context is done. If the function fails or panics, the caller that ran it gets an error, and another caller runs it.
+// [Config.Timeout] doesn't limit the function. It limits the wait for another caller's result, after which the error is
+// [ErrDeadlineExceeded].
 func (t *Tenant) SingleFlight(
 	ctx context.Context, lock string, flight Flight, work func(context.Context, *Lease) ([]byte, error),
 ) (FlightResult, error) {
+	// NewPepper is called only to check the secret's length.
 	if _, err := NewPepper(flight.Secret); err != nil && t.rejectOrWarn(&warnedOfSecret, err) {
 		return FlightResult{}, err
 	}
+
 	ctx = withoutRequestID(ctx)
 	waitCtx, cancel := t.client.withDeadline(ctx, 0)
 	defer cancel()
+
 	for {
 		lease, err := t.Lock(waitCtx, lock, LockOptions{TTL: flight.TTL})
 		if err == nil {
@@ -67,6 +71,8 @@ func (t *Tenant) SingleFlight(
 		if !errors.Is(err, ErrHeld) {
 			return FlightResult{}, err
 		}
+
+		// Another caller holds the lock. Wait for its result, and try to lock again if it gives up without one.
 		deadline, _ := waitCtx.Deadline()
 		// Reserve a tenth of the remaining time for the round trip.
 		response, err := t.await(waitCtx, lock, flight.After, time.Until(deadline)*9/10)
@@ -94,6 +100,7 @@ func (t *Tenant) runFlight(
 			lease.releaseInBackground()
 		}
 	}()
+
 	response, err := t.await(ctx, lease.Lock, flight.After, 0)
 	if err != nil {
 		return FlightResult{}, err
@@ -101,6 +108,7 @@ func (t *Tenant) runFlight(
 	if response.GetLanded() != nil {
 		return t.openFlightResult(lease.Lock, flight, response.GetLanded())
 	}
+
 	result, err := callRecovering(func() ([]byte, error) { return work(lease.Context(ctx), lease) })
 	if err == nil && len(result) > resultBytesMax {
 		err = invalidRequest(Violation{"result", fmt.Sprintf("has %d bytes: return at most %d", len(result), resultBytesMax)})
@@ -108,6 +116,7 @@ func (t *Tenant) runFlight(
 	if err != nil {
 		return FlightResult{}, err
 	}
+
 	var nonce [seal.NonceSize]byte
 	_, _ = rand.Read(nonce[:])
 	request := &pb.PublishRequest{
@@ -116,6 +125,7 @@ func (t *Tenant) runFlight(
 		TtlMs:        uint64(cmp.Or(flight.ResultTTL, defaultResultTTL).Milliseconds()),
 		Release:      true,
 	}
+
 	published = make(chan error, 1)
 	go func() { published <- t.publish(ctx, lease, request) }()
 	select {
@@ -130,7 +140,8 @@ func (t *Tenant) runFlight(
 	return FlightResult{Result: result, Fence: lease.Fence}, nil
 }
 
-// publish stores the result and releases the lock. Releasing it earlier would make other callers repeat the work.
+// publish stores a single flight's result and releases the lock in one request. If the lock were released first, a
+// waiting caller would find no result and repeat the work.
 func (t *Tenant) publish(ctx context.Context, lease *Lease, request *pb.PublishRequest) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), publishTimeout)
 	defer cancel()
@@ -151,6 +162,8 @@ func (t *Tenant) openFlightResult(lock string, flight Flight, published *pb.Flig
 	return FlightResult{Result: result, Fence: published.Fence, Shared: true}, nil
 }
 
+// await waits for a result that was published under the lock with a fence greater than after. The response is Landed if
+// there is such a result, Flying if the work is still running, and Grounded if nobody holds the lock.
 func (t *Tenant) await(ctx context.Context, lock string, after uint64, wait time.Duration) (*pb.AwaitResponse, error) {
 	request := &pb.AwaitRequest{Lock: lock, AfterFence: after, WaitMs: uint64(max(0, wait.Milliseconds()))}
 	return callWithAttemptTimeout[*pb.AwaitResponse](ctx, t, request, max(0, wait)+t.client.config.AttemptTimeout)

@@ -34,7 +34,7 @@ func (b Binding) toProto() *pb.Binding {
 type FamilyCap struct {
 	// Max is the number of active families allowed, including the new family: 1 to 256.
 	Max int
-	// PerClient counts only the subject's families at the new family's client, not all of them.
+	// PerClient applies the cap separately for each OAuth client. By default, all of the subject's families count.
 	PerClient bool
 	// Deny refuses the new family when the cap is reached. By default, the oldest families are revoked instead.
 	Deny bool
@@ -50,7 +50,8 @@ type NewFamily struct {
 	Device, IP string
 	// Session binds the family to a session. Ending the session also ends the family.
 	Session string
-	// Grant is an application-defined name for one consent; see [WhereGrant]. It defaults to the grant of Code.
+	// Grant is an application-defined name for one consent; see [WhereGrant]. If it is empty, the family inherits the
+	// grant of the record in the field Code.
 	Grant string
 	// Binding identifies the keys that the family's tokens are bound to.
 	Binding Binding
@@ -63,11 +64,11 @@ type NewFamily struct {
 	// Grace is how long a spent token can still be exchanged for its successor, at most 1 h. Nil selects the tenant's
 	// default, or 30 s if GraceUntilUsed is true.
 	Grace *time.Duration
-	// GraceUntilUsed extends the grace period of a spent token until its successor is first used. False doesn't
-	// override a tenant whose default is grace_until_used. To opt out of that default, also set Grace.
+	// GraceUntilUsed extends the grace period of a spent token until its successor is first used. If the tenant enables
+	// grace_until_used by default, you can turn it off by leaving this field false and setting Grace.
 	GraceUntilUsed bool
-	// AuthenticatedAt is the result of [Tenant.Position] from before the user's credentials were checked. Revocations
-	// after that position apply.
+	// AuthenticatedAt is the result of a call to [Tenant.Position] made before checking the user's credentials. A
+	// revocation after that position also applies to this family, even if the family did not exist yet.
 	AuthenticatedAt uint64
 	// Cap limits the number of the subject's active families, unless it is nil.
 	Cap *FamilyCap
@@ -76,9 +77,10 @@ type NewFamily struct {
 	// Parent is the family whose token was exchanged for the new family (RFC 8693). Ending the parent also ends the new
 	// family.
 	Parent FamilyID
-	// ID must never have been used. By default, it is random.
+	// ID is the new family's id, which no other family may ever have had. By default, it is random.
 	ID FamilyID
-	// Token is the first token, if your server generates the tokens of this family. By default, tokens are native.
+	// Token is the family's first token, if your server generates its own (opaque) tokens. If it is empty, this library
+	// generates native tokens.
 	Token Token
 }
 
@@ -133,6 +135,7 @@ func createFamily(family NewFamily) step[IssuedToken] {
 	if family.ID == (FamilyID{}) {
 		_, _ = rand.Read(family.ID[:])
 	}
+
 	hasOtherFamily := family.Code != nil && family.Code.Family != FamilyID{} && family.Code.Family != family.ID
 	return createFamilyWith(family, secret).
 		rejectedIf(hasOtherFamily, &warnedOfCode, codeFamilyViolation).
@@ -148,6 +151,7 @@ func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedTok
 			}
 			digest = Key(string(family.Token))
 		}
+
 		request := &pb.CreateFamilyRequest{
 			FamilyId:                family.ID.bytes(),
 			SecretDigest:            digest[:],
@@ -169,6 +173,7 @@ func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedTok
 			Grant:                   family.Grant,
 			ParentFamilyId:          family.Parent.bytes(),
 		}
+
 		if limit := family.Cap; limit != nil {
 			request.Cap = &pb.FamilyCap{
 				Max: uint32(limit.Max), Scope: pb.FamilyCap_SCOPE_SUBJECT, Policy: pb.FamilyCap_POLICY_EVICT_OLDEST,
@@ -180,6 +185,7 @@ func createFamilyWith(family NewFamily, secret [secretBytes]byte) step[IssuedTok
 				request.Cap.Policy = pb.FamilyCap_POLICY_DENY
 			}
 		}
+
 		return request, func(response proto.Message) (IssuedToken, error) {
 			message := response.(*pb.CreateFamilyResponse)
 			issued := decodeIssuedToken(message.GetCreated(), message.Position)
@@ -230,8 +236,8 @@ type Presenter struct {
 	Device, IP string
 	// Successor is the next token, which your server has generated. It is required for opaque tokens, and only for them.
 	Successor Token
-	// Adopt makes Successor valid even if another caller has already exchanged the token. Use it with frameworks that
-	// can only return the successor that they generated.
+	// Adopt makes Successor valid even if another caller has already exchanged the token. Use it if your OAuth framework
+	// always responds with the token that it generated, and can't respond with the other caller's successor.
 	Adopt bool
 }
 
@@ -250,6 +256,7 @@ func refresh(token Token, presenter Presenter) step[IssuedToken] {
 	var nonce [seal.NonceSize]byte
 	_, _ = rand.Read(secret[:])
 	_, _ = rand.Read(nonce[:])
+
 	_, isNative := parseNative(token)
 	return refreshWith(token, presenter, secret, nonce).
 		rejectedIf(isNative && presenter.Successor != "", &warnedOfSuccessor, nativeSuccessorViolation).
@@ -262,13 +269,15 @@ func refreshWith(token Token, presenter Presenter, secret [secretBytes]byte, non
 		if err != nil {
 			return nil, nil, err
 		}
+
 		native, isNative := parseNative(token)
 		var scope seal.Scope
 		content := secret[:]
 		if isNative {
 			scope = seal.Native(t.name, native.Family[:], native.Generation, presenter.Client, native.Secret[:])
 		} else if presenter.Successor == "" {
-			// The malformed token comes from an OAuth client, not from a bug in the calling server, so report it as a refusal.
+			// A server that passes no Successor uses native tokens, so the OAuth client must have sent a malformed token. Report
+			// a refusal rather than a programming error.
 			return nil, nil, &Refusal{Code: ErrNotFound, Message: "the token is not native, and no Successor is given"}
 		} else {
 			successor, err := encodePresentedToken(presenter.Successor)
@@ -278,6 +287,7 @@ func refreshWith(token Token, presenter Presenter, secret [secretBytes]byte, non
 			scope = seal.Opaque(t.name, presented.OpaqueDigest, presenter.Client, string(token))
 			content = []byte(presenter.Successor)
 		}
+
 		// Build the successor from its secret, which the cluster never sees, and the metadata in the response.
 		successor := func(content []byte, token *pb.IssuedToken) (Token, error) {
 			if !isNative {
@@ -288,6 +298,7 @@ func refreshWith(token Token, presenter Presenter, secret [secretBytes]byte, non
 			}
 			return buildNativeToken(t.name, native.Family, native.Generation+1, [secretBytes]byte(content), token)
 		}
+
 		digest := Key(string(content))
 		request := &pb.RotateRequest{
 			Token:     presented,
@@ -301,6 +312,7 @@ func refreshWith(token Token, presenter Presenter, secret [secretBytes]byte, non
 		if presenter.Adopt {
 			request.Losers = pb.Losers_LOSERS_ADOPT
 		}
+
 		return request, func(response proto.Message) (IssuedToken, error) {
 			encoded := response.(*pb.RotateResponse)
 			if encoded.GetSuperseded() != nil {
@@ -309,21 +321,25 @@ func refreshWith(token Token, presenter Presenter, secret [secretBytes]byte, non
 			if encoded.GetAdopted() != nil && !presenter.Adopt {
 				return IssuedToken{}, malformedResponse("a successor was adopted without a request for that")
 			}
+
 			details := cmp.Or(encoded.GetRotated(), encoded.GetAdopted())
-			winner := content
+			acceptedSecret := content
 			if details == nil {
+				// The token was already exchanged. Decrypt the successor that the first exchange stored.
 				var ok bool
-				if winner, ok = seal.Open(scope, encoded.GetReplayed().GetSeal()); !ok {
+				if acceptedSecret, ok = seal.Open(scope, encoded.GetReplayed().GetSeal()); !ok {
 					message := "the token is spent, and its successor can't be opened: another client has sealed it, or a later release"
 					return IssuedToken{}, &Error{Code: ErrSealUnreadable, Message: message}
 				}
 				details = encoded.GetReplayed().GetToken()
 			}
+
 			issued := decodeIssuedToken(details, encoded.Position)
-			// A rotation by an earlier attempt of this call doesn't count as a replay.
-			issued.Replayed = !bytes.Equal(winner, content)
+			// If the stored successor equals the one generated here, an earlier attempt of this same call rotated the token.
+			// Report a replay only if the successors differ.
+			issued.Replayed = !bytes.Equal(acceptedSecret, content)
 			issued.Adopted = encoded.GetAdopted() != nil
-			issued.Token, err = successor(winner, details)
+			issued.Token, err = successor(acceptedSecret, details)
 			return issued, err
 		}, nil
 	}

@@ -16,7 +16,8 @@ import (
 const (
 	defaultLeaseTTL = 15 * time.Second
 	cleanupTimeout  = 5 * time.Second
-	// leaseCheckInterval bounds the delay in detecting an expired lease after a system suspend, during which timers stop.
+	// leaseCheckInterval is the longest time between checks of a lease's expiry. A single timer would fire too late,
+	// because timers stop while the machine is suspended.
 	leaseCheckInterval = time.Second
 )
 
@@ -39,8 +40,10 @@ type LockOptions struct {
 func (t *Tenant) Lock(ctx context.Context, lock string, options LockOptions) (*Lease, error) {
 	ctx, cancel := t.client.withDeadline(withoutRequestID(ctx), options.Wait)
 	defer cancel()
+
 	lease := &Lease{Lock: lock, Holder: cmp.Or(options.Holder, rand.Text()), TTL: cmp.Or(options.TTL, defaultLeaseTTL), tenant: t}
 	lease.ctx, lease.cancel = context.WithCancelCause(context.Background())
+
 	waitDeadline := monotonic() + options.Wait
 	for {
 		sentAt := monotonic()
@@ -63,6 +66,8 @@ func (t *Tenant) Lock(ctx context.Context, lock string, options LockOptions) (*L
 				lease.releaseInBackground()
 			}
 		}
+
+		// If the lease expired before it could be renewed, acquire the lock again while there is time left to wait.
 		if !errors.Is(err, ErrLost) || monotonic() >= waitDeadline {
 			return nil, err
 		}
@@ -73,16 +78,18 @@ func (t *Tenant) acquire(ctx context.Context, lease *Lease, wait time.Duration) 
 	request := &pb.AcquireRequest{
 		Lock: lease.Lock, Holder: lease.Holder, TtlMs: uint64(lease.TTL.Milliseconds()), WaitMs: uint64(wait.Milliseconds()),
 	}
-	// One attempt covers the whole wait, because a retry would only rejoin the queue at the same position.
+	// Extend the attempt timeout by the whole wait. Retrying earlier would gain nothing, because the retry would get the
+	// same position in the lock's queue.
 	response, err := callWithAttemptTimeout[*pb.AcquireResponse](ctx, t, request, wait+t.client.config.AttemptTimeout)
+	// If the outcome is unknown, the request may still be queued. Withdraw it, so that it doesn't block other callers.
 	if callErr, ok := errors.AsType[*Error](err); ok && !callErr.OutcomeKnown {
 		go t.sendCleanup(&pb.WithdrawRequest{Lock: lease.Lock, AcquireId: callErr.RequestID[:]})
 	}
 	return response.GetGranted(), err
 }
 
-// sendCleanup sends a best-effort request to withdraw from a queue or release a lock. If it fails, the wait or lease expires
-// on its own.
+// sendCleanup sends a request that leaves a lock's queue or releases a lock. It ignores errors, because queue entries
+// and leases eventually expire anyway.
 func (t *Tenant) sendCleanup(request proto.Message) {
 	ctx, cancel := context.WithTimeout(context.Background(), cleanupTimeout)
 	defer cancel()
@@ -110,8 +117,9 @@ func (l *Lease) Held() bool {
 	return l.ctx.Err() == nil && monotonic() < time.Duration(l.expiresAt.Load())
 }
 
-// Context returns a context for the work under the lock. It is cancelled with its parent, or with the cause
-// [ErrLeaseLost] before another caller can acquire the lock.
+// Context returns a context for the work that the lock protects. The context is cancelled when parent is cancelled or
+// the lease ends. In the latter case, its cause is [ErrLeaseLost], and it is cancelled before another caller can
+// acquire the lock.
 func (l *Lease) Context(parent context.Context) context.Context {
 	ctx, cancel := context.WithCancelCause(parent)
 	stop := context.AfterFunc(l.ctx, func() { cancel(context.Cause(l.ctx)) })
@@ -126,8 +134,9 @@ func (l *Lease) Release(ctx context.Context) error {
 	if l.ctx.Err() != nil {
 		return &Refusal{Code: ErrLost, Message: "the lease has already ended"}
 	}
-	// Invalidate the lease locally first, because the call may take long.
+	// Cancel the lease's contexts first, so that the protected work stops without waiting for the cluster's response.
 	l.cancel(ErrLeaseLost)
+
 	_, err := l.tenant.send(withoutRequestID(ctx), &pb.ReleaseRequest{Lease: l.name()}, 0)
 	if _, ok := errors.AsType[*Error](err); ok {
 		// The context may have been cancelled. Retry in the background, so that waiters don't have to wait for expiry.
@@ -146,7 +155,8 @@ func (l *Lease) name() *pb.LeaseName {
 	return &pb.LeaseName{Lock: l.Lock, Holder: l.Holder, Fence: l.Fence}
 }
 
-// extend sets the local expiry to one TTL after the request was sent, minus 4% for clock drift.
+// extend updates the lease's local expiry after a successful acquisition or renewal, whose request was sent at sentAt.
+// It counts only 96% of the TTL, so that the lease expires here before it does in the cluster, despite clock drift.
 func (l *Lease) extend(sentAt time.Duration) {
 	l.expiresAt.Store(int64(sentAt + l.TTL*96/100))
 }
@@ -163,25 +173,26 @@ func (l *Lease) renew(ctx context.Context) error {
 
 // keepAlive renews the lease until it is released or lost.
 func (l *Lease) keepAlive(sentAt time.Duration) {
-	next := sentAt + l.TTL/3
+	renewAt := sentAt + l.TTL/3
 	for l.Held() {
-		until := time.Duration(l.expiresAt.Load())
-		sleep(l.ctx, min(leaseCheckInterval, min(next, until)-monotonic()))
-		if monotonic() < next || !l.Held() {
+		expiresAt := time.Duration(l.expiresAt.Load())
+		sleep(l.ctx, min(leaseCheckInterval, min(renewAt, expiresAt)-monotonic()))
+		if monotonic() < renewAt || !l.Held() {
 			continue
 		}
+
 		sentAt = monotonic()
-		ctx, cancel := context.WithTimeout(l.ctx, until-sentAt)
+		ctx, cancel := context.WithTimeout(l.ctx, expiresAt-sentAt)
 		err := l.renew(ctx)
 		cancel()
 		switch {
 		case err == nil && l.Held(): // A late response must not revive the lease.
 			l.extend(sentAt)
-			next = sentAt + l.TTL/3
+			renewAt = sentAt + l.TTL/3
 		case errors.Is(err, ErrLost):
 			l.cancel(ErrLeaseLost)
 		default:
-			next = monotonic() + l.TTL/30
+			renewAt = monotonic() + l.TTL/30
 		}
 	}
 	l.cancel(ErrLeaseLost)

@@ -10,7 +10,8 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-// acquireFakeLease acquires a lock on a fake node. The returned channel receives each released lease.
+// acquireFakeLease acquires a lock on a fake node. The returned channel reports each release request that the node
+// receives.
 func acquireFakeLease(t *testing.T) (lease *Lease, released <-chan *pb.LeaseName) {
 	t.Helper()
 	names := make(chan *pb.LeaseName, 10)
@@ -23,6 +24,7 @@ func acquireFakeLease(t *testing.T) (lease *Lease, released <-chan *pb.LeaseName
 		granted := &pb.AcquireResponse{Outcome: &pb.AcquireResponse_Granted{Granted: &pb.LockGrant{Fence: 1, TtlMs: 60_000}}}
 		return &pb.OperationResult{Response: &pb.OperationResult_Acquire{Acquire: granted}}, nil
 	})
+
 	lease, err := newTestTenant(t, Config{Endpoints: []string{node.address}}).Lock(t.Context(), "nightly", LockOptions{TTL: time.Minute})
 	if err != nil {
 		t.Fatal(err)
@@ -37,6 +39,7 @@ func TestLockIsReleasedDespiteCancelledContext(t *testing.T) {
 	if err := lease.Release(ctx); err == nil {
 		t.Error("it is unknown whether the lock was released")
 	}
+
 	select {
 	case <-released:
 	case <-time.After(10 * time.Second):
@@ -46,18 +49,23 @@ func TestLockIsReleasedDespiteCancelledContext(t *testing.T) {
 
 func TestLeaseDoesNotRetainCancelledContexts(t *testing.T) {
 	lease, _ := acquireFakeLease(t)
+
+	// Store a value in a context. The weak pointer to the value becomes nil once the context is garbage collected.
 	type key struct{}
 	request := new([1 << 10]byte)
-	kept := weak.Make(request)
+	weakRequest := weak.Make(request)
 	ctx, cancel := context.WithCancel(context.WithValue(t.Context(), key{}, request))
 	if lease.Context(ctx).Err() != nil {
 		t.Error("the lease was lost")
 	}
+
+	// Drop the test's references, so that only the lease could still keep the context alive.
 	request = nil
 	ctx = nil
 	cancel()
 	cancel = nil
-	for deadline := time.Now().Add(10 * time.Second); kept.Value() != nil; time.Sleep(10 * time.Millisecond) {
+
+	for deadline := time.Now().Add(10 * time.Second); weakRequest.Value() != nil; time.Sleep(10 * time.Millisecond) {
 		if runtime.GC(); time.Now().After(deadline) {
 			t.Fatal("it is kept until the lease ends")
 		}

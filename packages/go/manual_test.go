@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// prelude declares the identifiers that the manual's examples assume.
+// prelude is Go source that declares the variables and functions which the manual's examples use without declaring
+// them.
 const prelude = `package manual
 
 import (
@@ -53,6 +54,7 @@ func TestManualExamplesCompile(t *testing.T) {
 	for number, example := range readManualExamples(t, "clients/go.md", 10)[1:] {
 		_, _ = fmt.Fprintf(&program, "\nfunc example%d() error {\n%s\nreturn nil\n}\n", number, example)
 	}
+
 	for line := range strings.Lines(compilerErrors(t, program.String())) {
 		if !strings.HasPrefix(line, "#") && !strings.Contains(line, "declared and not used") {
 			t.Error(line)
@@ -60,7 +62,7 @@ func TestManualExamplesCompile(t *testing.T) {
 	}
 }
 
-// TestProviderExampleCompiles checks the page about zitadel/oidc, whose examples are the files of one program.
+// TestProviderExampleCompiles compiles the examples on the manual's page about zitadel/oidc together, as one program.
 func TestProviderExampleCompiles(t *testing.T) {
 	if output := compilerErrors(t, readManualExamples(t, "frameworks/zitadel.md", 3)...); output != "" {
 		t.Error(output)
@@ -74,6 +76,7 @@ func readManualExamples(t *testing.T, page string, atLeast int) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var examples []string
 	for _, part := range strings.Split(string(text), "```go\n")[1:] {
 		example, _, _ := strings.Cut(part, "```")
@@ -91,6 +94,7 @@ func compilerErrors(t *testing.T, files ...string) string {
 	if testing.Short() {
 		t.Skip("it compiles a program")
 	}
+
 	// Build inside the module, so that imports resolve. The underscore hides the directory from `./...`.
 	folder, err := os.MkdirTemp(".", "_manual")
 	if err != nil {
@@ -102,6 +106,7 @@ func compilerErrors(t *testing.T, files ...string) string {
 			t.Fatal(err)
 		}
 	}
+
 	output, err := exec.Command("go", "build", "-gcflags=-e", "-o", os.DevNull, "./"+folder).CombinedOutput()
 	if err == nil {
 		return ""

@@ -9,15 +9,16 @@ import (
 	"github.com/jeton-store/jeton/packages/go/internal/pb"
 )
 
-// clockSkewMax is the tolerated clock skew. A token without a position is treated as older than a cutoff if it was issued
-// up to this long after the cutoff.
+// clockSkewMax is the tolerated skew between the clocks of the token issuer and the cluster. If an access token has no
+// position claim, a cutoff revokes it even if its issue time is up to this long after the cutoff.
 const clockSkewMax = 5 * time.Second
 
 // revocationIndex indexes a tenant's revocations by target. It checks access tokens by the same rules, in the same order, as
 // CheckAccess. See docs/reference/access.md.
 type revocationIndex struct {
 	entries map[revocationKey]revocationEntry
-	// incomplete is true after a revocation of an unknown kind, which may affect any token.
+	// incomplete is true once the index has received a kind of revocation that this release doesn't know. The index then
+	// can't confirm that any token is still active.
 	incomplete bool
 }
 
@@ -33,7 +34,8 @@ type revocationEntry struct {
 	Revocation
 	// expiresAt is when all affected access tokens have expired. The zero time means never.
 	expiresAt time.Time
-	// isLifted marks a lifted suspension. The entry is kept so that an older event can't reinstate the suspension.
+	// isLifted is true for a suspension that has been lifted. The entry stays in the index, so that a suspension event
+	// with an earlier position can't take effect again.
 	isLifted       bool
 	exceptFamilies []FamilyID
 	exceptSessions []string
@@ -42,18 +44,21 @@ type revocationEntry struct {
 // apply adds the changes of one event to the index.
 func (m *revocationIndex) apply(event *pb.RevocationEvent) {
 	position := event.GetAt().GetPosition()
-	for _, entry := range event.Changes {
-		change := decodeChange(entry)
+	for _, encodedChange := range event.Changes {
+		change := decodeChange(encodedChange)
 		if change.Kind == "UNRECOGNIZED" {
 			m.incomplete = true
 			continue
 		}
-		// Skip the all-zero family id. No claims can refer to it, and its key would collide with the tenant-wide key.
-		targetsFamily := entry.GetFamilyRevoked() != nil || cmp.Or(entry.GetSuspended(), entry.GetResumed()).GetFamilyId() != nil
+
+		// Ignore changes to the family whose id is all zeros. No token can name that family, and its index key would equal
+		// the key that stands for the whole tenant.
+		targetsFamily := encodedChange.GetFamilyRevoked() != nil || cmp.Or(encodedChange.GetSuspended(), encodedChange.GetResumed()).GetFamilyId() != nil
 		if targetsFamily && change.Family == (FamilyID{}) {
 			continue
 		}
-		value := revocationEntry{
+
+		entry := revocationEntry{
 			Revocation:     Revocation{Position: position, At: timeFromUnixMs(event.GetAt().GetAtUnixMs())},
 			expiresAt:      timeFromUnixMs(event.GetUntilUnixMs()),
 			exceptFamilies: change.ExceptFamilies,
@@ -61,26 +66,28 @@ func (m *revocationIndex) apply(event *pb.RevocationEvent) {
 		}
 		switch change.Kind {
 		case "FAMILY_REVOKED":
-			value.Cause = enumName(entry.GetFamilyRevoked().Cause, "CAUSE_")
+			entry.Cause = enumName(encodedChange.GetFamilyRevoked().Cause, "CAUSE_")
 		case "SESSION_ENDED":
-			value.Cause = "SESSION"
+			entry.Cause = "SESSION"
 		case "ACCESS_TOKEN_REVOKED":
-			value.Cause = "ACCESS_TOKEN"
+			entry.Cause = "ACCESS_TOKEN"
 		case "SUSPENDED", "RESUMED":
-			value.Cause = "SUSPENSION"
-			value.isLifted = change.Kind == "RESUMED"
+			entry.Cause = "SUSPENSION"
+			entry.isLifted = change.Kind == "RESUMED"
 			// Keep a suspension in the index until it is lifted. The exception is a suspended family: it gets no new access
 			// tokens, so its entry can expire with the existing tokens.
 			if change.Kind == "SUSPENDED" && change.Family == (FamilyID{}) {
-				value.expiresAt = time.Time{}
+				entry.expiresAt = time.Time{}
 			}
+			// Store a resumption under the suspension's key, so that it replaces the suspension.
 			change.Kind = "SUSPENDED"
 		default:
-			value.Cause = change.Kind
+			entry.Cause = change.Kind
 		}
+
 		key := revocationKey{change.Kind, change.Subject, change.Client, change.Device, change.Session, change.Family, change.ID}
 		if existing, ok := m.entries[key]; !ok || existing.Position <= position {
-			m.entries[key] = value
+			m.entries[key] = entry
 		}
 	}
 }
@@ -94,8 +101,8 @@ func (m *revocationIndex) prune(now time.Time) {
 
 // check returns why an access token must not be accepted, or nil.
 func (m *revocationIndex) check(claims Claims) *AccessDenied {
-	// Empty claims need no special case: their keys either match no entry, or equal the key of a tenant-wide suspension,
-	// which applies to every token anyway.
+	// A suspension key without ids stands for the whole tenant. An empty subject or client produces that same key, which
+	// is harmless, because a suspension of the tenant applies to every token.
 	suspended := []revocationKey{
 		{kind: "SUSPENDED"}, {kind: "SUSPENDED", subject: claims.Subject}, {kind: "SUSPENDED", client: claims.Client},
 	}
@@ -111,8 +118,10 @@ func (m *revocationIndex) check(claims Claims) *AccessDenied {
 
 // cutoff returns a denial for the earliest cutoff that covers the token, or nil.
 func (m *revocationIndex) cutoff(claims Claims) *AccessDenied {
+	// There are at most 17 keys: one for reauthentication, and 16 subsets of four claims.
 	keys := make([]revocationKey, 0, 17)
 	keys = append(keys, revocationKey{kind: "REAUTHENTICATION", subject: claims.Subject})
+
 	// A cutoff specifies any subset of subject, client, device and session, so look up every subset of the token's
 	// claims.
 	orAny := func(claim string) []string { return slices.Compact([]string{"", claim}) }
@@ -125,6 +134,7 @@ func (m *revocationIndex) cutoff(claims Claims) *AccessDenied {
 			}
 		}
 	}
+
 	keys = slices.DeleteFunc(keys, func(key revocationKey) bool { return !m.entries[key].covers(claims) })
 	if claims.Position == 0 {
 		return m.earliestDenial("IAT", keys...)
@@ -142,7 +152,8 @@ func (m revocationEntry) covers(claims Claims) bool {
 	return older && !isExempt
 }
 
-// earliestDenial returns a denial for the earliest revocation in force under any of the keys, or nil.
+// earliestDenial looks up each of the given index keys, and returns a denial for the earliest revocation that it finds.
+// It ignores lifted suspensions, and returns nil if it finds no revocation.
 func (m *revocationIndex) earliestDenial(basis string, keys ...revocationKey) *AccessDenied {
 	var earliest *AccessDenied
 	for _, key := range keys {

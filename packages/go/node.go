@@ -19,10 +19,10 @@ type node struct {
 	transport *http.Transport
 	// authorization is the Authorization header that the connection was opened with.
 	authorization string
-	// cluster is the id of the cluster that the node must belong to, if its address was discovered. It is empty for a
-	// configured endpoint.
+	// cluster is the expected cluster id, sent with each request in case a discovered address now belongs to another
+	// cluster. It is empty for a configured endpoint.
 	cluster string
-	// pipe is nil on connections that serve only watches or status requests.
+	// pipe is the stream that carries operations. It is nil if the connection serves only watches or status requests.
 	pipe *pipe
 	// ctx ends when the node is closed.
 	ctx   context.Context
@@ -36,16 +36,19 @@ func (r *router) newNode(ctx context.Context, origin string) (*node, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	n := &node{origin: origin, authorization: authorization}
 	if !slices.Contains(config.Endpoints, origin) {
 		n.cluster, _ = r.cluster.Load().(string)
 	}
+
 	protocols := new(http.Protocols)
 	n.transport = &http.Transport{
 		DialContext: func(_ context.Context, network, address string) (net.Conn, error) {
 			connection, err := (&net.Dialer{Timeout: config.ConnectTimeout}).DialContext(n.ctx, network, address)
 			if err == nil {
-				// Close the socket, because cancelling a stream leaks the goroutine that reads its request body.
+				// Close the socket when the node is closed. Only cancelling its streams would leak the goroutines that read their
+				// request bodies.
 				context.AfterFunc(n.ctx, func() { _ = connection.Close() })
 			}
 			return connection, err
@@ -55,6 +58,7 @@ func (r *router) newNode(ctx context.Context, origin string) (*node, error) {
 		Protocols:           protocols,
 		HTTP2:               &http.HTTP2Config{SendPingTimeout: config.KeepAlive, PingTimeout: config.KeepAlive},
 	}
+
 	if config.TLS == nil {
 		protocols.SetUnencryptedHTTP2(true)
 	} else {
@@ -65,6 +69,7 @@ func (r *router) newNode(ctx context.Context, origin string) (*node, error) {
 		}
 		n.transport.TLSClientConfig = settings.Clone() // The transport modifies its TLS configuration.
 	}
+
 	n.ctx, n.close = context.WithCancel(ctx)
 	return n, nil
 }
@@ -108,11 +113,13 @@ func (n *node) status(ctx context.Context) (*status, error) {
 		return nil, err
 	}
 	request.Header.Set("Content-Type", "application/json")
+
 	response, err := n.Do(request)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = response.Body.Close() }()
+
 	nodeStatus := new(status)
 	return nodeStatus, json.NewDecoder(io.LimitReader(response.Body, 1<<20)).Decode(nodeStatus)
 }

@@ -85,8 +85,8 @@ func testTokenRotation(t *testing.T, tenant *jeton.Tenant) {
 	if family.ID != login.Family || family.Subject != "tina" || string(family.Payload) != "openid" || family.Generation != 1 {
 		t.Errorf("%+v", family)
 	}
-	if of := must[jeton.Family](t)(tenant.FamilyOf(ctx, login.Token)); of.ID != family.ID || of.Attributes["region"] != "eu" {
-		t.Errorf("%+v", of)
+	if found := must[jeton.Family](t)(tenant.FamilyOf(ctx, login.Token)); found.ID != family.ID || found.Attributes["region"] != "eu" {
+		t.Errorf("%+v", found)
 	}
 
 	// Reusing a spent token after its grace period revokes the family.
@@ -139,15 +139,20 @@ func testOpaqueTokens(t *testing.T, tenant *jeton.Tenant) {
 	if next := must[jeton.IssuedToken](t)(tenant.Refresh(ctx, login.Token, presenter)); next.Token != presenter.Successor || next.Replayed {
 		t.Errorf("%+v", next)
 	}
+
+	// A second exchange of the same token returns the first exchange's successor.
 	presenter.Successor = token("1b")
 	if next := must[jeton.IssuedToken](t)(tenant.Refresh(ctx, login.Token, presenter)); next.Token != token("1a") || !next.Replayed {
 		t.Errorf("%+v", next)
 	}
+
+	// With Adopt, the second caller's own successor becomes valid too.
 	presenter.Adopt = true
 	if next := must[jeton.IssuedToken](t)(tenant.Refresh(ctx, login.Token, presenter)); next.Token != token("1b") || !next.Adopted {
 		t.Errorf("%+v", next)
 	}
 	must[jeton.Family](t)(tenant.Validate(ctx, token("1b"), ""))
+
 	if _, err := tenant.Refresh(ctx, login.Token, jeton.Presenter{Client: "web", Successor: "short"}); !errors.Is(err, jeton.ErrInvalidRequest) {
 		t.Errorf("with an unusable successor: %v", err)
 	}
@@ -169,6 +174,7 @@ func testRecords(t *testing.T, tenant *jeton.Tenant) {
 			t.Errorf("%+v: %v", found, err)
 		}
 	}
+
 	_, err := tenant.DeleteRecord(ctx, "client", id, jeton.RecordCondition{Version: version.Version})
 	requireRefusal(t, err, jeton.ErrVersionMismatch)
 	if deleted := must[jeton.Deletion](t)(tenant.DeleteRecord(ctx, "client", id, jeton.RecordCondition{Created: version.Position})); !deleted.Existed {
@@ -189,7 +195,8 @@ func testRecords(t *testing.T, tenant *jeton.Tenant) {
 	}
 }
 
-// testRequestIDs uses one context with a request id for a write, its retry, and a different write.
+// testRequestIDs checks that a context with a request id deduplicates the retry of a write, and can still be reused for
+// different writes.
 func testRequestIDs(t *testing.T, tenant *jeton.Tenant) {
 	id := [16]byte{7}
 	ctx := jeton.WithRequestID(t.Context(), id)
@@ -199,16 +206,19 @@ func testRequestIDs(t *testing.T, tenant *jeton.Tenant) {
 	if again := must[jeton.StoredVersion](t)(tenant.PutRecord(ctx, record)); again != first {
 		t.Errorf("the repetition took effect: %+v", again)
 	}
+
 	record.Key = jeton.Key("second")
 	must[jeton.StoredVersion](t)(tenant.PutRecord(ctx, record))
-	// A retry with different arguments must not be applied as a second write.
+
+	// In a new context, the same id marks a retry of the first write. The arguments differ, so the call must fail.
 	_, err := tenant.PutRecord(jeton.WithRequestID(t.Context(), id), record)
 	if callErr, ok := errors.AsType[*jeton.Error](err); !ok || callErr.Code != jeton.ErrNameReused {
 		t.Errorf("another change under the id: %v", err)
 	}
 }
 
-// testInvalidRevocations checks that only a strict tenant rejects arguments that would leave tokens active.
+// testInvalidRevocations passes mistaken arguments to revocations, such as a time in the wrong unit. A strict tenant
+// must reject them, and a non-strict tenant must accept them.
 func testInvalidRevocations(t *testing.T, tenant *jeton.Tenant) {
 	ctx := t.Context()
 	mia := jeton.WhereSubject("mia")
@@ -227,12 +237,17 @@ func testInvalidRevocations(t *testing.T, tenant *jeton.Tenant) {
 			}
 		}
 	}
+
+	// Repeating a criterion with the same value, or giving several reasons, is not a mistake.
 	must[jeton.MatchCount](t)(tenant.Strict().RevokeWhere(
 		ctx, jeton.ExceptSessions("a"), jeton.Because("a"), mia, mia, org, jeton.WhereAttribute("role", "b"), jeton.Because("b"),
 	))
+
+	// The zero request id means a random id, so these two writes don't conflict.
 	for _, subject := range []string{"mia", "max"} {
 		must[jeton.MatchCount](t)(tenant.LogOut(jeton.WithRequestID(ctx, [16]byte{}), subject, ""))
 	}
+
 	if result, err := tenant.RevokeAccessToken(ctx, "early", "web", time.UnixMilli(time.Now().Unix())); result.Result != "REVOKED" {
 		t.Errorf("an expiry in the wrong unit: %+v, %v", result, err)
 	}
@@ -249,6 +264,7 @@ func TestStrictTenantRejectsInvalidWrites(t *testing.T) {
 		if _, err := handle.Refresh(ctx, login.Token, presenter); !errors.Is(err, want) {
 			t.Errorf("a successor for a native token: got %v, want %v", err, want)
 		}
+
 		opaque := family
 		opaque.Token = jeton.Token(rand.Text())
 		must[jeton.IssuedToken](t)(handle.CreateFamily(ctx, opaque))
@@ -260,15 +276,18 @@ func TestStrictTenantRejectsInvalidWrites(t *testing.T) {
 		if _, err := handle.CreateFamily(ctx, opaque); !errors.Is(err, want) {
 			t.Errorf("a first token that is not UTF-8: got %v, want %v", err, want)
 		}
+
 		var tx jeton.Transaction
 		tx.Then.RevokeFamily(jeton.FamilyID{}, "")
 		if _, err := handle.Transact(ctx, &tx); !errors.Is(err, want) {
 			t.Errorf("the zero id: got %v, want %v", err, want)
 		}
+
 		record := jeton.NewRecord{Kind: "code", Key: jeton.Key("both"), IfAbsent: true, IfVersion: 7}
 		if _, err := handle.PutRecord(ctx, record); !errors.Is(err, want) {
 			t.Errorf("two conditions: got %v, want %v", err, want)
 		}
+
 		redeemed := family
 		redeemed.Code = &jeton.Consumption{Kind: record.Kind, Key: record.Key, Family: login.Family}
 		if _, err := handle.CreateFamily(ctx, redeemed); !errors.Is(err, want) {
@@ -309,6 +328,7 @@ func testSessions(t *testing.T, tenant *jeton.Tenant) {
 	if session.Clients != 2 || session.SignIn.Context != "silver" || session.Dead != nil {
 		t.Errorf("%+v", session)
 	}
+
 	ended := must[jeton.EndedSession](t)(tenant.EndSession(ctx, "sid-1", "logout"))
 	if ended.Result != "REVOKED" || len(ended.Clients) != 2 {
 		t.Errorf("%+v", ended)
@@ -317,11 +337,13 @@ func testSessions(t *testing.T, tenant *jeton.Tenant) {
 	if refusal := requireRefusal(t, err, jeton.ErrRevoked); refusal.Revoked.Cause != "SESSION" {
 		t.Errorf("%+v", refusal.Revoked)
 	}
+
 	for session, err := range tenant.ListSessions(ctx, "sara", true) {
 		if err != nil || session.Dead == nil || session.Dead.Revoked.Reason != "logout" {
 			t.Errorf("%+v: %v", session, err)
 		}
 	}
+
 	clients := 0
 	for _, err := range tenant.ListSessionClients(ctx, "sid-1") {
 		clients++
@@ -341,12 +363,14 @@ func testRevocations(t *testing.T, tenant *jeton.Tenant) {
 	}
 	kept := login()
 	ended := login()
+
 	if counted := must[jeton.MatchCount](t)(tenant.CountWhere(ctx, jeton.WhereSubject("rita"))); counted.Families != 2 || !counted.Exact {
 		t.Errorf("%+v", counted)
 	}
 	if _, err := tenant.RevokeWhere(ctx, jeton.WhereSubject(""), jeton.WhereClient("web")); !errors.Is(err, jeton.ErrInvalidRequest) {
 		t.Errorf("an empty subject would match all users: %v", err)
 	}
+
 	done := must[jeton.MatchCount](t)(tenant.RevokeWhere(
 		ctx, jeton.WhereSubject("rita"), jeton.ExceptFamilies(kept.Family), jeton.Because("logout everywhere else"),
 	))
@@ -357,14 +381,17 @@ func testRevocations(t *testing.T, tenant *jeton.Tenant) {
 	if len(done.KeptFamilies) != 1 || must[jeton.RevocationState](t)(tenant.GetRevocation(ctx, done.Position)).Reason == "" {
 		t.Errorf("%+v", done)
 	}
+
 	must[uint64](t)(tenant.Suspend(ctx, jeton.Subject("rita"), "fraud"))
 	_, err = tenant.Refresh(ctx, kept.Token, web)
 	requireRefusal(t, err, jeton.ErrRevoked)
 	must[uint64](t)(tenant.Resume(ctx, jeton.Subject("rita")))
 	next := must[jeton.IssuedToken](t)(tenant.Refresh(ctx, kept.Token, web))
+
 	must[jeton.MatchCount](t)(tenant.RevokeWhere(ctx, jeton.WhereGrant("consent")))
 	_, err = tenant.Refresh(ctx, next.Token, web)
 	requireRefusal(t, err, jeton.ErrRevoked)
+
 	last := login()
 	if revoked := must[jeton.RevocationResult](t)(tenant.RevokeToken(ctx, last.Token, "web")); revoked.Result != "REVOKED" {
 		t.Errorf("%+v", revoked)
@@ -392,17 +419,21 @@ func testTransactions(t *testing.T, tenant *jeton.Tenant) {
 		tx.Else.DeleteRecord("consent", consent, jeton.RecordCondition{})
 		return must[jeton.TransactionResult](t)(tenant.Transact(ctx, &tx)), login, stored
 	}
+
 	done, login, stored := transact()
 	if done.Otherwise || login.Position != done.Position || stored.Version != 1 || stored.Position != done.Position {
 		t.Errorf("%+v, %+v, %+v", done, login, stored)
 	}
 	must[jeton.Family](t)(tenant.Validate(ctx, login.Token, "web"))
+
+	// The consent record now exists, so the Else branch runs and deletes it.
 	if done, _, _ := transact(); !done.Otherwise || done.Unmet != 0 {
 		t.Errorf("%+v", done)
 	}
 	_, err := tenant.GetRecord(ctx, "consent", consent)
 	requireRefusal(t, err, jeton.ErrNotFound)
 
+	// The second step is refused, so the refresh in the first step must not take effect.
 	var tx jeton.Transaction
 	next := tx.Then.Refresh(login.Token, web)
 	tx.Then.Consume(jeton.Consumption{Kind: "code", Key: jeton.Key("there is none")})
@@ -420,6 +451,7 @@ func testLocks(t *testing.T, tenant *jeton.Tenant) {
 	if refusal := requireRefusal(t, err, jeton.ErrHeld); refusal.Holder != "first" {
 		t.Errorf("%+v", refusal)
 	}
+
 	next := make(chan *jeton.Lease)
 	go func() {
 		lease, err := tenant.Lock(ctx, "nightly", jeton.LockOptions{Wait: time.Minute})
@@ -431,6 +463,7 @@ func testLocks(t *testing.T, tenant *jeton.Tenant) {
 	jetontest.Until(t, "another caller waits", func() bool {
 		return must[jeton.LockState](t)(tenant.GetLock(ctx, "nightly")).Waiters == 1
 	})
+
 	work := lease.Context(ctx)
 	before := lease.TTL
 	jetontest.Until(t, "the lease is renewed", func() bool {
@@ -442,12 +475,14 @@ func testLocks(t *testing.T, tenant *jeton.Tenant) {
 	if !lease.Held() || work.Err() != nil {
 		t.Error("the lease was lost")
 	}
+
 	var tx jeton.Transaction
 	tx.If(jeton.LockHeld(lease))
 	tx.Then.PutRecord(jeton.NewRecord{Kind: "plan", Key: jeton.Key("p")})
 	if done := must[jeton.TransactionResult](t)(tenant.Transact(ctx, &tx)); done.Otherwise {
 		t.Error("the lock is not held")
 	}
+
 	if err := lease.Release(ctx); err != nil {
 		t.Error(err)
 	}
@@ -473,6 +508,7 @@ func testView(t *testing.T, tenant *jeton.Tenant) {
 	if err := view.Check(claims); err != nil {
 		t.Error(err)
 	}
+
 	watchCtx, stop := context.WithCancel(ctx)
 	defer stop()
 	notices := make(chan jeton.Notice, 1000)
@@ -485,6 +521,7 @@ func testView(t *testing.T, tenant *jeton.Tenant) {
 		}
 		close(notices)
 	}()
+
 	revoked := must[jeton.MatchCount](t)(tenant.RevokeWhere(ctx, jeton.WhereSubject("vera")))
 	if err := view.Fresh(ctx, revoked.Position); err != nil {
 		t.Fatal(err)
@@ -493,6 +530,7 @@ func testView(t *testing.T, tenant *jeton.Tenant) {
 	if !ok || denied.Position != revoked.Position || denied.Basis != "POSITION" || !errors.Is(denied, jeton.ErrRevoked) {
 		t.Errorf("%+v", denied)
 	}
+
 	for notice := range notices {
 		if notice.Position == revoked.Position {
 			if notice.Changes[0].Kind != "CUTOFF" || notice.Changes[0].Subject != "vera" {
@@ -501,6 +539,7 @@ func testView(t *testing.T, tenant *jeton.Tenant) {
 			stop()
 		}
 	}
+
 	for _, err := range tenant.Watch(ctx, "nowhere") {
 		if !errors.Is(err, jeton.ErrInvalidRequest) {
 			t.Error(err)
@@ -516,6 +555,7 @@ func testResumeWithinSnapshot(t *testing.T, tenant *jeton.Tenant) {
 	for _, subject := range []string{"walt", "wendy"} {
 		missing[must[jeton.MatchCount](t)(tenant.RevokeWhere(ctx, jeton.WhereSubject(subject))).Position] = true
 	}
+
 	place := jeton.FromSnapshot
 	for notice, err := range tenant.Watch(ctx, place) {
 		if err != nil || !notice.Reset {
@@ -525,6 +565,7 @@ func testResumeWithinSnapshot(t *testing.T, tenant *jeton.Tenant) {
 		place = notice.Place
 		break
 	}
+
 	for notice := range tenant.Watch(ctx, place) {
 		if delete(missing, notice.Position); len(missing) == 0 {
 			return
@@ -549,10 +590,13 @@ func testVault(t *testing.T, tenant *jeton.Tenant) {
 			Rest: map[string]any{"scope": "repo"},
 		}, nil
 	}
+
 	first := must[*jeton.Vault](t)(tenant.Vault(key))
 	if err := first.Put(ctx, "git-host/alice", jeton.Grant{AccessToken: "a0", RefreshToken: "r0", ExpiresAt: time.Now()}); err != nil {
 		t.Fatal(err)
 	}
+
+	// 25 concurrent callers must cause exactly one refresh.
 	var all sync.WaitGroup
 	for range 5 {
 		vault := must[*jeton.Vault](t)(tenant.Vault(key)) // Simulate another process.
@@ -569,21 +613,25 @@ func testVault(t *testing.T, tenant *jeton.Tenant) {
 	if refreshes.Load() != 1 || old.Rest["scope"] != "repo" {
 		t.Errorf("%d refreshes", refreshes.Load())
 	}
+
 	if newer := must[*jeton.Grant](t)(first.GetNewer(ctx, "git-host/alice", old, refresh)); newer.AccessToken != "a2" {
 		t.Error("the refused token is returned again")
 	}
+
 	_, err := first.Get(ctx, "git-host/bob", func(context.Context, *jeton.Grant) (*jeton.Grant, error) {
 		return nil, errors.New("bob has not connected an account")
 	})
 	if !errors.Is(err, jeton.ErrRefreshFailed) {
 		t.Error(err)
 	}
+
 	if err := first.Delete(ctx, "git-host/alice"); err != nil {
 		t.Error(err)
 	}
 }
 
-// testVaultKeyRotation replaces the key of a vault while processes refresh.
+// testVaultKeyRotation checks that no refresh token is lost or used twice while processes with different vault keys
+// refresh the same entry.
 func testVaultKeyRotation(t *testing.T, tenant *jeton.Tenant) {
 	ctx := t.Context()
 	old := []byte("the old one, of 128 random bits")
@@ -598,13 +646,16 @@ func testVaultKeyRotation(t *testing.T, tenant *jeton.Tenant) {
 			upstream += "+"
 			return &jeton.Grant{AccessToken: "a", RefreshToken: upstream, ExpiresAt: time.Now()}, nil
 		}
+
 		grant := jeton.Grant{AccessToken: "a", RefreshToken: "r0", ExpiresAt: time.Now(), Roots: jeton.Roots{Grant: name}}
 		if err := must[*jeton.Vault](t)(tenant.Vault(old)).Put(ctx, name, grant); err != nil {
 			t.Fatal(err)
 		}
-		for _, together := range [][][][]byte{{{old}, {old, fresh}}, {{old, fresh}, {fresh, old}}, {{fresh, old}}, {{fresh, old}, {fresh}}} {
+
+		// Each element is one stage of the rotation. It lists the keys of each running process, primary key first.
+		for _, keysPerProcess := range [][][][]byte{{{old}, {old, fresh}}, {{old, fresh}, {fresh, old}}, {{fresh, old}}, {{fresh, old}, {fresh}}} {
 			var all sync.WaitGroup
-			for _, keys := range together {
+			for _, keys := range keysPerProcess {
 				vault := must[*jeton.Vault](t)(tenant.Vault(keys[0], keys[1:]...))
 				all.Go(func() {
 					if _, err := vault.Get(ctx, name, refresh); err != nil {
@@ -614,6 +665,8 @@ func testVaultKeyRotation(t *testing.T, tenant *jeton.Tenant) {
 			}
 			all.Wait()
 		}
+
+		// The re-encrypted entry must still end when its grant is revoked. The refresh callback then receives nil.
 		vault := must[*jeton.Vault](t)(tenant.Vault(fresh))
 		must[*jeton.Grant](t)(vault.Get(ctx, name, refresh))
 		must[jeton.MatchCount](t)(tenant.RevokeWhere(ctx, jeton.WhereGrant(name)))
@@ -626,7 +679,8 @@ func testVaultKeyRotation(t *testing.T, tenant *jeton.Tenant) {
 	}
 }
 
-// testConfiguredOperations covers the operations that need tenant configuration.
+// testConfiguredOperations tests features that an operator must enable first: limits on failed lookups, retention of
+// expired records, and status lists.
 func testConfiguredOperations(t *testing.T, tenant *jeton.Tenant, address string) {
 	ctx := t.Context()
 	jetontest.Command(t, address, "record", "kind", "set", "guess", "--misses", "1", "--misses-per-tenant", "9", "-o", "json")
@@ -668,7 +722,8 @@ func testConfiguredOperations(t *testing.T, tenant *jeton.Tenant, address string
 	}
 }
 
-// testSealInteroperability checks that successors sealed by one client are opened by another.
+// testSealInteroperability rotates a token with the command line, and checks that the Go client can decrypt the
+// successor that the command line stored.
 func testSealInteroperability(t *testing.T, tenant *jeton.Tenant, address string) {
 	login := must[jeton.IssuedToken](t)(tenant.CreateFamily(t.Context(), jeton.NewFamily{Subject: "carl", Client: "web"}))
 	theirs := jetontest.Command(t, address, "token", "rotate", "--client", "web", "-o", "json", string(login.Token))

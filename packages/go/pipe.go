@@ -20,7 +20,8 @@ const (
 	batchBytesMax = 128 << 10
 )
 
-// operation is a request on the pipeline. Attempts to send it never overlap, so they can modify it without a lock.
+// operation is a request to send over a pipe. Each attempt updates its tag, deadline and age. This needs no lock,
+// because only one attempt runs at a time.
 type operation struct {
 	*pb.Operation
 	// name holds the request's id and age. It is nil for reads.
@@ -29,8 +30,8 @@ type operation struct {
 	startedAt time.Duration
 }
 
-// encode serializes a pipeline request that contains this operation. Protobuf decodes concatenated messages as one,
-// which allows batching.
+// encode serializes a PipelineRequest that contains only this operation. Several results can be concatenated into a
+// batch, because protobuf decodes concatenated messages as a single merged message.
 func (o *operation) encode(tag uint64, remaining time.Duration) ([]byte, error) {
 	o.Tag = tag
 	o.DeadlineMs = uint64(max(1, remaining.Milliseconds()))
@@ -44,7 +45,7 @@ func (o *operation) encode(tag uint64, remaining time.Duration) ([]byte, error) 
 // order, and the reader matches them to pending calls by tag.
 type pipe struct {
 	stream *connect.BidiStreamForClient[pb.PipelineRequest, pb.PipelineResponse]
-	// node is closed when the stream ends.
+	// node is the connection that carries the stream. It is closed when the stream ends.
 	node *node
 	// wake signals the writer that operations are queued.
 	wake chan struct{}
@@ -71,16 +72,19 @@ type callResult struct {
 	failure  *failure
 }
 
-// openPipe opens the stream, and waits for the response headers. A TCP connection proves nothing, since the kernel
-// accepts it even for a stopped process.
+// openPipe opens the operation stream to a node, and waits for the response headers to confirm that the node is
+// running. An established TCP connection is not enough, since the kernel accepts connections even for a stopped
+// process.
 func openPipe(ctx context.Context, n *node) (*pipe, *failure) {
 	stop := context.AfterFunc(ctx, n.close)
 	const path = "/jeton.v1.PipelineService/Pipeline"
 	stream := procedure[pb.PipelineRequest, pb.PipelineResponse](n, path).CallBidiStream(n.ctx)
+	// Sending nil sends only the request headers.
 	err := stream.Send(nil)
 	if header := stream.ResponseHeader(); err == nil && (header.Get("Content-Type") == "" || header.Get("Grpc-Status") != "") {
 		_, err = stream.Receive() // Fetch the error with which the node rejected the stream.
 	}
+
 	if !stop() {
 		return nil, unsentFailure("the node didn't respond in time")
 	}
@@ -91,6 +95,7 @@ func openPipe(ctx context.Context, n *node) (*pipe, *failure) {
 		attemptErr.notExecuted = true
 		return nil, attemptErr
 	}
+
 	p := &pipe{stream: stream, node: n, wake: make(chan struct{}, 1), pending: map[uint64]*pendingCall{}}
 	go p.writeLoop()
 	go p.readLoop()
@@ -101,6 +106,7 @@ func openPipe(ctx context.Context, n *node) (*pipe, *failure) {
 func (p *pipe) call(ctx context.Context, o *operation) (proto.Message, *failure) {
 	deadline, _ := ctx.Deadline()
 	pending := &pendingCall{operation: o, deadline: deadline, result: make(chan callResult, 1)}
+
 	p.mu.Lock()
 	if p.closeReason != nil {
 		defer p.mu.Unlock()
@@ -111,10 +117,13 @@ func (p *pipe) call(ctx context.Context, o *operation) (proto.Message, *failure)
 	p.pending[tag] = pending
 	p.queue = append(p.queue, tag)
 	p.mu.Unlock()
+
+	// Wake the write loop, unless a wake-up is already pending.
 	select {
 	case p.wake <- struct{}{}:
 	default:
 	}
+
 	select {
 	case got := <-pending.result:
 		return got.response, got.failure
@@ -155,6 +164,7 @@ func (p *pipe) nextBatch() []byte {
 			p.queue = p.queue[1:]
 			continue
 		}
+
 		encoded, _ := pending.operation.encode(tag, time.Until(pending.deadline)) // encodeRequest has checked that it encodes.
 		if len(message) > 0 && len(message)+len(encoded) > batchBytesMax {
 			break
@@ -178,6 +188,7 @@ func (p *pipe) readLoop() {
 			if reported := result.GetFailure(); reported != nil {
 				got = callResult{failure: decodeFailure(reported)}
 			}
+
 			p.mu.Lock()
 			pending := p.pending[result.Tag]
 			delete(p.pending, result.Tag)
@@ -195,10 +206,12 @@ func (p *pipe) closeWith(reason *failure) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.closeReason = reason
+
 	largest := 0
 	for _, pending := range p.pending {
 		largest = max(largest, pending.sentBytes)
 	}
+
 	for tag, pending := range p.pending {
 		attemptErr := connectionFailure(reason.message)
 		if pending.sentBytes == 0 {

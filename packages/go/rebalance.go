@@ -8,15 +8,16 @@ import (
 )
 
 const (
-	// rebalanceInterval is how often the client reconsiders its node. It refreshes the member list at least every
-	// discoveryInterval.
+	// rebalanceInterval is how often the client checks whether it should switch to another node.
 	rebalanceInterval = time.Second
+	// discoveryInterval is the longest time between refreshes of the cluster's member list.
 	discoveryInterval = 10 * time.Second
 	// An endpoint's latency is measured every measureInterval, or after measureRetryInterval if the endpoint has
 	// failed.
 	measureInterval      = time.Minute
 	measureRetryInterval = 2 * time.Second
-	// latencyTolerance is how much an endpoint's round-trip time may exceed the lowest one for the endpoint to count as near.
+	// latencyTolerance defines which endpoints count as nearby: those whose round-trip time exceeds the fastest endpoint's
+	// by at most this much.
 	latencyTolerance = 5 * time.Millisecond
 )
 
@@ -31,31 +32,34 @@ type latency struct {
 // rebalanceLoop periodically discovers members and moves the client to the best node. It runs in the background until the
 // client is closed.
 func (r *router) rebalanceLoop() {
-	always := r.config.PreferLeader == Always
-	needsLeader := always || r.config.PreferLeader == Auto && len(r.config.Endpoints) > 1
-	var learnAt time.Time
+	alwaysUsesLeader := r.config.PreferLeader == Always
+	needsLeader := alwaysUsesLeader || r.config.PreferLeader == Auto && len(r.config.Endpoints) > 1
+
+	var nextDiscoveryAt time.Time
 	for pause := time.Duration(0); sleep(r.ctx, pause); pause = rebalanceInterval {
-		from := r.currentNode()
+		current := r.currentNode()
 		target := ""
-		if from == nil {
+		if current == nil {
 			continue
 		}
-		if !always && !slices.Equal(r.config.Endpoints, []string{from.origin}) {
+
+		if !alwaysUsesLeader && !slices.Equal(r.config.Endpoints, []string{current.origin}) {
 			r.startMeasurements()
 		}
-		if needsLeader || !r.config.OnlyEndpoints && time.Now().After(learnAt) {
-			if target = r.discoverMembers(from); target != "" {
-				learnAt = time.Now().Add(discoveryInterval)
+		if needsLeader || !r.config.OnlyEndpoints && time.Now().After(nextDiscoveryAt) {
+			if target = r.discoverMembers(current); target != "" {
+				nextDiscoveryAt = time.Now().Add(discoveryInterval)
 			}
 		}
-		if !always {
-			target = r.chooseEndpoint(from.origin, target)
+
+		if !alwaysUsesLeader {
+			target = r.chooseEndpoint(current.origin, target)
 		}
-		if target = r.redirectTarget(target, from); target == "" {
+		if target = r.redirectTarget(target, current); target == "" {
 			continue
 		}
 		if connection := r.connectTo(r.ctx, target); connection != nil {
-			r.swapCurrent(from, connection) // No effect if a failover has happened meanwhile.
+			r.swapCurrent(current, connection) // No effect if a failover has happened meanwhile.
 		}
 	}
 }
@@ -66,10 +70,12 @@ func (r *router) chooseEndpoint(current, leader string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	roundTrip := func(origin string) time.Duration { return r.latencies[origin].roundTrip }
+
 	measured := slices.DeleteFunc(slices.Clone(r.config.Endpoints), func(origin string) bool { return roundTrip(origin) == 0 })
 	if len(measured) == 0 || roundTrip(current) == 0 && r.latencies[current].isMeasuring {
 		return current
 	}
+
 	nearest := slices.MinFunc(measured, func(a, b string) int { return cmp.Compare(roundTrip(a), roundTrip(b)) })
 	isNear := func(origin string) bool {
 		return roundTrip(origin) > 0 && roundTrip(origin) <= roundTrip(nearest)+latencyTolerance
@@ -92,6 +98,7 @@ func (r *router) startMeasurements() {
 		if before.isMeasuring || time.Now().Before(before.dueAt) {
 			continue
 		}
+
 		before.isMeasuring = true
 		r.latencies[origin] = before
 		go func() {
@@ -105,8 +112,8 @@ func (r *router) startMeasurements() {
 	}
 }
 
-// measure returns the lowest round-trip time of three status requests on a separate connection. The first request
-// includes the handshake.
+// measure sends three status requests to a node over a new connection, and returns the lowest round-trip time. A single
+// request would overstate the latency, because the first request includes the handshake.
 func (r *router) measure(origin string) latency {
 	ctx, cancel := context.WithTimeout(r.ctx, r.config.ConnectTimeout+r.config.AttemptTimeout)
 	defer cancel()
@@ -114,6 +121,7 @@ func (r *router) measure(origin string) latency {
 	if err != nil {
 		return unknownLatency()
 	}
+
 	var times [3]time.Duration
 	for i := range times {
 		start := time.Now()
@@ -122,6 +130,7 @@ func (r *router) measure(origin string) latency {
 		}
 		times[i] = time.Since(start)
 	}
+
 	// Report at least 1 ns: a coarse clock may measure 0, which would mean that the latency is unknown.
 	return latency{roundTrip: max(1, slices.Min(times[:])), dueAt: time.Now().Add(measureInterval)}
 }

@@ -6,20 +6,20 @@ import (
 )
 
 func TestRouterChoosesNearbyNode(t *testing.T) {
-	type distances = map[string]latency
+	type latencyByNode = map[string]latency
 	ms := func(count time.Duration) latency { return latency{roundTrip: count * time.Millisecond} }
 	for name, test := range map[string]struct {
 		prefer    Preference
-		latencies distances
+		latencies latencyByNode
 		want      string
 	}{
-		"a near leader":            {Auto, distances{"current": ms(1), "leader": ms(6), "other": ms(1)}, "leader"},
-		"a far leader":             {Auto, distances{"current": ms(6), "leader": ms(7), "other": ms(1)}, "current"},
-		"no leader preference":     {Never, distances{"current": ms(2), "leader": ms(1)}, "current"},
-		"a far current node":       {Auto, distances{"current": ms(80), "leader": ms(65), "other": ms(1)}, "other"},
-		"a node that is not ready": {Auto, distances{"other": ms(80)}, "other"},
-		"no distances":             {Auto, nil, "current"},
-		"the first results":        {Auto, distances{"current": {isMeasuring: true}, "leader": ms(1)}, "current"},
+		"a near leader":                         {Auto, latencyByNode{"current": ms(1), "leader": ms(6), "other": ms(1)}, "leader"},
+		"a far leader":                          {Auto, latencyByNode{"current": ms(6), "leader": ms(7), "other": ms(1)}, "current"},
+		"no leader preference":                  {Never, latencyByNode{"current": ms(2), "leader": ms(1)}, "current"},
+		"a far current node":                    {Auto, latencyByNode{"current": ms(80), "leader": ms(65), "other": ms(1)}, "other"},
+		"a node that is not ready":              {Auto, latencyByNode{"other": ms(80)}, "other"},
+		"no measurements":                       {Auto, nil, "current"},
+		"the current node still being measured": {Auto, latencyByNode{"current": {isMeasuring: true}, "leader": ms(1)}, "current"},
 	} {
 		r := newRouter(Config{Endpoints: []string{"current", "leader", "other"}, PreferLeader: test.prefer})
 		r.latencies = test.latencies

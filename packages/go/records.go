@@ -48,8 +48,8 @@ type NewRecord struct {
 	IfAbsent bool
 	// IfVersion stores the record only if the existing record has this version.
 	IfVersion uint64
-	// IfCreated only replaces the record that was created at this position, not one created later under the same key. Use it
-	// only in clusters of level 9 or later.
+	// IfCreated, if not 0, must equal the existing record's [Record.CreatedPosition]. This prevents overwriting a record
+	// that was deleted and recreated under the same key. Use it only in clusters of level 9 or later.
 	IfCreated uint64
 	// Lifetime or ExpiresAt sets the expiry, at most 400 days ahead. A record with neither an expiry nor Roots never
 	// expires.
@@ -65,11 +65,12 @@ type NewRecord struct {
 	Family FamilyID
 	// Preconditions holds up to 8 values, such as the client id, that a caller must present to consume the record.
 	Preconditions map[string]Digest
-	// AuthenticatedAt is the result of [Tenant.Position] from before the user's credentials were checked. Revocations
-	// after that position apply.
+	// AuthenticatedAt is the result of a call to [Tenant.Position] made before checking the user's credentials. A
+	// revocation after that position also applies to this record, even if the record did not exist yet.
 	AuthenticatedAt uint64
-	// MadeFrom identifies a source record, which may be consumed. The new record inherits its grant, and is subject to
-	// all revocations since the source was created.
+	// MadeFrom identifies the record from which this record is derived, such as an authorization code. The source may
+	// already be consumed. The new record inherits the source's grant, and is subject to all revocations since the source
+	// was created.
 	MadeFrom *RecordKey
 }
 
@@ -118,6 +119,7 @@ func putRecord(record NewRecord) step[StoredVersion] {
 		IdleMs:                  milliseconds(record.Idle),
 		CreatedPosition:         optional(record.IfCreated),
 	}
+
 	if record.IfAbsent {
 		request.When = &pb.PutRecordRequest_Absent{Absent: true}
 	} else if record.IfVersion != 0 {
@@ -126,6 +128,7 @@ func putRecord(record NewRecord) step[StoredVersion] {
 	if record.MadeFrom != nil {
 		request.MadeFrom = record.MadeFrom.toProto()
 	}
+
 	decode := func(response *pb.PutRecordResponse) StoredVersion {
 		return StoredVersion{response.Version, response.Position}
 	}
@@ -266,11 +269,13 @@ func (t *Tenant) findRecords(ctx context.Context, first *pb.FindRecordsRequest) 
 	})
 }
 
-// LogoutReader also reads the records that a suspension hides. Use it only to find what a logout must end, never to grant
-// access. Its reads renew no idle lifetime. Nodes before release 0.4.0 still hide these records.
+// LogoutReader reads records even if their owner is suspended, unlike [Tenant]. Use it only to find the records that a
+// logout must end, never to grant access. Its reads don't restart idle lifetimes. Nodes before release 0.4.0 never
+// return suspended records.
 type LogoutReader struct{ tenant *Tenant }
 
-// IncludingSuspended returns a reader for logouts and revocations.
+// IncludingSuspended returns a reader that also finds suspended records. Use it only to implement logouts and
+// revocations.
 func (t *Tenant) IncludingSuspended() LogoutReader { return LogoutReader{t} }
 
 // GetRecord returns a record even if it is suspended, or [ErrNotFound].
@@ -284,15 +289,16 @@ func (r LogoutReader) FindRecords(ctx context.Context, kind string, indexKey Dig
 	return r.tenant.findRecords(ctx, &pb.FindRecordsRequest{Kind: kind, IndexKey: indexKey[:], IncludeSuspended: true})
 }
 
-// LookUpRecord returns a record of a kind that limits failed lookups. The guesser identifies the end user, as the
-// digest of a session or address. A miss is refused with [ErrNotFound], and any lookup after too many misses with
+// LookUpRecord returns a record whose key could be guessed, such as a user code. The record's kind must have a limit on
+// failed lookups. Failures are counted per guesser, which is the digest of the end user's session or address. An
+// unknown key is refused with [ErrNotFound]. After too many failures, every lookup is refused with
 // [ErrAttemptsExceeded].
 func (t *Tenant) LookUpRecord(ctx context.Context, kind string, key, guesser Digest) (Record, error) {
 	by := &pb.LookUpRecordRequest_Key{Key: key[:]}
 	return t.lookUp(ctx, &pb.LookUpRecordRequest{Kind: kind, By: by, Guesser: guesser[:]})
 }
 
-// LookUpIndexKey returns the first record with an index key. It counts misses and fails like [Tenant.LookUpRecord].
+// LookUpIndexKey is like [Tenant.LookUpRecord], but returns the first record that has the given index key.
 func (t *Tenant) LookUpIndexKey(ctx context.Context, kind string, indexKey, guesser Digest) (Record, error) {
 	by := &pb.LookUpRecordRequest_IndexKey{IndexKey: indexKey[:]}
 	return t.lookUp(ctx, &pb.LookUpRecordRequest{Kind: kind, By: by, Guesser: guesser[:]})
@@ -346,8 +352,8 @@ func deleteRecords(kind string, indexKey Digest) step[uint64] {
 	return newStep(request, (*pb.DeleteRecordsResponse).GetPosition)
 }
 
-// CollectExpired deletes the records that expired before a time, in a kind that retains expired records. It returns the
-// number deleted, even if it fails partway.
+// CollectExpired deletes the records of a kind that expired before the given time. Use it for kinds that are configured
+// to retain expired records. It returns the number of deleted records, even if it fails partway.
 func (t *Tenant) CollectExpired(ctx context.Context, kind string, before time.Time) (count int, err error) {
 	ctx = withoutRequestID(ctx)
 	for more := true; more && err == nil; {
@@ -368,7 +374,8 @@ type Consumption struct {
 	Key Digest
 	// Preconditions must equal the record's preconditions.
 	Preconditions map[string]Digest
-	// Guesser identifies the end user in kinds that limit failed lookups. It is the digest of a session or address.
+	// Guesser is the digest of the end user's session or address. If the record's kind limits failed lookups, the cluster
+	// counts them per guesser.
 	Guesser Digest
 	// RevokeOnReplay makes a second consumption revoke everything derived from the record: its family, that family's
 	// access tokens, and its grant.
@@ -449,8 +456,9 @@ func (t *Tenant) SeenOnce(ctx context.Context, proof Proof) (uint64, error) {
 	return execute(ctx, t, seenOnce(proof, time.Time{}))
 }
 
-// SeenOnceIssuedAt is like [Tenant.SeenOnce], but also sends the proof's issue time (`iat`). A restored cluster uses that time to
-// distinguish new proofs from proofs whose use it may have lost. The zero time means unknown.
+// SeenOnceIssuedAt is like [Tenant.SeenOnce], but also sends the proof's issue time (`iat`), or the zero time if that
+// is unknown. A cluster that was restored from a backup may have forgotten that a proof was used. The issue time lets
+// it recognize proofs that are too new to be affected.
 func (t *Tenant) SeenOnceIssuedAt(ctx context.Context, proof Proof, issuedAt time.Time) (uint64, error) {
 	return execute(ctx, t, seenOnce(proof, issuedAt))
 }
@@ -463,13 +471,14 @@ func seenOnce(proof Proof, issuedAt time.Time) step[uint64] {
 	return newStep(request, (*pb.SeenOnceResponse).GetPosition)
 }
 
-// Seal encrypts a value for the record with this kind and key, so that the cluster can't read it. Any one of the
-// openers can decrypt the result. It fails with [ErrInvalidRequest] unless there are 1 to 9 openers, none of them
-// empty.
+// Seal encrypts a value for the record with this kind and key, so that the cluster can't read it. Each [Opener] is a
+// secret with which [Tenant.Open] can decrypt the result. Seal fails with [ErrInvalidRequest] unless there are 1 to 9
+// openers, none of them empty.
 func (t *Tenant) Seal(kind string, key Digest, value []byte, openers ...Opener) ([]byte, error) {
 	if len(openers) == 0 || len(openers) > seal.OpenersMax {
 		return nil, invalidRequest(Violation{"openers", fmt.Sprintf("are %d: give 1 to %d", len(openers), seal.OpenersMax)})
 	}
+
 	random := make([]byte, seal.RecordSize(len(openers)))
 	_, _ = rand.Read(random)
 	secrets := mapSlice(openers, func(opener Opener) []byte { return opener.secret })
@@ -479,8 +488,8 @@ func (t *Tenant) Seal(kind string, key Digest, value []byte, openers ...Opener) 
 	return seal.Record(t.name, kind, key[:], value, secrets, random), nil
 }
 
-// Open decrypts a value from [Tenant.Seal]. It fails with [ErrSealUnreadable] if the opener, tenant, kind or key
-// doesn't match.
+// Open decrypts a result of [Tenant.Seal] with one of the secrets that were passed to Seal. It fails with
+// [ErrSealUnreadable] if the value was encrypted for another secret, tenant, kind or key.
 func (t *Tenant) Open(kind string, key Digest, sealed []byte, opener Opener) ([]byte, error) {
 	value, ok := seal.OpenRecord(t.name, kind, key[:], sealed, opener.secret)
 	if !ok {

@@ -53,28 +53,34 @@ type retryState struct {
 // nextBackoff records a failure. It returns the backoff before the next attempt, or the call's final error.
 func (r *retryState) nextBackoff(f *failure, remaining time.Duration) (backoff time.Duration, err *Error) {
 	r.reachedNode = r.reachedNode || !f.unsent
-	limited := f.reason == ErrRateLimited
-	overloaded := f.code == connect.CodeResourceExhausted && !limited
+	isRateLimited := f.reason == ErrRateLimited
+	overloaded := f.code == connect.CodeResourceExhausted && !isRateLimited
 	isTransient := f.isTransient()
 	if !f.notExecuted && !r.isRead && (isTransient || overloaded || f.code == connect.CodeInternal) {
 		r.outcomeUnknown = true
 	}
-	if !isTransient && !overloaded && (!limited || !r.outcomeUnknown) {
+
+	// Give up on a permanent failure. A rate limit is retried only to learn whether an earlier attempt took effect.
+	if !isTransient && !overloaded && (!isRateLimited || !r.outcomeUnknown) {
 		return 0, r.finalError(cmp.Or(f.reason, Code(strings.ToUpper(f.code.String()))), f.message, f)
 	}
-	before := r.lastMessage
+
+	previousMessage := r.lastMessage
 	if f.reason != "" {
 		r.lastMessage = f.message
 	}
-	bound := min(initialBackoff<<min(r.attempts-1, 10), backoffMax)
-	backoff = f.retryAfter + rand.N(bound)
-	needed := backoff
+
+	jitterMax := min(initialBackoff<<min(r.attempts-1, 10), backoffMax)
+	backoff = f.retryAfter + rand.N(jitterMax)
+	timeNeeded := backoff
 	if r.lastMessage != "" && !r.outcomeUnknown {
-		needed += attemptTimeMin
+		timeNeeded += attemptTimeMin
 	}
-	if needed < remaining {
+	if timeNeeded < remaining {
 		return backoff, nil
 	}
+
+	// No time is left for another attempt.
 	if !r.reachedNode {
 		return 0, r.finalError(ErrUnreachable, "no node can be reached: "+f.message, f)
 	}
@@ -83,8 +89,8 @@ func (r *retryState) nextBackoff(f *failure, remaining time.Duration) (backoff t
 		code = f.reason
 	}
 	message := fmt.Sprintf("no response after %d attempts: %s", r.attempts, f.message)
-	if before != "" && before != f.message {
-		message += "; previous error: " + before
+	if previousMessage != "" && previousMessage != f.message {
+		message += "; previous error: " + previousMessage
 	}
 	return 0, r.finalError(code, message, f)
 }
@@ -104,12 +110,13 @@ func (r *retryState) finalError(code Code, message string, f *failure) *Error {
 	return err
 }
 
-// abortError returns the error of a call whose context or client ended first.
+// abortError returns the error for a call that was interrupted because its context was cancelled or its client was
+// closed.
 func (r *retryState) abortError(code Code, message string, cause error) *Error {
 	return &Error{Code: code, Message: message, OutcomeKnown: !r.outcomeUnknown, cause: cause}
 }
 
-// attempt tries a call at one node. Its context has a deadline.
+// attempt is a function that sends a request to one node, once. Its context always has a deadline.
 type attempt func(context.Context, *node) *failure
 
 // withRetries makes attempts until one succeeds, a retry is unsafe, or the deadline passes. The first attempt is limited to
@@ -125,6 +132,7 @@ func (c *Client) withRetries(ctx context.Context, isRead bool, attemptTimeout ti
 		case errors.Is(ctx.Err(), context.Canceled):
 			return r.abortError(ErrAborted, "the context was cancelled", errors.Join(ctx.Err(), context.Cause(ctx)))
 		}
+
 		// Double the attempt timeout only after an attempt has timed out. If immediate failures doubled it too, a single
 		// attempt on an unresponsive node could use up the call's remaining time.
 		attemptCtx, cancel := context.WithTimeout(ctx, attemptTimeout<<min(r.timeouts, 10))
@@ -133,7 +141,8 @@ func (c *Client) withRetries(ctx context.Context, isRead bool, attemptTimeout ti
 		if attemptErr == nil {
 			attemptErr = fn(attemptCtx, n)
 		}
-		// A node reports DEADLINE_EXCEEDED shortly before the attempt's own deadline.
+
+		// Count the node's own DEADLINE_EXCEEDED as a timeout too, because it arrives just before attemptCtx expires.
 		if attemptCtx.Err() != nil || attemptErr != nil && attemptErr.code == connect.CodeDeadlineExceeded {
 			r.timeouts++
 		}
@@ -142,6 +151,7 @@ func (c *Client) withRetries(ctx context.Context, isRead bool, attemptTimeout ti
 		if attemptErr == nil {
 			return nil
 		}
+
 		if errors.Is(ctx.Err(), context.Canceled) {
 			r.outcomeUnknown = r.outcomeUnknown || !isRead && !attemptErr.notExecuted
 			continue
@@ -149,7 +159,10 @@ func (c *Client) withRetries(ctx context.Context, isRead bool, attemptTimeout ti
 		if n != nil && c.router.closeIfKeyRotated(n, attemptErr) {
 			continue
 		}
+
 		backoff, err := r.nextBackoff(attemptErr, time.Until(deadline))
+		// Follow a redirect to the leader. The first redirect needs no backoff, so it is followed even if too little time
+		// remains for a normal retry.
 		if n != nil && attemptErr.leader != "" && attemptErr.isTransient() && r.redirects < redirectsMax && (err == nil || r.redirects == 0) {
 			if leader = c.router.redirectTarget(attemptErr.leader, n); leader != "" {
 				if r.redirects == 0 {
@@ -159,6 +172,7 @@ func (c *Client) withRetries(ctx context.Context, isRead bool, attemptTimeout ti
 				err = nil
 			}
 		}
+
 		// Fail over even after the last attempt, so that the next call doesn't wait for the same failed node.
 		if n != nil && attemptErr.isTransient() {
 			c.router.failOver(n, attemptErr)

@@ -40,6 +40,7 @@ func TestWriteIsRetriedOnAnotherNodeWithSameID(t *testing.T) {
 		return nil, connect.NewError(connect.CodeInternal, errors.New("a bug"))
 	})
 	healthy.setHandler(acceptPut)
+
 	id := [16]byte{7}
 	for _, first := range []*fakeNode{silent, broken} {
 		tenant := newTestTenant(t, Config{
@@ -52,10 +53,12 @@ func TestWriteIsRetriedOnAnotherNodeWithSameID(t *testing.T) {
 		if n, attemptErr := tenant.client.router.pickNode(ctx, ""); attemptErr != nil || !strings.HasSuffix(n.origin, first.address) {
 			t.Fatalf("the first node is not used: %+v", attemptErr)
 		}
+
 		stored, err := tenant.PutRecord(WithRequestID(t.Context(), id), record)
 		if err != nil || stored.Version != 1 {
 			t.Fatal(err)
 		}
+
 		before := first.received()[0].GetPutRecord()
 		after := healthy.received()
 		again := after[len(after)-1].GetPutRecord()
@@ -73,6 +76,7 @@ func TestRedirectsAreFollowedOnlyToKnownAddresses(t *testing.T) {
 		Code: int32(connect.CodeUnavailable), Reason: "NOT_PROPOSED", Message: "another node leads", NotExecuted: true,
 		Metadata: map[string]string{"leader": leader.address},
 	}))
+
 	config := Config{Endpoints: []string{follower.address}, Timeout: time.Second, PreferLeader: Never}
 	_, err := newTestTenant(t, config).PutRecord(t.Context(), record)
 	if callErr, ok := errors.AsType[*Error](err); !ok || !callErr.Retriable || len(leader.received()) > 0 {
@@ -81,6 +85,8 @@ func TestRedirectsAreFollowedOnlyToKnownAddresses(t *testing.T) {
 	if !strings.Contains(err.Error(), "another node leads") {
 		t.Errorf("the reason is missing: %v", err)
 	}
+
+	// Once the follower lists the leader as a cluster member, the client follows the redirect.
 	follower.status.Members = append(follower.status.Members, struct {
 		NodeID        string `json:"nodeId"`
 		ClientAddress string `json:"clientAddress"`
@@ -89,6 +95,7 @@ func TestRedirectsAreFollowedOnlyToKnownAddresses(t *testing.T) {
 	if _, err := newTestTenant(t, config).PutRecord(t.Context(), record); err != nil || len(leader.received()) == 0 {
 		t.Errorf("a member is not followed: %v", err)
 	}
+
 	config.OnlyEndpoints = true
 	config.Timeout = time.Second
 	if _, err := newTestTenant(t, config).PutRecord(t.Context(), record); err == nil {
@@ -116,8 +123,12 @@ func TestConnectionAttemptContinuesAfterCallDeadline(t *testing.T) {
 			go func() { _, _ = io.Copy(connection, node) }()
 		}
 	}()
+
 	tenant := newTestTenant(t, Config{Endpoints: []string{silent.Addr().String(), slow.Addr().String()}, PreferLeader: Never})
 	tenant.client.router.failedAt["http://"+slow.Addr().String()] = time.Now() // Make this endpoint the last choice.
+
+	// Each call times out before the handshake finishes, so a call can succeed only if the client keeps connecting in the
+	// background.
 	var err error
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -155,6 +166,7 @@ func TestErrorsReportWhetherOutcomeIsKnown(t *testing.T) {
 	} else if callErr, _ := errors.AsType[*Error](err); !callErr.OutcomeKnown {
 		t.Error("a read may have changed something")
 	}
+
 	tenant = newTestTenant(t, Config{Endpoints: []string{node.address}, Timeout: 30 * time.Second})
 	ctx, cancel := context.WithCancel(t.Context())
 	node.setHandler(func(*pb.Operation) (*pb.OperationResult, error) {
@@ -165,6 +177,7 @@ func TestErrorsReportWhetherOutcomeIsKnown(t *testing.T) {
 	if callErr, _ = errors.AsType[*Error](err); !errors.Is(err, context.Canceled) || callErr.OutcomeKnown {
 		t.Errorf("after a cancellation: %v", err)
 	}
+
 	node.setHandler(failWith(&pb.Failure{
 		Code: int32(connect.CodeInvalidArgument), Reason: "INVALID_REQUEST",
 		Violations: []*pb.FieldViolation{{Field: "kind", Description: "is empty"}},
@@ -175,6 +188,7 @@ func TestErrorsReportWhetherOutcomeIsKnown(t *testing.T) {
 	if !errors.Is(err, ErrInvalidRequest) || len(callErr.Violations) != 1 || len(node.received()) != count+1 {
 		t.Errorf("an invalid request: %v", err)
 	}
+
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -219,6 +233,8 @@ func TestTLSConfigIsNotModified(t *testing.T) {
 
 func TestCollectExpiredDeletesAllBatchesWhenContextHasRequestID(t *testing.T) {
 	node := newFakeNode(t)
+	// Like a real node, the fake repeats its response for a known request id. A client that reused the id for the second
+	// batch would never finish.
 	known := map[string]*pb.CollectExpiredResponse{}
 	node.setHandler(func(o *pb.Operation) (*pb.OperationResult, error) {
 		id := string(o.GetCollectExpired().Request.Id)
@@ -227,6 +243,7 @@ func TestCollectExpiredDeletesAllBatchesWhenContextHasRequestID(t *testing.T) {
 		}
 		return &pb.OperationResult{Response: &pb.OperationResult_CollectExpired{CollectExpired: known[id]}}, nil
 	})
+
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
 	tenant := newTestTenant(t, Config{Endpoints: []string{node.address}})
@@ -244,6 +261,7 @@ func TestSecretsAreNotPrinted(t *testing.T) {
 		t.Fatal(err)
 	}
 	pepper, _ := NewPepper([]byte(secret))
+
 	var logged bytes.Buffer
 	log := slog.New(slog.NewJSONHandler(&logged, nil))
 	for _, value := range []any{
@@ -279,7 +297,9 @@ func TestCloseLeaksNoGoroutines(t *testing.T) {
 		}
 		client.Close()
 	}
-	// The deadline is well below the idle connection timeout, which would hide a leak.
+
+	// Wait for much less than the idle connection timeout. That timeout would close leaked connections, and the test would
+	// pass wrongly.
 	for deadline := time.Now().Add(20 * time.Second); runtime.NumGoroutine() > before; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			stacks := make([]byte, 1<<20)

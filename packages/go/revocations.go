@@ -153,8 +153,8 @@ func Because(reason string) Criterion {
 	return uncheckedCriterion(func(request *pb.RevokeWhereRequest) { request.Reason = reason })
 }
 
-// MatchCount counts the objects that a revocation matches. It excludes objects that end only because their session
-// ends.
+// MatchCount counts the objects that match a revocation's criteria. An object that doesn't match, but ends because its
+// session is revoked, is not counted.
 type MatchCount struct {
 	// Position identifies the revocation for [Tenant.GetRevocation]. All matching objects created before this position
 	// are revoked.
@@ -166,12 +166,14 @@ type MatchCount struct {
 	// Exact reports whether Families and Sessions are exact. If it is false, Families is an estimate and Sessions a
 	// lower bound, or counting timed out.
 	Exact bool
-	// Records and RedisKeys are lower bounds, unless OthersExact is true.
+	// Records and RedisKeys are the numbers of matching records and Redis keys. They are lower bounds, unless OthersExact
+	// is true.
 	Records   int
 	RedisKeys int
 	// OthersExact reports whether the counts Records and RedisKeys are exact.
 	OthersExact bool
-	// KeptFamilies and KeptSessions are the exceptions that stay active.
+	// KeptFamilies and KeptSessions list the families and sessions that stay active because of [ExceptFamilies] and
+	// [ExceptSessions].
 	KeptFamilies []FamilyID
 	KeptSessions []string
 }
@@ -188,6 +190,7 @@ func (t *Tenant) LogOut(ctx context.Context, subject, reason string) (MatchCount
 func (t *Tenant) LogOutAllUsers(ctx context.Context, reason string) (MatchCount, error) {
 	allUsers := uncheckedCriterion(func(request *pb.RevokeWhereRequest) { request.AllUsers = true })
 	count, err := t.Strict().RevokeWhere(ctx, allUsers, Because(reason))
+
 	// An older node ignores the field all_users, and its error suggests whole_tenant instead. Replace that advice,
 	// because whole_tenant would destroy the records that the caller wants to keep.
 	advisesWholeTenant := func(violation Violation) bool { return violation.Field == "whole_tenant" }
@@ -219,13 +222,15 @@ func (t *Tenant) revokeWhere(ctx context.Context, dryRun bool, criteria []Criter
 			violations = append(violations, mistake)
 		}
 	}
+
 	for _, criterion := range criteria {
 		before := proto.CloneOf(request)
 		if violation := criterion(request); violation != nil {
 			violations = append(violations, *violation)
 		}
-		// Detect a criterion that overwrites an earlier criterion's value: merging the earlier request into the new request
-		// then changes the new request. Exceptions and reasons may be repeated, so exclude them from the comparison.
+
+		// Detect whether this criterion overwrote a value set by an earlier criterion: copy the earlier values back, and see
+		// whether the request changes. Exceptions and reasons may be given repeatedly, so they are not copied back.
 		before.ExceptFamilyIds = nil
 		before.ExceptSessions = nil
 		before.Reason = ""
@@ -233,12 +238,14 @@ func (t *Tenant) revokeWhere(ctx context.Context, dryRun bool, criteria []Criter
 		proto.Merge(restored, before)
 		check(!proto.Equal(restored, request), &warnedOfRepetition, Violation{"criterion", "has two values: make one call for each"})
 	}
+
 	isEarly := request.CreatedBeforeUnixMs != nil && *request.CreatedBeforeUnixMs < plausibleUnixMsMin
 	check(isEarly, &warnedOfTime, Violation{"createdBefore", "is before 2001, and would match nothing: check its unit"})
 	check(slices.Contains(mapSlice(request.ExceptFamilyIds, decodeFamilyID), FamilyID{}), &warnedOfFamily, zeroFamilyViolation)
 	if len(violations) > 0 {
 		return MatchCount{}, invalidRequest(violations...)
 	}
+
 	response, err := call[*pb.RevokeWhereResponse](ctx, t, request)
 	return MatchCount{
 		Position:     response.GetPosition(),
@@ -259,8 +266,8 @@ type RevocationState struct {
 	At time.Time
 	// Reason is the text supplied with the revocation.
 	Reason string
-	// Swept reports whether the background sweep has marked all matching objects. The revocation is in force either
-	// way.
+	// Swept reports whether the cluster's background sweep has marked every matching object as revoked. The revocation is
+	// in force even before the sweep finishes.
 	Swept bool
 }
 
@@ -328,8 +335,9 @@ func (t *Tenant) SendSignal(ctx context.Context, subject, event, details string)
 	return response.GetPosition(), err
 }
 
-// WaitForAll waits until all members of the cluster have applied a position, and returns the addresses of members that
-// did not confirm in time. Lagging members are not an error: the write is in force regardless.
+// WaitForAll waits until all members of the cluster have applied the write at a position, and returns the addresses of
+// members that did not confirm within the duration wait. Lagging members don't cause an error, because the write is
+// already committed.
 func (c *Client) WaitForAll(ctx context.Context, position uint64, wait time.Duration) (pending []string, err error) {
 	ctx, cancel := c.withDeadline(ctx, wait)
 	defer cancel()

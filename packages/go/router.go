@@ -50,15 +50,15 @@ type router struct {
 func newRouter(config Config) *router {
 	ctx, stop := context.WithCancel(context.Background())
 	// Shuffle the endpoints to spread clients over the nodes.
-	all := config.Endpoints
-	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	endpoints := config.Endpoints
+	rand.Shuffle(len(endpoints), func(i, j int) { endpoints[i], endpoints[j] = endpoints[j], endpoints[i] })
 	return &router{
 		config:      config,
 		ctx:         ctx,
 		close:       stop,
 		connecting:  make(chan struct{}, 1),
 		nodes:       map[string]*node{},
-		addresses:   all,
+		addresses:   endpoints,
 		failedAt:    map[string]time.Time{},
 		loggedAt:    map[string]time.Time{},
 		unreachable: map[string]time.Time{},
@@ -80,6 +80,7 @@ func (r *router) pickNode(ctx context.Context, leader string) (*node, *failure) 
 	} else if connection := r.currentNode(); connection != nil {
 		return connection, nil
 	}
+
 	if !r.lock(ctx) {
 		return nil, unsentFailure("no endpoint responded in time")
 	}
@@ -92,6 +93,7 @@ func (r *router) pickNode(ctx context.Context, leader string) (*node, *failure) 
 		found, attemptErr = r.connect()
 		connected <- attemptErr
 	}()
+
 	select {
 	case attemptErr := <-connected:
 		return found, attemptErr
@@ -105,6 +107,7 @@ func (r *router) connect() (*node, *failure) {
 	if connection := r.currentNode(); connection != nil {
 		return connection, nil
 	}
+
 	var reasons []string
 	var rejection *failure
 	for _, endpoint := range r.endpoints() {
@@ -120,6 +123,8 @@ func (r *router) connect() (*node, *failure) {
 		}
 		reasons = append(reasons, endpoint+": "+attemptErr.message)
 	}
+
+	// Prefer a node's rejection, such as an unknown API key, to the less specific connection errors.
 	if rejection != nil {
 		return nil, rejection
 	}
@@ -137,7 +142,7 @@ func (r *router) currentNode() *node {
 	return r.current
 }
 
-// swapCurrent replaces the current node with after, but only if the current node is still before.
+// swapCurrent is a compare-and-swap of the current node: if the current node equals `before`, it becomes `after`.
 func (r *router) swapCurrent(before, after *node) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -180,7 +185,8 @@ func (r *router) lock(ctx context.Context) bool {
 
 func (r *router) unlock() { <-r.connecting }
 
-// endpoints returns all known addresses, in the order in which to try them.
+// endpoints returns all known node addresses. Nodes that never failed come first, and the most recently failed node
+// last.
 func (r *router) endpoints() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -190,11 +196,12 @@ func (r *router) endpoints() []string {
 // open returns the connection to an address, and opens it if necessary. The caller must hold r.connecting.
 func (r *router) open(ctx context.Context, origin string) (*node, *failure) {
 	r.mu.Lock()
-	addresses := r.nodes[origin]
+	existing := r.nodes[origin]
 	r.mu.Unlock()
-	if addresses != nil && addresses.isOpen() {
-		return addresses, nil
+	if existing != nil && existing.isOpen() {
+		return existing, nil
 	}
+
 	connection, err := r.newNode(r.ctx, origin)
 	if err != nil {
 		return nil, unsentFailure(err.Error())
@@ -205,6 +212,7 @@ func (r *router) open(ctx context.Context, origin string) (*node, *failure) {
 	if connection.pipe, attemptErr = openPipe(ctx, connection); attemptErr != nil {
 		return nil, attemptErr
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.nodes[origin] = connection
@@ -232,7 +240,8 @@ func (r *router) redirectTarget(address string, from *node) string {
 	target, err := normalizeOrigin(address, r.config.TLS != nil)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	// A node that redirects to itself may be about to step down, so the retry needs a backoff.
+	// Ignore a redirect from a node to itself. That node may be about to step down as leader, so the client should back
+	// off instead of retrying at once.
 	if err != nil || target == from.origin || time.Now().Before(r.unreachable[target]) || !slices.Contains(r.addresses, target) {
 		return ""
 	}
@@ -247,6 +256,7 @@ func (r *router) discoverMembers(from *node) (leader string) {
 	if err != nil || len(nodeStatus.Members) == 0 {
 		return ""
 	}
+
 	addresses := slices.Clone(r.config.Endpoints)
 	for _, member := range nodeStatus.Members {
 		origin, err := normalizeOrigin(member.ClientAddress, r.config.TLS != nil)
@@ -257,8 +267,10 @@ func (r *router) discoverMembers(from *node) (leader string) {
 			leader = origin
 		}
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	// Only configured endpoints determine the cluster id. Ignore a discovered node that reports another id.
 	if id := hex.EncodeToString(nodeStatus.ClusterID); slices.Contains(r.config.Endpoints, from.origin) {
 		r.cluster.Store(id)
 	} else if id != r.cluster.Load() {
@@ -268,8 +280,8 @@ func (r *router) discoverMembers(from *node) (leader string) {
 	return leader
 }
 
-// closeIfKeyRotated closes the connection if the node rejected an API key that has since been replaced. It reports whether the
-// caller should reconnect.
+// closeIfKeyRotated closes the connection if the node rejected its API key and the key file now contains a different
+// key. It then returns true, and the caller should reconnect with the new key.
 func (r *router) closeIfKeyRotated(n *node, attemptErr *failure) bool {
 	if attemptErr.reason != ErrUnauthenticated {
 		return false

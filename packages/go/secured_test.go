@@ -35,6 +35,7 @@ func TestRenewedKeysAndCertificatesAreUsed(t *testing.T) {
 	server.EnableHTTP2 = true
 	server.StartTLS()
 	t.Cleanup(server.CloseClientConnections)
+
 	folder := t.TempDir()
 	write := func(name string, content []byte) string {
 		path := filepath.Join(folder, name)
@@ -45,6 +46,7 @@ func TestRenewedKeysAndCertificatesAreUsed(t *testing.T) {
 	}
 	ca := write("ca.pem", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
 	key := write("key", []byte("first\n"))
+
 	tenant := newTestTenant(t, Config{
 		Endpoints: []string{strings.TrimPrefix(server.URL, "https://")}, TLS: TLSFiles(ca, "", ""), APIKeyFile: key,
 		Timeout: 5 * time.Second,
@@ -52,6 +54,7 @@ func TestRenewedKeysAndCertificatesAreUsed(t *testing.T) {
 	if _, err := tenant.PutRecord(t.Context(), record); err != nil {
 		t.Fatal(err)
 	}
+
 	// Rotate the API key. The node now rejects the old key.
 	accepted.Store("Bearer second")
 	fake.setHandler(func(*pb.Operation) (*pb.OperationResult, error) {
@@ -63,12 +66,14 @@ func TestRenewedKeysAndCertificatesAreUsed(t *testing.T) {
 	if _, err := tenant.PutRecord(t.Context(), record); err != nil {
 		t.Errorf("after the renewal: %v", err)
 	}
+
 	config := tenant.client.config
 	config.APIKeyFile = ""
 	config.APIKey = "third"
 	if _, err := newTestTenant(t, config).PutRecord(t.Context(), record); !errors.Is(err, Code("UNAUTHENTICATED")) {
 		t.Errorf("with an unknown key: %v", err)
 	}
+
 	config.TLS = TLSFiles("", "", "")
 	config.Timeout = 200 * time.Millisecond
 	if _, err := newTestTenant(t, config).PutRecord(t.Context(), record); !errors.Is(err, ErrUnreachable) {
@@ -79,6 +84,7 @@ func TestRenewedKeysAndCertificatesAreUsed(t *testing.T) {
 func TestRefreshResultIsStoredAfterTimeout(t *testing.T) {
 	defer func(before time.Duration) { refreshTimeout = before }(refreshTimeout)
 	refreshTimeout = 50 * time.Millisecond
+
 	node := newFakeNode(t)
 	var stored atomic.Pointer[pb.PutRecordRequest]
 	node.setHandler(func(operation *pb.Operation) (*pb.OperationResult, error) {
@@ -109,19 +115,23 @@ func TestRefreshResultIsStoredAfterTimeout(t *testing.T) {
 		}
 		return result, nil
 	})
+
 	vault, err := newTestTenant(t, Config{Endpoints: []string{node.address}}).Vault([]byte("at least 128 random bits"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer := make(chan struct{})
+
+	// The refresh callback blocks until Get has timed out. Its late result must still be stored.
+	unblockRefresh := make(chan struct{})
 	refresh := func(context.Context, *Grant) (*Grant, error) {
-		<-answer
+		<-unblockRefresh
 		return &Grant{AccessToken: "a1", RefreshToken: "r1"}, nil
 	}
 	if _, err := vault.Get(t.Context(), "git-host/alice", refresh); !errors.Is(err, ErrRefreshFailed) {
 		t.Fatalf("a refresh that hangs: %v", err)
 	}
-	close(answer)
+
+	close(unblockRefresh)
 	vault.tenant.client.refreshes.Wait() // Wait for the refresh, as Close does.
 	if grant, err := vault.Get(t.Context(), "git-host/alice", refresh); err != nil || grant.RefreshToken != "r1" {
 		t.Errorf("the late response is lost: %v", err)

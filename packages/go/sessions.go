@@ -38,8 +38,8 @@ type NewSession struct {
 	Payload    []byte
 	// Lifetime and Idle are the absolute and idle lifetimes. Zero selects the tenant's default.
 	Lifetime, Idle time.Duration
-	// AuthenticatedAt is the result of [Tenant.Position] from before the user's credentials were checked. Revocations
-	// after that position apply.
+	// AuthenticatedAt is the result of a call to [Tenant.Position] made before checking the user's credentials. A
+	// revocation after that position also applies to this session, even if the session did not exist yet.
 	AuthenticatedAt uint64
 	// SignIn describes how the user authenticated. It is optional.
 	SignIn *SignIn

@@ -8,7 +8,8 @@ import (
 // Strict returns a handle for the same tenant that reports the following programming errors as an [*Error]. New
 // programs should use it. A tenant that is not strict only logs one warning for each kind:
 //
-//   - [ErrTenantUnknown], [ErrNameReused] and [ErrStaleRequest] are not a [*Refusal], which a server would blame on its user.
+//   - [ErrTenantUnknown], [ErrNameReused] and [ErrStaleRequest] are returned as an [*Error]. A server would
+//     mistake a [*Refusal] for a problem with the user's token.
 //   - A [FamilyFilter] needs Subject or AnySubject, so that an empty subject doesn't list all users.
 //   - [Flight.Secret] needs 16 bytes.
 //   - A [Criterion] must not be repeated with another value, and [CreatedBefore] needs a time from 2001 on.
@@ -27,13 +28,16 @@ var nativeSuccessorViolation = Violation{"Successor", "is for opaque tokens: thi
 var conflictingConditionsViolation = Violation{"IfVersion", "is given together with IfAbsent: choose one"}
 var codeFamilyViolation = Violation{"Code.Family", "is not the id of the new family: set NewFamily.ID instead"}
 
-// notUTF8Problem is the message for a token that JSON and the other client libraries would corrupt.
+// notUTF8Problem is the error text for a token that is not valid UTF-8. Such a token would be corrupted by JSON
+// encoding and by the client libraries for other languages.
 const notUTF8Problem = "is not UTF-8: encode random bytes, for example in base64url"
 
-// plausibleUnixMsMin is the start of 2001. An earlier timestamp indicates a wrong unit.
+// plausibleUnixMsMin is the start of 2001 in Unix milliseconds. An earlier timestamp suggests that the caller has
+// confused seconds with milliseconds.
 const plausibleUnixMsMin = 978_307_200_000
 
-// rejectOrWarn reports whether the tenant is strict. If it is not, the mistake is logged once per process.
+// rejectOrWarn handles a programming mistake of the application. On a strict tenant, it returns true, and the caller
+// must fail the operation. Otherwise it logs a warning, once per process, and returns false.
 func (t *Tenant) rejectOrWarn(warned *sync.Once, mistake error) bool {
 	if !t.strict {
 		warned.Do(func() {

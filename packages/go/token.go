@@ -65,7 +65,8 @@ func parseNative(token Token) (native nativeToken, ok bool) {
 	if err == nil {
 		_, err = binary.Decode(bytes, binary.BigEndian, &native)
 	}
-	// The decoders ignore line breaks and trailing bytes, so require the canonical encoding.
+	// The decoders ignore line breaks and trailing bytes. To reject such input, re-encode the token and compare it with
+	// the original.
 	if err != nil || native.Version != tokenVersion || subtle.ConstantTimeCompare([]byte(native.text()), []byte(token)) != 1 {
 		return nativeToken{}, false
 	}
@@ -166,12 +167,12 @@ func NewPepper(secret []byte) (*Pepper, error) {
 	return &Pepper{secret: append([]byte(nil), secret...)}, nil
 }
 
-// Key returns the digest of a key that could be guessed.
+// Key returns the HMAC of text under the pepper, truncated to 16 bytes. Use it for record keys that could be guessed.
 func (p *Pepper) Key(text string) (digest Digest) { return Digest(p.mac(text)) }
 
-// Opener derives an [Opener] from a guessable key. See [Tenant.Seal].
+// Opener derives an encryption secret for [Tenant.Seal] from the pepper and a guessable text, such as a user code.
 func (p *Pepper) Opener(text string) Opener {
-	// The prefix separates this secret from the key's digest, which the cluster knows.
+	// Without the prefix, the secret would begin with the digest from Pepper.Key, which the cluster knows.
 	return Opener{secret: p.mac("open:" + text)}
 }
 
@@ -181,11 +182,11 @@ func (p *Pepper) mac(text string) []byte {
 	return mac.Sum(nil)
 }
 
-// Opener is a secret that decrypts a sealed value. See [Tenant.Seal].
+// Opener is a secret with which [Tenant.Seal] encrypts a record's value, and [Tenant.Open] decrypts it.
 type Opener struct {
 	hidden
 	secret []byte
 }
 
-// NewOpener returns an [Opener] for an unguessable key. For guessable keys, use [Pepper.Opener].
+// NewOpener returns an encryption secret for [Tenant.Seal]. The key must be unguessable; otherwise use [Pepper.Opener].
 func NewOpener(key string) Opener { return Opener{secret: []byte(key)} }

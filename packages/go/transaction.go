@@ -41,29 +41,31 @@ func RecordAtVersion(kind string, key Digest, version uint64) Condition {
 	return Condition{&pb.Comparison{Holds: &pb.Comparison_RecordVersion{RecordVersion: at}}}
 }
 
-// RecordExists holds if a read returns the record, even if it was consumed.
+// RecordExists returns a condition that is true if [Tenant.GetRecord] would find the record. A consumed record still
+// exists.
 func RecordExists(kind string, key Digest) Condition {
 	return Condition{&pb.Comparison{Holds: &pb.Comparison_RecordExists{RecordExists: RecordKey{kind, key}.toProto()}}}
 }
 
-// RecordAbsent holds if a read doesn't return the record.
+// RecordAbsent returns a condition that is true if [Tenant.GetRecord] would not find the record.
 func RecordAbsent(kind string, key Digest) Condition {
 	return Condition{&pb.Comparison{Holds: &pb.Comparison_RecordAbsent{RecordAbsent: RecordKey{kind, key}.toProto()}}}
 }
 
-// FamilyActive holds if the family is neither revoked nor suspended nor expired.
+// FamilyActive returns a condition that is true unless the family is unknown, revoked, suspended or expired.
 func FamilyActive(id FamilyID) Condition {
 	return Condition{&pb.Comparison{Holds: &pb.Comparison_FamilyAlive{FamilyAlive: id[:]}}}
 }
 
-// LockHeld holds if the lock is still held under this lease. Use it to fence off writes by a former holder.
+// LockHeld returns a condition that is true while the lease still holds its lock. Use it to prevent a process from
+// writing after it has lost the lock.
 func LockHeld(lease *Lease) Condition {
 	held := &pb.HeldLock{Lock: lease.Lock, Fence: lease.Fence}
 	return Condition{&pb.Comparison{Holds: &pb.Comparison_LockHeld{LockHeld: held}}}
 }
 
-// Branch is an ordered list of transaction steps. Its methods mirror those of [Tenant]. They return pointers to
-// results, which [Tenant.Transact] fills in if the branch runs.
+// Branch is an ordered list of transaction steps. Each method adds a step that does the same as the [Tenant] method of
+// that name. If the method returns a pointer, [Tenant.Transact] stores the step's result there when the branch runs.
 type Branch struct{ steps []branchStep }
 
 type branchStep func(t *Tenant) (proto.Message, func(proto.Message) error, error)
@@ -128,14 +130,14 @@ func (b *Branch) DeleteRecord(kind string, key Digest, condition RecordCondition
 	return addStep(b, deleteRecord(kind, key, condition))
 }
 
-// DeleteRecords adds a step that deletes all records with an index key. It must precede every step that assigns this
-// index key.
+// DeleteRecords adds a step that deletes all records with an index key. Add it before any step that stores a record
+// with the same index key.
 func (b *Branch) DeleteRecords(kind string, indexKey Digest) {
 	addStep(b, deleteRecords(kind, indexKey))
 }
 
-// Consume adds a step that consumes a record. To create a family from a code, use [NewFamily.Code] instead, which links
-// the two.
+// Consume adds a step that consumes a record. To create a family from an authorization code, use [NewFamily.Code]
+// instead, so that the cluster records which family was created from the code.
 func (b *Branch) Consume(record Consumption) *ConsumedRecord { return addStep(b, consume(record)) }
 
 // SeenOnce adds a step that marks a proof as used. See [Tenant.SeenOnce].
@@ -182,12 +184,14 @@ func (t *Tenant) Transact(ctx context.Context, tx *Transaction) (TransactionResu
 	if err != nil {
 		return TransactionResult{}, err
 	}
+
 	compare := mapSlice(tx.conditions, func(condition Condition) *pb.Comparison { return condition.comparison })
 	request := &pb.TransactRequest{Compare: compare, Then: then, Otherwise: otherwise}
 	response, err := call[*pb.TransactResponse](ctx, t, request)
 	if err != nil {
 		return TransactionResult{}, err
 	}
+
 	done := TransactionResult{Position: response.Position, Otherwise: response.Unmet != nil, Unmet: int(response.GetUnmet())}
 	decoders := thenDecoders
 	if done.Otherwise {
@@ -196,6 +200,7 @@ func (t *Tenant) Transact(ctx context.Context, tx *Transaction) (TransactionResu
 	if stopped := response.GetStopped(); stopped != nil {
 		return done, stepRefusal(stopped, response.Position)
 	}
+
 	results := response.GetDone().GetAnswers()
 	if len(results) != len(decoders) {
 		return done, malformedResponse("a step's response is missing")
@@ -205,7 +210,8 @@ func (t *Tenant) Transact(ctx context.Context, tx *Transaction) (TransactionResu
 		if stepResponse == nil {
 			return done, malformedResponse("a step has no response")
 		}
-		// All steps share the transaction's position.
+
+		// Copy the transaction's position into the step's response, where the decoder expects it.
 		message := stepResponse.ProtoReflect()
 		if position := message.Descriptor().Fields().ByName("position"); message.Get(position).Uint() == 0 {
 			message.Set(position, protoreflect.ValueOfUint64(response.Position))
@@ -222,6 +228,7 @@ func stepRefusal(stopped *pb.TransactionStopped, position uint64) error {
 	if stepResponse == nil {
 		return malformedResponse("a step has no response")
 	}
+
 	err := refusalIn(stepResponse)
 	if rotation, ok := stepResponse.(*pb.RotateResponse); ok && rotation.GetSuperseded() != nil {
 		err = supersededRefusal(rotation)
@@ -241,12 +248,14 @@ func (b *Branch) encodeSteps(t *Tenant) (
 	for _, buildStep := range b.steps {
 		request, decode, err := buildStep(t)
 		if _, ok := err.(*Refusal); ok {
-			// Substitute an unknown token for the malformed token, so that the step is refused only if its branch runs.
+			// The step has a malformed token, which must fail the transaction only if this branch runs. Send a step with an
+			// unknown token instead, which the cluster refuses with the same code.
 			request = &pb.TouchRequest{Token: &pb.PresentedToken{OpaqueDigest: new(Digest)[:]}}
 			decode = func(proto.Message) error { return malformedResponse("an unknown token was accepted") }
 		} else if err != nil {
 			return nil, nil, err
 		}
+
 		operation := new(pb.TransactOperation)
 		setOneof(operation, "operation", request)
 		operations = append(operations, operation)

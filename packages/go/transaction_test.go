@@ -11,7 +11,7 @@ func TestCopiesOfATransactionKeepTheirOwnStepsAndConditions(t *testing.T) {
 	client := must[*jeton.Client](t)(jeton.New(jeton.Config{Endpoints: []string{jetontest.Dev(t)}}))
 	defer client.Close()
 	var common jeton.Transaction
-	for _, key := range []string{"a", "b", "c"} { // Three appends leave spare capacity.
+	for _, key := range []string{"a", "b", "c"} { // Three appends leave spare slice capacity that copies could share.
 		common.If(jeton.RecordAbsent("note", jeton.Key(key)))
 		common.Then.PutRecord(jeton.NewRecord{Kind: "note", Key: jeton.Key(key)})
 	}

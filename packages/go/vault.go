@@ -16,22 +16,23 @@ import (
 
 const (
 	vaultKind = "vault"
-	// Each vault key that has stored a grant has a marker record named markerName. All markers share the index key
-	// markerIndex.
+	// markerName names an empty record which shows that a vault key has been used to store grants. The markers of all
+	// vault keys share the index key markerIndex. warnOfWrongKey uses them to detect a misconfigured vault key.
 	markerName  = "\x00marker"
 	markerIndex = "jeton/vault/1/marker"
 	// refreshMargin is how long before its expiry an access token is refreshed.
 	refreshMargin = 30 * time.Second
 	// failureTTL is how long a failed refresh is reported to other callers before one of them retries.
 	failureTTL = 2 * time.Second
-	// saveTimeout limits saving a new refresh token. It must outlast a failover, because the token exists nowhere else.
+	// saveTimeout is how long the client tries to store a new refresh token. It must be longer than a failover takes,
+	// because this process has the only copy of the token.
 	saveTimeout = time.Minute
 	// cacheTTL is how long a cached grant is used before it is read again. That read is limited to rereadTimeout.
 	cacheTTL        = time.Minute
 	rereadTimeout   = time.Second
 	cacheEntriesMax = 10_000
-	// rootedLifetime is how long a grant with roots is stored after its last refresh. It is the maximum lifetime of a
-	// record with roots.
+	// rootedLifetime is how long a grant that has owners ([Grant.Roots]) is stored after its last refresh. The cluster
+	// allows no longer lifetime for records with owners.
 	rootedLifetime = 400 * 24 * time.Hour
 )
 
@@ -49,8 +50,8 @@ type Grant struct {
 	RefreshToken string
 	// Rest holds the other members of the token response. Values that can't be encoded as JSON are dropped.
 	Rest map[string]any
-	// Roots identifies the owners, such as a subject or a named grant. Revoking a root ends the vault entry. A refresh
-	// keeps the roots.
+	// Roots identifies the owners of the vault entry, such as a user. Revoking any owner ends the entry. A refresh doesn't
+	// change the owners.
 	Roots Roots
 }
 
@@ -72,7 +73,8 @@ type Vault struct {
 	namePepper   *Pepper
 	recordOpener Opener
 	flightSecret []byte
-	// fallbacks holds a vault for each additional key during a key rotation.
+	// fallbacks holds one vault for each additional key passed to [Tenant.Vault]. During a key rotation, entries that are
+	// missing under the primary key are read from these vaults.
 	fallbacks []*Vault
 	state     *vaultState
 
@@ -87,19 +89,21 @@ type Vault struct {
 type vaultState struct {
 	// unsaved maps record keys to the *unsavedGrant values that could not be stored yet.
 	unsaved sync.Map
-	// refreshDone maps each key being refreshed to a channel that is closed when its latest refresh finishes.
+	// refreshDone maps the record key of each entry being refreshed to a channel. The channel is closed when the most
+	// recently started refresh of that entry finishes.
 	refreshDone             sync.Map
 	markerOnce, warningOnce sync.Once
 }
 
-// unsavedGrant is the result of a refresh that has yet to be stored. Its entry has the version of the record to replace.
+// unsavedGrant holds refreshed tokens that are not stored in the cluster yet. The field entry.version is the version of
+// the record that they must replace.
 type unsavedGrant struct {
 	vault *Vault
 	key   Digest
 	entry vaultEntry
 }
 
-// fetchKey identifies the calls that can share one read or refresh.
+// fetchKey is the key of Vault.inFlight. Concurrent calls with equal keys share one read or refresh.
 type fetchKey struct {
 	name string
 	// rejectedToken is the access token that the upstream server has rejected.
@@ -115,13 +119,13 @@ type vaultEntry struct {
 	Fence        string         `json:"fence,omitempty"`
 	Rest         map[string]any `json:"rest,omitempty"`
 	Failed       string         `json:"failed,omitempty"`
-	// roots holds the roots of the record.
+	// roots identifies the owners whose revocation ends the entry.
 	roots Roots
-	// version and created identify the record that was read. The version alone is ambiguous, because it restarts when a
-	// record is recreated.
+	// version and created are the version and creation position of the record that the entry was read from. A conditional
+	// write needs both, because versions restart when a record is recreated.
 	version, created uint64
-	// source is the key of a record that existed before the entry was first refreshed or migrated. The entry is stored as
-	// derived from that record, so that a revocation in the meantime also ends the entry.
+	// source becomes [NewRecord.MadeFrom] when a first refresh or a key rotation creates the entry's record. It names a
+	// record that existed before that operation began, so that a revocation during the operation also ends the entry.
 	source *RecordKey
 	// cachedAt is the monotonic time at which the entry was cached.
 	cachedAt time.Duration
@@ -134,29 +138,31 @@ type pendingFetch struct {
 }
 
 // Vault opens the vault that is encrypted with key. The key must be random and the same in all processes; the cluster
-// never sees it. During a key rotation, pass the other keys too: the vault writes with the first key and reads with
-// all. It fails with [ErrInvalidRequest] if a key is shorter than 16 bytes.
+// never sees it. During a key rotation, pass the previous or next keys as others: the vault can also decrypt entries
+// with them, but encrypts only with key. It fails with [ErrInvalidRequest] if any key is shorter than 16 bytes.
 func (t *Tenant) Vault(key []byte, others ...[]byte) (*Vault, error) {
-	var older []*Vault
+	var fallbacks []*Vault
 	for _, key := range others {
 		vault, err := t.Vault(key)
 		if err != nil {
 			return nil, err
 		}
-		older = append(older, vault)
+		fallbacks = append(fallbacks, vault)
 	}
+
 	root, err := NewPepper(key)
 	if err != nil {
 		return nil, err
 	}
-	names := &Pepper{secret: root.mac("jeton/vault/1/names")}
-	state, _ := t.client.vaults.LoadOrStore([2]any{t.name, names.Key(markerName)}, new(vaultState))
+
+	namePepper := &Pepper{secret: root.mac("jeton/vault/1/names")}
+	state, _ := t.client.vaults.LoadOrStore([2]any{t.name, namePepper.Key(markerName)}, new(vaultState))
 	return &Vault{
 		tenant:       t.Strict(),
-		namePepper:   names,
+		namePepper:   namePepper,
 		recordOpener: Opener{secret: root.mac("jeton/vault/1/records")},
 		flightSecret: root.mac("jeton/vault/1/flights"),
-		fallbacks:    older,
+		fallbacks:    fallbacks,
 		state:        state.(*vaultState),
 		cache:        map[string]vaultEntry{},
 		inFlight:     map[fetchKey]*pendingFetch{},
@@ -181,7 +187,8 @@ func (v *Vault) GetNewer(ctx context.Context, name string, than *Grant, refresh 
 		v.mu.Unlock()
 		return cached.grant(), nil
 	}
-	// Callers in one process share one flight.
+
+	// Start a fetch, unless another goroutine is already fetching the same entry.
 	shared, hasJoined := v.inFlight[request]
 	if !hasJoined {
 		shared = &pendingFetch{done: make(chan struct{})}
@@ -198,6 +205,7 @@ func (v *Vault) GetNewer(ctx context.Context, name string, than *Grant, refresh 
 		}()
 	}
 	v.mu.Unlock()
+
 	ctx, cancel := v.tenant.client.withDeadline(ctx, 0)
 	defer cancel()
 	select {
@@ -224,13 +232,14 @@ func (v *Vault) GetNewer(ctx context.Context, name string, than *Grant, refresh 
 	}
 }
 
-// Put stores a grant unconditionally, for example after the user has connected an account. It waits for any refresh in
-// progress, and replaces the result. It fails with [ErrHeld] if that wait times out, and with [ErrInvalidRequest] if
-// the access token is empty.
+// Put stores a grant unconditionally, for example after the user has connected an account. If the entry is being
+// refreshed, Put waits for the refresh and then overwrites its result. It fails with [ErrHeld] if that wait times out,
+// and with [ErrInvalidRequest] if the access token is empty.
 func (v *Vault) Put(ctx context.Context, name string, grant Grant) error {
 	if grant.AccessToken == "" {
 		return invalidRequest(Violation{"AccessToken", "is empty: give the one that the other server has issued"})
 	}
+
 	ctx, cancel := v.tenant.client.withDeadline(withoutRequestID(ctx), 0)
 	defer cancel()
 	key := v.namePepper.Key(name)
@@ -252,6 +261,7 @@ func (v *Vault) Delete(ctx context.Context, name string) error {
 // overwrite replaces the named entry in the cluster and in the local cache.
 func (v *Vault) overwrite(ctx context.Context, name string, entry vaultEntry) error {
 	err := v.replace(ctx, name, entry)
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.writes++
@@ -263,18 +273,22 @@ func (v *Vault) overwrite(ctx context.Context, name string, entry vaultEntry) er
 	return err
 }
 
-// replace deletes the named entry under all vault keys, and stores the new entry unless it is empty.
+// replace atomically deletes the named entry, including any copies encrypted with fallback keys, and stores the new
+// entry. If the new entry is empty, replace only deletes.
 func (v *Vault) replace(ctx context.Context, name string, entry vaultEntry) error {
 	var tx Transaction
-	tx.Then.DeleteRecord(vaultKind, v.namePepper.Key(name), RecordCondition{}) // A replaced record would keep its origin position.
+	// Delete the record instead of overwriting it. An overwritten record would keep its origin position, so revocations
+	// from before this write could apply to the new entry.
+	tx.Then.DeleteRecord(vaultKind, v.namePepper.Key(name), RecordCondition{})
 	if record, err := v.sealRecord(v.namePepper.Key(name), entry); err != nil {
 		return err
 	} else if entry.AccessToken != "" {
 		tx.Then.PutRecord(record)
 	}
-	for _, older := range v.fallbacks {
-		tx.Then.DeleteRecord(vaultKind, older.namePepper.Key(name), RecordCondition{})
+	for _, fallback := range v.fallbacks {
+		tx.Then.DeleteRecord(vaultKind, fallback.namePepper.Key(name), RecordCondition{})
 	}
+
 	_, err := v.tenant.Transact(ctx, &tx)
 	if err == nil && entry.AccessToken != "" {
 		v.storeMarker(ctx)
@@ -282,8 +296,8 @@ func (v *Vault) replace(ctx context.Context, name string, entry vaultEntry) erro
 	return err
 }
 
-// storeMarker stores, once, a record which shows that the primary vault key is in use. Errors are ignored, because
-// only warnOfWrongKey needs the record.
+// storeMarker records in the cluster that this vault's primary key has been used to store a grant. Only the first call
+// writes. Errors are ignored, because the marker record serves only the warning in warnOfWrongKey.
 func (v *Vault) storeMarker(ctx context.Context) {
 	v.state.markerOnce.Do(func() {
 		marker := NewRecord{Kind: vaultKind, Key: v.namePepper.Key(markerName), IndexKeys: []Digest{Key(markerIndex)}}
@@ -291,8 +305,8 @@ func (v *Vault) storeMarker(ctx context.Context) {
 	})
 }
 
-// warnOfWrongKey logs a warning if the tenant has grants stored under other vault keys, but none under this vault's
-// keys. This is not an error, because applications with different keys may share a tenant.
+// warnOfWrongKey logs a warning if the tenant has stored grants, but never with this vault's primary or fallback keys.
+// That suggests a misconfigured key. It is not an error, because applications with different keys may share a tenant.
 func (v *Vault) warnOfWrongKey(ctx context.Context) {
 	for _, vault := range append([]*Vault{v}, v.fallbacks...) {
 		if _, err := v.tenant.GetRecord(ctx, vaultKind, vault.namePepper.Key(markerName)); !errors.Is(err, ErrNotFound) {
@@ -304,22 +318,25 @@ func (v *Vault) warnOfWrongKey(ctx context.Context) {
 	}
 }
 
-// migrateEntry re-encrypts an entry from an older key with the primary key. It also takes the older key's lock, because a
-// process that still writes with that key may be refreshing the entry.
+// migrateEntry looks for the named entry in the fallback vaults, and re-encrypts it with the primary key. It locks the
+// entry in the fallback vault too, because a process that uses the fallback key as its primary key may be refreshing
+// it.
 func (v *Vault) migrateEntry(ctx context.Context, name string, lease *Lease) error {
-	for _, older := range v.fallbacks {
-		key := older.namePepper.Key(name)
-		if entry, err := older.read(ctx, key); err != nil {
+	for _, fallback := range v.fallbacks {
+		key := fallback.namePepper.Key(name)
+		if entry, err := fallback.read(ctx, key); err != nil {
 			return err
 		} else if entry.AccessToken == "" {
 			continue
 		}
-		olderLease, err := v.tenant.Lock(ctx, vaultLockName(key), LockOptions{Wait: refreshTimeout})
+
+		fallbackLease, err := v.tenant.Lock(ctx, vaultLockName(key), LockOptions{Wait: refreshTimeout})
 		if err != nil {
 			return err
 		}
-		defer func() { _ = olderLease.Release(context.WithoutCancel(ctx)) }()
-		entry, err := older.readNewest(ctx, key)
+		defer func() { _ = fallbackLease.Release(context.WithoutCancel(ctx)) }()
+
+		entry, err := fallback.readNewest(ctx, key)
 		if err != nil || entry.AccessToken == "" {
 			return err
 		}
@@ -335,6 +352,7 @@ func (v *Vault) migrateEntry(ctx context.Context, name string, lease *Lease) err
 func (v *Vault) fetch(request fetchKey, cached vaultEntry, refresh Refresh) (vaultEntry, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), refreshTimeout+saveTimeout)
 	defer cancel()
+
 	key := v.namePepper.Key(request.name)
 	readCtx := ctx
 	canFallBack := cached.isValidFor(request.rejectedToken, rereadTimeout)
@@ -342,6 +360,7 @@ func (v *Vault) fetch(request fetchKey, cached vaultEntry, refresh Refresh) (vau
 		readCtx, cancel = context.WithTimeout(ctx, rereadTimeout)
 		defer cancel()
 	}
+
 	stored, err := v.read(readCtx, key)
 	if callErr, ok := errors.AsType[*Error](err); ok && callErr.Retriable && canFallBack {
 		return cached, nil
@@ -349,17 +368,18 @@ func (v *Vault) fetch(request fetchKey, cached vaultEntry, refresh Refresh) (vau
 	if err != nil || stored.isUsable(request.rejectedToken) {
 		return stored, err
 	}
-	after, _ := strconv.ParseUint(stored.Fence, 10, 64)
+
+	afterFence, _ := strconv.ParseUint(stored.Fence, 10, 64)
 	for {
-		entry, flightResult, err := v.sharedRefresh(ctx, request, refresh, after)
+		entry, flightResult, err := v.sharedRefresh(ctx, request, refresh, afterFence)
 		if err == nil && flightResult.Shared {
-			// Read the stored entry, because one of its roots may have been revoked since the refresh.
+			// Another caller did the refresh. Read the stored entry, because one of its owners may have been revoked since.
 			entry, err = v.read(ctx, key)
 		}
 		if err != nil {
 			return vaultEntry{}, err
 		}
-		after = flightResult.Fence
+		afterFence = flightResult.Fence
 		// Accept a token that was just refreshed even if it expires soon, since another refresh would not help.
 		if entry.Fence == strconv.FormatUint(flightResult.Fence, 10) || entry.isUsable(request.rejectedToken) {
 			return entry, nil
@@ -367,9 +387,9 @@ func (v *Vault) fetch(request fetchKey, cached vaultEntry, refresh Refresh) (vau
 	}
 }
 
-// sharedRefresh refreshes a grant, or waits for another caller's refresh. Failures are published too, so that the waiters don't
-// repeat them.
-func (v *Vault) sharedRefresh(ctx context.Context, request fetchKey, refresh Refresh, after uint64) (vaultEntry, FlightResult, error) {
+// sharedRefresh refreshes a grant, or waits for another caller's refresh. If the refresh fails, the waiting callers
+// receive that failure instead of each calling the upstream server again.
+func (v *Vault) sharedRefresh(ctx context.Context, request fetchKey, refresh Refresh, afterFence uint64) (vaultEntry, FlightResult, error) {
 	var entry vaultEntry
 	var cause error
 	client := v.tenant.client
@@ -384,11 +404,13 @@ func (v *Vault) sharedRefresh(ctx context.Context, request fetchKey, refresh Ref
 		}
 		return json.Marshal(entry)
 	}
-	flight := Flight{Secret: v.flightSecret, ResultTTL: failureTTL, After: after}
+
+	flight := Flight{Secret: v.flightSecret, ResultTTL: failureTTL, After: afterFence}
 	flightResult, err := v.tenant.SingleFlight(ctx, vaultLockName(v.namePepper.Key(request.name)), flight, work)
 	if hasBegun {
 		client.refreshes.Done()
 	}
+
 	if err == nil && flightResult.Shared && json.Unmarshal(flightResult.Result, &entry) != nil {
 		err = malformedResponse("the result of a refresh is not a grant")
 	}
@@ -399,16 +421,19 @@ func (v *Vault) sharedRefresh(ctx context.Context, request fetchKey, refresh Ref
 	return entry, flightResult, err
 }
 
-// refresh gets new tokens and stores them, with the lock held.
+// refresh fetches new tokens from the upstream server and stores them, unless the stored access token is still usable.
+// The caller must hold the entry's lock.
 func (v *Vault) refresh(ctx context.Context, request fetchKey, refresh Refresh, lease *Lease) (vaultEntry, error) {
 	key := v.namePepper.Key(request.name)
 	done := make(chan struct{})
 	defer close(done)
 	defer v.state.refreshDone.CompareAndDelete(key, done)
 	if previous, ok := v.state.refreshDone.Swap(key, done); ok {
-		// Wait for the previous refresh. It has lost its lease, but has already spent the stored refresh token.
+		// An earlier refresh in this process lost its lease but is still running. Wait for its result, because it may already
+		// have spent the stored refresh token.
 		<-previous.(chan struct{})
 	}
+
 	stored, err := v.readNewest(ctx, key)
 	if err == nil && stored.AccessToken == "" && len(v.fallbacks) > 0 {
 		if err = v.migrateEntry(ctx, request.name, lease); err == nil {
@@ -424,6 +449,8 @@ func (v *Vault) refresh(ctx context.Context, request fetchKey, refresh Refresh, 
 	if !lease.Held() {
 		return vaultEntry{}, ErrLeaseLost
 	}
+
+	// Both the timer and the refresh may send a result. The buffer keeps the later sender from blocking.
 	results := make(chan pendingFetch, 2)
 	timeout := time.AfterFunc(refreshTimeout, func() { results <- pendingFetch{err: context.DeadlineExceeded} })
 	// Save the response even after a timeout or a lost lease, because the new refresh token exists nowhere else.
@@ -438,6 +465,7 @@ func (v *Vault) refresh(ctx context.Context, request fetchKey, refresh Refresh, 
 		}
 		results <- pendingFetch{entry: entry, err: err}
 	})
+
 	first := <-results
 	return first.entry, first.err
 }
@@ -447,13 +475,14 @@ func (v *Vault) refresh(ctx context.Context, request fetchKey, refresh Refresh, 
 func (v *Vault) prepareFirstRefresh(ctx context.Context, name string, lease *Lease) (*RecordKey, error) {
 	v.state.warningOnce.Do(func() { v.warnOfWrongKey(ctx) })
 	for _, vault := range append([]*Vault{v}, v.fallbacks...) {
-		// This update is always refused. Unlike a read, the refusal distinguishes a suspended entry from a missing
-		// entry.
-		probe := RecordChange{IfVersion: 1 << 62, Lifetime: time.Second}
-		if _, err := v.tenant.UpdateRecord(ctx, vaultKind, vault.namePepper.Key(name), probe); !errors.Is(err, ErrNotFound) {
+		// Check that the entry is really missing, and not just suspended. A read reports both cases as not found, but an
+		// update distinguishes them. The impossible version ensures that the update changes nothing.
+		impossibleUpdate := RecordChange{IfVersion: 1 << 62, Lifetime: time.Second}
+		if _, err := v.tenant.UpdateRecord(ctx, vaultKind, vault.namePepper.Key(name), impossibleUpdate); !errors.Is(err, ErrNotFound) {
 			return nil, err
 		}
 	}
+
 	key := v.namePepper.Key(fmt.Sprint("\x00source", lease.Fence, name))
 	_, err := v.tenant.PutRecord(ctx, NewRecord{Kind: vaultKind, Key: key, Lifetime: 24 * time.Hour})
 	return &RecordKey{Kind: vaultKind, Key: key}, err
@@ -467,9 +496,11 @@ func (v *Vault) saveRefreshed(key Digest, old, refreshed vaultEntry) (vaultEntry
 		if responseErr = errors.New("the token response has no access token"); refreshed.RefreshToken == "" {
 			return vaultEntry{}, responseErr
 		}
-		// Save the response anyway, because it contains the only valid refresh token.
+		// The response has only a refresh token. Store that token, because the old refresh token is spent, together with an
+		// expired access token, so that the next call refreshes again.
 		refreshed.expire(old.AccessToken)
 	}
+
 	refreshed.RefreshToken = cmp.Or(refreshed.RefreshToken, old.RefreshToken)
 	refreshed.source = old.source
 	if old.AccessToken != "" {
@@ -477,6 +508,7 @@ func (v *Vault) saveRefreshed(key Digest, old, refreshed vaultEntry) (vaultEntry
 		refreshed.version = old.version
 		refreshed.created = old.created
 	}
+
 	unsaved := &unsavedGrant{v, key, refreshed}
 	v.state.unsaved.Store(key, unsaved)
 	ctx, cancel := context.WithTimeout(context.Background(), saveTimeout)
@@ -488,8 +520,8 @@ func (v *Vault) saveRefreshed(key Digest, old, refreshed vaultEntry) (vaultEntry
 	return saved, cmp.Or(err, responseErr)
 }
 
-// save stores the grant and returns it. If a newer grant is already stored, it returns that grant instead. The result
-// is empty if the grant has ended.
+// save stores the refreshed tokens and returns their entry. If another write has replaced the record meanwhile, save
+// returns that write's entry instead. If the record was deleted or revoked, the returned entry is empty.
 func (r *unsavedGrant) save(ctx context.Context) (vaultEntry, error) {
 	v := r.vault
 	key := r.key
@@ -501,6 +533,7 @@ func (r *unsavedGrant) save(ctx context.Context) (vaultEntry, error) {
 		record.IfCreated = entry.created
 		_, err = v.tenant.PutRecord(ctx, record)
 	}
+
 	switch {
 	case err == nil:
 		v.state.unsaved.CompareAndDelete(key, r)
@@ -512,7 +545,8 @@ func (r *unsavedGrant) save(ctx context.Context) (vaultEntry, error) {
 	return entry, err
 }
 
-// readNewest saves any unsaved refresh result, which supersedes the stored refresh token, and then reads the entry.
+// readNewest reads an entry from the cluster. If this process has refreshed tokens that it could not store earlier,
+// readNewest stores them first, because the refresh token in the cluster is already spent.
 func (v *Vault) readNewest(ctx context.Context, key Digest) (vaultEntry, error) {
 	if pending, ok := v.state.unsaved.Load(key); ok {
 		if _, err := pending.(*unsavedGrant).save(ctx); err != nil {
@@ -530,6 +564,7 @@ func (v *Vault) read(ctx context.Context, key Digest) (entry vaultEntry, err err
 	} else if err != nil {
 		return entry, err
 	}
+
 	text, err := v.tenant.Open(vaultKind, key, record.Value, v.recordOpener)
 	if err == nil {
 		err = json.Unmarshal(text, &entry)
@@ -537,6 +572,7 @@ func (v *Vault) read(ctx context.Context, key Digest) (entry vaultEntry, err err
 	if err == nil && entry.AccessToken == "" {
 		entry.expire("") // Clients in other languages store a lone refresh token in this way.
 	}
+
 	entry.roots = record.Roots
 	entry.version = record.Version
 	entry.created = record.CreatedPosition
@@ -556,18 +592,22 @@ func (v *Vault) sealRecord(key Digest, entry vaultEntry) (NewRecord, error) {
 	return record, err
 }
 
-// cacheEntry caches a grant, unless it has roots and could therefore be revoked. The caller must hold v.mu.
+// cacheEntry caches a grant in memory. Grants with owners ([Grant.Roots]) are never cached, because the cache would not
+// notice an owner's revocation. The caller must hold v.mu.
 func (v *Vault) cacheEntry(name string, entry vaultEntry) {
 	delete(v.cache, name)
 	if entry.AccessToken == "" || entry.roots != (Roots{}) {
 		return
 	}
+
+	// If the cache is full, evict arbitrary entries.
 	for other := range v.cache {
 		if len(v.cache) < cacheEntriesMax {
 			break
 		}
 		delete(v.cache, other)
 	}
+
 	entry.cachedAt = cmp.Or(entry.cachedAt, monotonic())
 	v.cache[name] = entry
 }
@@ -589,8 +629,9 @@ func newVaultEntry(grant *Grant, fence uint64) vaultEntry {
 	return entry
 }
 
-// expire sets the entry's access token and marks it as expired. This preserves the refresh token: an entry without any
-// access token would be treated as missing.
+// expire gives the entry an access token whose expiry is in the past, so that the next use triggers a refresh. If
+// accessToken is empty, a placeholder is used: an entry without an access token counts as missing, and its refresh
+// token would be lost.
 func (e *vaultEntry) expire(accessToken string) {
 	e.AccessToken = cmp.Or(accessToken, "none")
 	e.ExpiresAt = new(1.0)
@@ -608,7 +649,8 @@ func (e vaultEntry) grant() *Grant {
 	return grant
 }
 
-// isUsable reports whether the access token needs no refresh and differs from the rejected token.
+// isUsable reports whether the entry's access token is valid for longer than refreshMargin, and is not the token that
+// the upstream server has rejected.
 func (e vaultEntry) isUsable(rejectedToken string) bool {
 	return e.isValidFor(rejectedToken, refreshMargin)
 }

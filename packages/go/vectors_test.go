@@ -133,7 +133,7 @@ func TestTokensMatchVectors(t *testing.T) {
 }
 
 func TestSealsMatchVectors(t *testing.T) {
-	type bad []struct {
+	type invalidSeals []struct {
 		Why  string
 		Seal hexBytes
 	}
@@ -147,14 +147,14 @@ func TestSealsMatchVectors(t *testing.T) {
 				Successor      hexBytes `json:"successor_secret"`
 				Nonce, Seal    hexBytes
 			}
-			MustNotOpen bad `json:"must_not_open"`
+			MustNotOpen invalidSeals `json:"must_not_open"`
 		}
 		Opaque struct {
 			Vectors []struct {
 				Tenant, Client, Presented, Successor string
 				Nonce, Seal                          hexBytes
 			}
-			MustNotOpen bad `json:"must_not_open"`
+			MustNotOpen invalidSeals `json:"must_not_open"`
 		}
 		Flight struct {
 			Vectors []struct {
@@ -162,7 +162,7 @@ func TestSealsMatchVectors(t *testing.T) {
 				Fence                       number
 				Secret, Result, Nonce, Seal hexBytes
 			}
-			MustNotOpen bad `json:"must_not_open"`
+			MustNotOpen invalidSeals `json:"must_not_open"`
 		}
 		Record struct {
 			Vectors []struct {
@@ -187,7 +187,7 @@ func TestSealsMatchVectors(t *testing.T) {
 		assertEqualBytes(t, "content", opened, content)
 		scopes = append(scopes, scope)
 	}
-	refuse := func(scope seal.Scope, seals bad) {
+	assertNoneOpens := func(scope seal.Scope, seals invalidSeals) {
 		t.Helper()
 		for _, fixture := range seals {
 			if _, ok := seal.Open(scope, fixture.Seal); ok {
@@ -198,18 +198,18 @@ func TestSealsMatchVectors(t *testing.T) {
 	for _, v := range fixture.Native.Vectors {
 		check(seal.Native(v.Tenant, v.Family, uint64(v.Generation), v.Client, v.Presented), v.Nonce, v.Successor, v.Seal)
 	}
-	refuse(scopes[0], fixture.Native.MustNotOpen)
+	assertNoneOpens(scopes[0], fixture.Native.MustNotOpen)
 	scopes = nil
 	for _, v := range fixture.Opaque.Vectors {
 		digest := Key(v.Presented)
 		check(seal.Opaque(v.Tenant, digest[:], v.Client, v.Presented), v.Nonce, []byte(v.Successor), v.Seal)
 	}
-	refuse(scopes[0], fixture.Opaque.MustNotOpen)
+	assertNoneOpens(scopes[0], fixture.Opaque.MustNotOpen)
 	scopes = nil
 	for _, v := range fixture.Flight.Vectors {
 		check(seal.Flight(v.Tenant, v.Lock, uint64(v.Fence), v.Secret), v.Nonce, v.Result, v.Seal)
 	}
-	refuse(scopes[0], fixture.Flight.MustNotOpen)
+	assertNoneOpens(scopes[0], fixture.Flight.MustNotOpen)
 	for i, v := range fixture.Record.Vectors {
 		var openers [][]byte
 		for _, opener := range v.Openers {
@@ -273,11 +273,11 @@ func TestRequestsMatchVectors(t *testing.T) {
 		var err error
 		switch vector.Operation {
 		case "rotate":
-			fixture := refreshWith(call.Token, presenter, [secretBytes]byte(call.SuccessorSecret), [seal.NonceSize]byte(call.Nonce))
-			request, _, err = fixture(handle)
+			buildRequest := refreshWith(call.Token, presenter, [secretBytes]byte(call.SuccessorSecret), [seal.NonceSize]byte(call.Nonce))
+			request, _, err = buildRequest(handle)
 		case "rotate_opaque":
-			fixture := refreshWith(call.Token, presenter, [secretBytes]byte{}, [seal.NonceSize]byte(call.Nonce))
-			request, _, err = fixture(handle)
+			buildRequest := refreshWith(call.Token, presenter, [secretBytes]byte{}, [seal.NonceSize]byte(call.Nonce))
+			request, _, err = buildRequest(handle)
 		case "create_family":
 			family := NewFamily{
 				ID: decodeFamilyID(call.Family), Subject: call.Subject, Client: call.Client, Device: call.Device, IP: call.IP,

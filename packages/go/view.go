@@ -13,8 +13,8 @@ import (
 	"unicode/utf8"
 )
 
-// ErrStale means that a [View] can't check a token, because the view is out of date or the token predates the view's
-// revocation history.
+// ErrStale means that a [View] can't tell whether a token is revoked. Either the view is out of date, or the token is
+// so old that the view may no longer have its revocation.
 const ErrStale Code = "STALE"
 
 const (
@@ -25,11 +25,12 @@ const (
 
 // ViewOptions configures how much staleness a [View] tolerates.
 type ViewOptions struct {
-	// MaxStaleness is how long the view accepts tokens after it was last confirmed up to date, by a monotonic clock.
-	// The default is 3 s.
+	// MaxStaleness is how long the view keeps accepting tokens after a node last confirmed that the view is up to date. It
+	// is measured with a monotonic clock. The default is 3 s.
 	MaxStaleness time.Duration
-	// AllowStale makes the view accept tokens beyond MaxStaleness, unless it knows that they are revoked. The view
-	// still accepts no token before it has loaded, and no token that predates its revocation history.
+	// AllowStale makes the view keep accepting tokens when it is more than MaxStaleness out of date, unless it knows that
+	// they are revoked. [View.Check] still returns [ErrStale] until the view has loaded, and for tokens that are older
+	// than the retained revocation history.
 	AllowStale bool
 }
 
@@ -42,8 +43,8 @@ type View struct {
 
 	mu          sync.Mutex
 	revocations revocationIndex
-	// historyStart is the start of the feed's revocation history, as reported by the latest probe response. It is nil
-	// until the view has loaded.
+	// historyStart is the start of the retained revocation history, as reported by the latest heartbeat response. It is
+	// nil until the view has loaded.
 	historyStart *historyStart
 	cluster      string
 	// confirmedAt is the monotonic time at which the view was last known to be up to date, or 0.
@@ -63,10 +64,12 @@ type View struct {
 type historyStart struct {
 	at       time.Time // Zero if there is no limit.
 	position uint64
-	// formedAt is when the cluster was formed. The position in an older token may come from a previous cluster.
+	// formedAt is when the cluster was created. A token issued earlier may carry a position from a previous cluster, which
+	// can't be compared with this cluster's positions.
 	formedAt time.Time
 }
 
+// excludes reports whether a token is too old to be checked against the retained revocation history.
 func (h *historyStart) excludes(claims Claims) bool {
 	if !claims.IssuedAt.IsZero() {
 		return claims.IssuedAt.Before(h.at) || claims.Position != 0 && claims.IssuedAt.Before(h.formedAt)
@@ -98,8 +101,10 @@ func (v *View) Check(claims Claims) error {
 	if denied := v.revocations.check(claims); denied != nil {
 		return denied
 	}
+
 	for _, id := range [...]string{claims.ID, claims.Subject, claims.Client, claims.Device, claims.Session} {
-		// No revocation can name an id that is too long or has invalid characters, so reject the id as the cluster does.
+		// Reject ids that are too long or have invalid characters, as the cluster does. A token with such an id could never
+		// be revoked by that id.
 		if len(id) > 256 || !utf8.ValidString(id) || strings.ContainsFunc(id, unicode.IsControl) {
 			return invalidRequest(Violation{"claims", "include an id with a control character, or with more than 256 bytes"})
 		}
@@ -107,6 +112,7 @@ func (v *View) Check(claims Claims) error {
 	if claims.ID != "" && claims.Client == "" {
 		return invalidRequest(Violation{"Client", "is empty: give the client that the token's ID was issued to"})
 	}
+
 	if v.historyStart == nil {
 		return ErrStale
 	}
@@ -117,6 +123,7 @@ func (v *View) Check(claims Claims) error {
 		})
 		return ErrStale
 	}
+
 	if v.options.AllowStale || v.isFresh() {
 		return nil
 	}
@@ -130,6 +137,7 @@ func (v *View) CheckOrAsk(ctx context.Context, claims Claims) error {
 	if !errors.Is(err, ErrStale) {
 		return err
 	}
+
 	results, err := v.tenant.CheckAccess(ctx, []Claims{claims})
 	if err == nil && results[0] != nil {
 		return results[0]
@@ -137,9 +145,9 @@ func (v *View) CheckOrAsk(ctx context.Context, claims Claims) error {
 	return err
 }
 
-// Fresh waits until the view is up to date and includes position, which may be 0. It fails with [ErrDeadlineExceeded]
-// if that takes too long, and immediately while the tenant is unknown or the client's credentials are rejected. The
-// view keeps retrying in the background.
+// Fresh waits until the view is up to date and has all revocations up to position, which may be 0. It fails with
+// [ErrDeadlineExceeded] if the deadline passes first. It fails immediately if the tenant is unknown or the client's
+// credentials are rejected. After a failure, the view keeps trying to load in the background.
 func (v *View) Fresh(ctx context.Context, position uint64) error {
 	ctx, cancel := v.tenant.client.withDeadline(ctx, 0)
 	defer cancel()
@@ -150,6 +158,7 @@ func (v *View) Fresh(ctx context.Context, position uint64) error {
 		transientErr := v.transientErr
 		changed := v.changed
 		v.mu.Unlock()
+
 		if ready || fatalErr != nil {
 			return fatalErr
 		}
@@ -178,6 +187,7 @@ func (v *View) watchLoop(ctx context.Context) {
 		startedAt := monotonic()
 		err := w.run(ctx, func(update feedUpdate) bool {
 			v.mutate(func() { v.apply(update) })
+			// After a revocation of an unknown kind, end the watch periodically to load a new snapshot.
 			return !v.revocations.incomplete || monotonic()-startedAt < reloadInterval
 		})
 		if err != nil {
@@ -198,18 +208,22 @@ func (v *View) apply(update feedUpdate) {
 			v.confirmedAt = 0 // A confirmation by the previous cluster does not apply to this cluster.
 		}
 	}
+
 	for _, event := range update.events {
 		v.revocations.apply(event)
 	}
+
 	v.historyStart = cmp.Or(update.historyStart, v.historyStart)
 	if !update.incomplete {
 		v.confirmedAt = max(v.confirmedAt, update.probeSentAt)
 		v.position = update.cursor.GetPosition()
 	}
+
 	if update.probeSentAt-v.prunedAt > pruneInterval {
 		v.prunedAt = update.probeSentAt
 		v.revocations.prune(timeFromUnixMs(update.cursor.GetAtUnixMs()))
 	}
+
 	v.fatalErr = nil
 	v.transientErr = nil
 }

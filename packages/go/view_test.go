@@ -39,8 +39,8 @@ func TestSuspendingZeroFamilyDoesNotSuspendTenant(t *testing.T) {
 	}
 }
 
-// serveFeed makes the node serve an empty snapshot. Each watch receives the given messages, and then a response to
-// each of its probes.
+// serveFeed makes the fake node serve a revocation feed with an empty snapshot. The node sends the given messages to
+// each watch, and then responds to the watch's heartbeats.
 func (f *fakeNode) serveFeed(messages ...*pb.WatchResponse) {
 	at := &pb.FeedPosition{Position: 1}
 	const snapshots, watches = "/jeton.v1.WatchService/SnapshotRevocations", "/jeton.v1.WatchService/Watch"
@@ -49,6 +49,7 @@ func (f *fakeNode) serveFeed(messages ...*pb.WatchResponse) {
 	) error {
 		return to.Send(&pb.SnapshotRevocationsResponse{CompleteAt: at})
 	}))
+
 	f.mux.Handle(watches, connect.NewBidiStreamHandler(watches, func(
 		_ context.Context, stream *connect.BidiStream[pb.WatchRequest, pb.WatchResponse],
 	) error {
@@ -76,11 +77,14 @@ func TestViewRejectsTokenOlderThanItsHistory(t *testing.T) {
 	ended := &pb.RevocationChange{Change: &pb.RevocationChange_SessionEnded{SessionEnded: "ended"}}
 	event := &pb.RevocationEvent{At: &pb.FeedPosition{Position: 1}, Changes: []*pb.RevocationChange{ended}}
 	node.serveFeed(&pb.WatchResponse{Response: &pb.WatchResponse_Event{Event: event}})
+
 	view := newTestTenant(t, Config{Endpoints: []string{node.address}, Timeout: 30 * time.Second}).View(ViewOptions{AllowStale: true})
 	defer view.Close()
 	if err := view.Fresh(t.Context(), 0); err != nil {
 		t.Fatal(err)
 	}
+
+	// The fake node's history starts at 5000 ms and position 50, and its cluster was created at 6000 ms.
 	for claims, expected := range map[Claims]error{
 		{IssuedAt: time.UnixMilli(4999)}:               ErrStale,
 		{IssuedAt: time.UnixMilli(5000)}:               nil,
@@ -108,23 +112,26 @@ func TestViewLoadsButStaysStaleWhileRevocationEventsArePending(t *testing.T) {
 			t.Fatal("the view has not loaded")
 		}
 	}
+
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
 	if view.Fresh(expired, 0) == nil {
 		t.Error("the view is fresh during a sweep")
 	}
+
 	node.isSweeping.Store(false)
 	if err := view.Fresh(t.Context(), 0); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestViewAcceptsNoTokenBeforeFirstProbeResponse(t *testing.T) {
+func TestViewAcceptsNoTokenBeforeFirstHeartbeatResponse(t *testing.T) {
 	view := &View{options: ViewOptions{AllowStale: true}}
 	view.apply(feedUpdate{isSnapshot: true})
 	if err := view.Check(Claims{Subject: "alice"}); !errors.Is(err, ErrStale) {
 		t.Errorf("the view decides without a horizon: %v", err)
 	}
+
 	view.apply(feedUpdate{historyStart: &historyStart{}})
 	view.apply(feedUpdate{isSnapshot: true, cursor: &pb.FeedPosition{ClusterId: []byte("another")}})
 	if err := view.Check(Claims{Subject: "alice"}); !errors.Is(err, ErrStale) {
@@ -163,6 +170,7 @@ func TestWatchStartsOnCurrentNode(t *testing.T) {
 	if _, err := tenant.PutRecord(t.Context(), record); err != nil {
 		t.Fatal(err)
 	}
+
 	router.recordFailure("http://"+current.address, connectionFailure("it is now the last in the order"))
 	other.mux.HandleFunc("/jeton.v1.WatchService/", func(http.ResponseWriter, *http.Request) { t.Error("another node is watched") })
 	view := tenant.View(ViewOptions{})
@@ -177,10 +185,12 @@ func TestViewPrunesByClusterClock(t *testing.T) {
 	event := &pb.RevocationEvent{UntilUnixMs: new(uint64(2000)), Changes: []*pb.RevocationChange{ended}}
 	view := &View{options: ViewOptions{AllowStale: true}}
 	view.apply(feedUpdate{isSnapshot: true, events: []*pb.RevocationEvent{event}})
+
 	view.apply(feedUpdate{probeSentAt: time.Minute, cursor: &pb.FeedPosition{AtUnixMs: 1999}})
 	if err := view.Check(Claims{Session: "s1"}); !errors.Is(err, ErrRevoked) {
 		t.Errorf("it has forgotten by its own clock: %v", err)
 	}
+
 	view.apply(feedUpdate{probeSentAt: 2 * time.Minute, cursor: &pb.FeedPosition{AtUnixMs: 2000}, historyStart: &historyStart{}})
 	if err := view.Check(Claims{Session: "s1"}); err != nil {
 		t.Errorf("it never forgets: %v", err)
@@ -193,6 +203,7 @@ func TestCutoffRequiresAllCriteriaAndHonoursExceptions(t *testing.T) {
 	index.apply(&pb.RevocationEvent{
 		At: &pb.FeedPosition{Position: 7}, Changes: []*pb.RevocationChange{{Change: &pb.RevocationChange_Cutoff{Cutoff: cutoff}}},
 	})
+
 	for claims, isDenied := range map[Claims]bool{
 		{Subject: "alice", Client: "web", Device: "phone", Session: "s1", Position: 6}: true,
 		{Subject: "alice", Device: "phone"}:                                            true,

@@ -22,7 +22,7 @@ const (
 	snapshotTimeout = time.Minute
 	// watchBackoffMax is the maximum backoff after a failed watch.
 	watchBackoffMax = 5 * time.Second
-	// probesMax limits the number of heartbeat probes that are waiting for a response.
+	// probesMax is the maximum number of heartbeat requests (WatchProbe messages) that may await a response.
 	probesMax = 32
 )
 
@@ -32,8 +32,8 @@ type Place string
 const (
 	// FromLatest starts a watch with the next revocation, and skips all earlier ones.
 	FromLatest Place = "latest"
-	// FromNow is the zero Place. It behaves like FromLatest, but logs a warning, because the caller may have failed to
-	// load a saved Place.
+	// FromNow is the zero Place. It behaves like FromLatest, but logs a warning, because an empty Place often means that
+	// the application failed to load the Place that it had saved.
 	FromNow Place = ""
 	// FromSnapshot starts a watch with all revocations that are currently in force.
 	FromSnapshot Place = "snapshot"
@@ -49,11 +49,11 @@ type Notice struct {
 	At time.Time
 	// Changes lists the revocations, suspensions and resumptions.
 	Changes []Change
-	// Place is a cursor for resuming after this notice, in any process, for 24 hours. Until a snapshot is complete, it
-	// is FromSnapshot.
+	// Place is a cursor. Pass it to [Tenant.Watch] within 24 hours, in any process, to resume after this notice. In all
+	// but the last notice of a snapshot, it is FromSnapshot, so resuming there restarts the snapshot.
 	Place Place
-	// Reset is true on the first notice of a snapshot, which replaces all earlier notices. An empty snapshot has no
-	// Changes.
+	// Reset is true on the first notice of a snapshot. Discard any state built from earlier notices, because the snapshot
+	// replaces it. An empty snapshot is a single notice without Changes.
 	Reset bool
 }
 
@@ -84,6 +84,7 @@ func (t *Tenant) Watch(ctx context.Context, from Place) iter.Seq2[Notice, error]
 			slog.Warn("jeton: a watch from an empty place skips all earlier revocations: pass FromSnapshot or FromLatest")
 		})
 	}
+
 	return func(yield func(Notice, error) bool) {
 		w := &watcher{tenant: t, probeInterval: 500 * time.Millisecond, receiveTimeout: 2 * time.Second}
 		if w.needsSnapshot = from == FromSnapshot; !w.needsSnapshot && from != FromLatest {
@@ -94,6 +95,7 @@ func (t *Tenant) Watch(ctx context.Context, from Place) iter.Seq2[Notice, error]
 				return
 			}
 		}
+
 		err := w.run(ctx, func(update feedUpdate) bool {
 			if update.isSnapshot && len(update.events) == 0 {
 				update.events = []*pb.RevocationEvent{{At: update.cursor}}
@@ -157,25 +159,25 @@ func decodeSuspension(kind string, root *pb.SuspendedRoot) Change {
 	return Change{Kind: kind, Subject: root.GetSubject(), Client: root.GetClient(), Family: decodeFamilyID(root.GetFamilyId())}
 }
 
-// feedUpdate is a message of the revocation feed: either events, or the node's response to a heartbeat probe.
+// feedUpdate is a message of the revocation feed: either revocation events, or the node's response to a heartbeat.
 type feedUpdate struct {
 	events     []*pb.RevocationEvent
 	isSnapshot bool
-	// probeSentAt is when the client sent the probe that this update responds to. All revocations acknowledged before
-	// that time have been received.
+	// probeSentAt is when the client sent the heartbeat that this update responds to, or 0 for other updates. Unless
+	// incomplete is true, the client has now received all revocations acknowledged before that time.
 	probeSentAt time.Duration
 	cursor      *pb.FeedPosition
-	// historyStart is the start of the feed's revocation history. Every probe response reports it.
+	// historyStart is the start of the retained revocation history. It is set only in heartbeat responses.
 	historyStart *historyStart
-	// incomplete is true if a background sweep has yet to write the events of a revocation. The probe response then
-	// doesn't prove that the view is up to date.
+	// incomplete is true if the cluster is still writing the events of a bulk revocation in the background. The heartbeat
+	// response then doesn't prove that the client has received all revocations.
 	incomplete bool
 }
 
 // watcher follows the revocation feed without gaps or duplicates. It loads a snapshot if needed, and then streams
-// events and sends heartbeat probes. If the stream breaks or stalls, it resumes from its cursor on another node.
+// events and sends heartbeats. If the stream breaks or stalls, it resumes from its cursor on another node.
 //
-// A probe's response proves that the node has applied everything committed before the probe was sent. A partitioned
+// A heartbeat response proves that the node has applied everything committed before the heartbeat was sent. A partitioned
 // node or a paused process therefore never appears up to date.
 type watcher struct {
 	tenant         *Tenant
@@ -187,13 +189,14 @@ type watcher struct {
 	onError func(error)
 }
 
-// run passes each update to receive until receive returns false or ctx is done. It returns only errors that a retry
-// can't fix.
+// run follows the revocation feed, and calls the function receive with each update, until that function returns false
+// or ctx is done. It retries after transient errors, and returns permanent errors.
 func (w *watcher) run(ctx context.Context, receive func(feedUpdate) bool) error {
 	router := w.tenant.client.router
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(router.ctx, cancel)()
+
 	for failures, endpoint := 0, ""; ; failures++ {
 		// Prefer the client's current node, which is nearby, unless the watch has just failed there.
 		if current := router.currentNode(); current != nil && current.origin != endpoint {
@@ -201,6 +204,7 @@ func (w *watcher) run(ctx context.Context, receive func(feedUpdate) bool) error 
 		} else {
 			endpoint = router.endpoints()[0]
 		}
+
 		n, err := router.newNode(ctx, endpoint)
 		if err == nil {
 			err = w.watchNode(n, func(update feedUpdate) bool {
@@ -212,10 +216,11 @@ func (w *watcher) run(ctx context.Context, receive func(feedUpdate) bool) error 
 		if err == nil || ctx.Err() != nil {
 			return nil
 		}
+
 		attemptErr := streamFailure(err)
 		router.recordFailure(endpoint, attemptErr)
 		switch attemptErr.reason {
-		case ErrNotFound: // Release 0.2.0 returned this code, and errors.Is still finds it.
+		case ErrNotFound: // Keep ErrNotFound as the cause, because callers written for release 0.2.0 test for it.
 			return &Error{Code: ErrTenantUnknown, Message: attemptErr.message, OutcomeKnown: true, cause: ErrNotFound}
 		case ErrInvalidRequest, ErrUnauthenticated, ErrPermissionDenied:
 			if !router.closeIfKeyRotated(n, attemptErr) {
@@ -224,6 +229,7 @@ func (w *watcher) run(ctx context.Context, receive func(feedUpdate) bool) error 
 		case "COMPACTED", "WRONG_CLUSTER":
 			w.needsSnapshot = true
 		}
+
 		if w.onError != nil {
 			w.onError(err)
 		}
@@ -244,29 +250,35 @@ func (w *watcher) watchNode(n *node, receive func(feedUpdate) bool) error {
 			return nil
 		}
 	}
-	// Discover members here too, because a resource server may make no other calls.
+
+	// Keep the member list up to date for failover. Normally the first operation starts member discovery, but a resource
+	// server may use its client only for watching.
 	go func() {
 		router := w.tenant.client.router
 		for pause := time.Duration(0); !router.config.OnlyEndpoints && sleep(n.ctx, pause); pause = discoveryInterval {
 			router.discoverMembers(n)
 		}
 	}()
+
 	stream := procedure[pb.WatchRequest, pb.WatchResponse](n, "/jeton.v1.WatchService/Watch").CallBidiStream(n.ctx)
 	start := &pb.WatchStart{Tenant: w.tenant.name, From: w.cursor}
 	if err := stream.Send(&pb.WatchRequest{Request: &pb.WatchRequest_Start{Start: start}}); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
-	// probes holds the nonces of outstanding probes. A probe's nonce is its send time.
-	probes := make(chan uint64, probesMax)
+
+	// pendingNonces holds the nonces of heartbeats that await a response, oldest first. Each nonce is the time at which
+	// its heartbeat was sent.
+	pendingNonces := make(chan uint64, probesMax)
 	go func() {
 		for pause := time.Duration(0); sleep(n.ctx, pause); pause = w.probeInterval {
-			if nonce := uint64(monotonic()); len(probes) < probesMax {
-				probes <- nonce
+			if nonce := uint64(monotonic()); len(pendingNonces) < probesMax {
+				pendingNonces <- nonce
 				// A send error also ends the stream, so Receive reports it.
 				_ = stream.Send(&pb.WatchRequest{Request: &pb.WatchRequest_Probe{Probe: &pb.WatchProbe{Nonce: nonce}}})
 			}
 		}
 	}()
+
 	for {
 		timer := time.AfterFunc(w.receiveTimeout, n.close) // Time only the node's silence, not the receive callback.
 		response, err := stream.Receive()
@@ -275,6 +287,7 @@ func (w *watcher) watchNode(n *node, receive func(feedUpdate) bool) error {
 		} else if err != nil {
 			return err
 		}
+
 		var update feedUpdate
 		switch got := response.Response.(type) {
 		case *pb.WatchResponse_Started:
@@ -283,8 +296,9 @@ func (w *watcher) watchNode(n *node, receive func(feedUpdate) bool) error {
 		case *pb.WatchResponse_Event:
 			update = feedUpdate{events: []*pb.RevocationEvent{got.Event}, cursor: got.Event.At}
 		case *pb.WatchResponse_Echo:
-			for update.cursor == nil && len(probes) > 0 {
-				if <-probes == got.Echo.Nonce {
+			// This is a heartbeat response. Find its nonce, and discard the nonces of older heartbeats.
+			for update.cursor == nil && len(pendingNonces) > 0 {
+				if <-pendingNonces == got.Echo.Nonce {
 					update = feedUpdate{
 						probeSentAt: time.Duration(got.Echo.Nonce), cursor: got.Echo.At, incomplete: got.Echo.Incomplete,
 						historyStart: &historyStart{timeFromUnixMs(got.Echo.HorizonUnixMs), got.Echo.HorizonPosition, timeFromUnixMs(got.Echo.FormedUnixMs)},
@@ -292,8 +306,10 @@ func (w *watcher) watchNode(n *node, receive func(feedUpdate) bool) error {
 				}
 			}
 		}
+
 		if update.cursor == nil {
-			// The unknown message may be a revocation, so later probe responses must not mark the view as fresh.
+			// This release doesn't understand the message, which may be a revocation. Fail the stream, because after skipping
+			// the message the view would wrongly appear up to date.
 			return errors.New("the node sent a message that this release doesn't know")
 		}
 		if w.cursor = update.cursor; !receive(update) {
@@ -313,6 +329,7 @@ func (w *watcher) snapshot(n *node) (feedUpdate, error) {
 		return update, err
 	}
 	defer func() { _ = stream.Close() }()
+
 	for stream.Receive() {
 		update.events = append(update.events, stream.Msg().Events...)
 		update.cursor = stream.Msg().CompleteAt // Set only in the last message.

@@ -21,7 +21,7 @@ import (
 	"time"
 )
 
-// waitTimeout limits Until. It is long enough for a cluster to start on a busy machine.
+// waitTimeout is how long [Until] waits for its condition. It is long enough for a cluster to start on a busy machine.
 const waitTimeout = 2 * time.Minute
 
 // Dev starts one node with the tenant "default", and returns its address. It fails the test if the node does not become ready.
@@ -53,12 +53,14 @@ func Start(t testing.TB, count int, tenant string) *Cluster {
 	for i := range count {
 		cluster.nodes = append(cluster.nodes, startServer(t, addresses[i], peers[i], peers))
 	}
+
 	for _, endpoint := range cluster.Endpoints {
 		Until(t, endpoint+" serves", func() bool {
 			var status struct{ Ready bool }
 			return callAdmin(endpoint, "ClusterService/GetStatus", struct{}{}, &status) == nil && status.Ready
 		})
 	}
+
 	Until(t, "the tenant is created", func() bool {
 		request := map[string]any{
 			"tenant": tenant, "requestId": make([]byte, 16), "settings": map[string]any{"rotationBurst": 1_000_000},
@@ -95,7 +97,8 @@ func (c *Cluster) KillLeader(t testing.TB) string {
 	return killed
 }
 
-// Until polls happened until it returns true. After two minutes, it fails the test with a message that names the event.
+// Until calls the function happened repeatedly until it returns true. After two minutes, Until fails the test with a
+// message that includes the description event.
 func Until(t testing.TB, event string, happened func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(waitTimeout); !happened(); time.Sleep(20 * time.Millisecond) {
@@ -122,10 +125,13 @@ func startProcess(t testing.TB, arguments ...string) (command *exec.Cmd, output 
 	if binary == "" {
 		t.Skip("set JETON to the jeton binary")
 	}
+
 	command = exec.Command(binary, arguments...)
 	// Remove the test's JETON variables, which would configure the node.
 	command.Env = slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "JETON") })
+	// With JETON_ENDS_WITH_STDIN, the node exits when its standard input closes, even if the test process crashes.
 	command.Env = append(command.Env, "JETON_ENDS_WITH_STDIN=1", "TMPDIR="+t.TempDir())
+
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	if err != nil {
 		t.Fatal(err)
@@ -137,6 +143,7 @@ func startProcess(t testing.TB, arguments ...string) (command *exec.Cmd, output 
 		text, _ := os.ReadFile(log.Name())
 		return string(text)
 	}
+
 	input, err := command.StdinPipe()
 	if err == nil {
 		err = command.Start()
@@ -144,6 +151,7 @@ func startProcess(t testing.TB, arguments ...string) (command *exec.Cmd, output 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() {
 		_ = input.Close()
 		_ = command.Process.Kill()
@@ -154,7 +162,8 @@ func startProcess(t testing.TB, arguments ...string) (command *exec.Cmd, output 
 	return command, output
 }
 
-// freeAddresses returns free loopback addresses below the ephemeral ports, where no outgoing connection can take them.
+// freeAddresses returns loopback addresses with unused ports. The ports are below the ephemeral range, so the kernel
+// can't assign them to outgoing connections before the nodes start listening.
 func freeAddresses(t testing.TB, count int) (addresses []string) {
 	for port := 15_000 + rand.IntN(15_000); len(addresses) < count; port++ {
 		if port >= 32_000 {
@@ -174,6 +183,7 @@ func callAdmin(endpoint, method string, request, result any) error {
 	if err != nil {
 		return err
 	}
+
 	client := http.Client{Timeout: 2 * time.Second}
 	response, err := client.Post("http://"+endpoint+"/admin/v1/"+method, "application/json", bytes.NewReader(body))
 	if err != nil {

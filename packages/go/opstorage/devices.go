@@ -67,6 +67,7 @@ func (s *Storage) GetDeviceAuthorizatonState(
 	if err != nil {
 		return nil, toOAuthError(ctx, err)
 	}
+
 	device, err := s.decodeDevice(ctx, record)
 	if err != nil {
 		return nil, err
@@ -74,8 +75,11 @@ func (s *Storage) GetDeviceAuthorizatonState(
 	if device.Client != client {
 		return nil, errors.New("the device belongs to another client")
 	}
+
+	// Remember the record and its grant for the token creation that follows in the same HTTP request.
 	stateFromContext(ctx).device = record.Key
 	stateFromContext(ctx).grant = record.Roots.Grant
+
 	state := &op.DeviceAuthorizationState{
 		ClientID: client, Scopes: device.Scopes, Expires: device.ExpiresAt, Denied: device.Denied, Done: device.Login != nil,
 	}
@@ -88,11 +92,13 @@ func (s *Storage) GetDeviceAuthorizatonState(
 }
 
 // Device returns the pending authorization for a user code. It fails if the code is unknown, expired or already
-// redeemed. Rate-limit each user's attempts.
+// redeemed. User codes are short enough to guess, so your application must rate-limit each user's attempts.
 func (s *Storage) Device(ctx context.Context, userCode string) (*Device, error) {
 	if _, err := s.signingKeys(ctx); err != nil {
 		return nil, err // Report a wrong secret, which would otherwise look like an unknown code.
 	}
+
+	// The record's key depends on the secret that stored it, so try each configured secret.
 	var record jeton.Record
 	err := error(jeton.ErrNotFound)
 	for _, pepper := range s.peppers {
@@ -126,6 +132,7 @@ func (s *Storage) AnswerDevice(ctx context.Context, device *Device, login *Login
 		}
 		updated.Login = &checked
 	}
+
 	record, err := s.sealRecord(jeton.NewRecord{Kind: deviceKind, Key: device.key}, updated)
 	if err == nil {
 		change := jeton.RecordChange{IfVersion: device.version, Value: record.Value}

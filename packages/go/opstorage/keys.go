@@ -22,8 +22,8 @@ const (
 	keyLifetime = 90 * 24 * time.Hour
 	// retainedKeys is the number of keys retained, including retired keys whose tokens may still be in use.
 	retainedKeys = 3
-	// keyCacheTTL is how long a process caches the signing keys. A new key signs tokens only after twice this time, so
-	// that every process already lists the key in its JWKS.
+	// keyCacheTTL is how long a process caches the signing keys. A new key is not used for signing until it is twice this
+	// old, by which time every process has reloaded the keys and lists the new key in its JWKS.
 	keyCacheTTL = 5 * time.Minute
 	// keyRetryInterval is the delay before reloading the keys after a failed read.
 	keyRetryInterval = 5 * time.Second
@@ -79,18 +79,21 @@ func (s *Storage) KeySet(ctx context.Context) ([]op.Key, error) {
 	return published, err
 }
 
-// signingKeys returns all keys, oldest first. It generates a key if none is younger than keyLifetime.
+// signingKeys returns the current and retired signing keys, oldest first. It generates a new signing key if none is
+// younger than keyLifetime.
 func (s *Storage) signingKeys(ctx context.Context) ([]*signingKey, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if time.Since(s.keysLoadedAt) < keyCacheTTL {
 		return s.keys, nil
 	}
+
 	for {
 		keys, version, err := s.loadKeys(ctx)
 		if err != nil {
 			if len(s.keys) > 0 {
-				// Serve the cached keys for a while, so that requests don't each wait for the unavailable cluster.
+				// Keep the cached keys valid for another keyRetryInterval, so that not every request waits for the unavailable
+				// cluster.
 				s.keysLoadedAt = time.Now().Add(keyRetryInterval - keyCacheTTL)
 				return s.keys, nil
 			}
@@ -101,6 +104,8 @@ func (s *Storage) signingKeys(ctx context.Context) ([]*signingKey, error) {
 			s.keysLoadedAt = time.Now()
 			return keys, nil
 		}
+
+		// Store a new key and then reload, because another process may have stored its own new key first.
 		private, err := rsa.GenerateKey(rand.Reader, keyBits)
 		if err != nil {
 			return nil, err
@@ -116,7 +121,8 @@ func (s *Storage) signingKeys(ctx context.Context) ([]*signingKey, error) {
 	}
 }
 
-// storeKeys replaces the keys if their version still matches. Losing the race to another process is not an error.
+// storeKeys replaces the stored signing keys if their record still has the given version. If another process has
+// changed the record first, storeKeys does nothing and returns nil.
 func (s *Storage) storeKeys(ctx context.Context, keys []*signingKey, version uint64) error {
 	record, err := s.sealRecord(jeton.NewRecord{
 		Kind: keysKind, Key: jeton.Key(keysKind), IfAbsent: version == 0, IfVersion: version,
@@ -127,10 +133,11 @@ func (s *Storage) storeKeys(ctx context.Context, keys []*signingKey, version uin
 	if errors.Is(err, jeton.ErrAlreadyExists) || errors.Is(err, jeton.ErrVersionMismatch) {
 		return nil
 	}
+
 	if err == nil {
 		for _, pepper := range s.peppers {
-			// Let any legacy record expire instead of deleting it, because processes of an older release may still read
-			// it.
+			// Older releases stored the signing keys under a record key derived from the secret. Let that record expire in an
+			// hour instead of deleting it, because processes of those releases may still read it.
 			_, _ = s.tenant.UpdateRecord(ctx, keysKind, pepper.Key(keysKind), jeton.RecordChange{Lifetime: time.Hour})
 		}
 	}
@@ -142,23 +149,26 @@ func (s *Storage) loadKeys(ctx context.Context) (keys []*signingKey, version uin
 	version = record.Version
 	for _, pepper := range s.peppers {
 		if errors.Is(err, jeton.ErrNotFound) || errors.Is(err, jeton.ErrSealUnreadable) {
-			// Fall back to the legacy record of older releases, which remains until the keys are next stored.
-			older, olderErr := s.get(ctx, keysKind, pepper.Key(keysKind), &keys)
-			if !errors.Is(olderErr, jeton.ErrNotFound) {
-				record = older
-				err = olderErr
+			// Older releases stored the signing keys under a record key derived from the secret, so look there too.
+			legacyRecord, legacyErr := s.get(ctx, keysKind, pepper.Key(keysKind), &keys)
+			if !errors.Is(legacyErr, jeton.ErrNotFound) {
+				record = legacyRecord
+				err = legacyErr
 			}
 		}
 	}
 	if errors.Is(err, jeton.ErrNotFound) {
 		return nil, 0, nil
 	}
-	if _, older := s.tenant.Open(keysKind, record.Key, record.Value, opener(s.peppers[0])); err == nil && older != nil {
-		// Re-encrypt the keys with the primary secret, because the other secret may be retired.
+
+	if _, primarySecretErr := s.tenant.Open(keysKind, record.Key, record.Value, opener(s.peppers[0])); err == nil && primarySecretErr != nil {
+		// The signing keys were encrypted with one of Options.OtherSecrets, which may be removed soon. Re-encrypt them with
+		// Options.Secret.
 		if err = s.storeKeys(ctx, keys, version); err == nil {
 			return s.loadKeys(ctx)
 		}
 	}
+
 	for _, key := range keys {
 		parsed, keyErr := x509.ParsePKCS8PrivateKey(key.PKCS8)
 		private, ok := parsed.(*rsa.PrivateKey)

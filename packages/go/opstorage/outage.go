@@ -13,7 +13,7 @@ import (
 // requestState is the state that the storage's methods share during one HTTP request.
 type requestState struct {
 	request *http.Request
-	// outage is a server-side error, such as an unreachable cluster.
+	// outage is the server-side error that occurred during this request, such as an unreachable cluster, or nil.
 	outage error
 	// device is the record key of the device authorization being redeemed.
 	device jeton.Digest
@@ -32,8 +32,8 @@ func stateFromContext(ctx context.Context) *requestState {
 	return new(requestState)
 }
 
-// toOAuthError converts an error to an OAuth error. A refusal becomes invalid_grant. Server-side errors, including cluster
-// limits, are recorded as an outage, so that the client can retry.
+// toOAuthError converts a Jeton error to an OAuth error. A refusal becomes invalid_grant. Any other error, and the
+// refusal [jeton.ErrLimitReached], is also saved in the request's state, so that interceptOutages responds with 503.
 func toOAuthError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
@@ -45,8 +45,8 @@ func toOAuthError(ctx context.Context, err error) error {
 	return oidc.ErrServerError().WithParent(err).WithDescription("the login can't be looked up now: try again")
 }
 
-// interceptOutages replaces the provider's response with status 503 after an outage. The provider would report most storage
-// errors as invalid_grant or as an inactive token.
+// interceptOutages is middleware that responds with status 503 if the storage failed during the request. Without it,
+// the provider would report most storage errors as invalid_grant or as an inactive token.
 func interceptOutages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		state := &requestState{request: r}

@@ -26,8 +26,8 @@ const (
 	codeLifetime    = 5 * time.Minute
 )
 
-// replayGrace tolerates clients that send a code twice by mistake. After this period, replaying a code with the right
-// client and verifier ends the login (RFC 6749 section 4.1.2).
+// replayGrace is the period after a code's redemption in which a second use is only refused, since clients may send a
+// code twice by mistake. A later use with the right client and verifier also ends the login (RFC 6749 section 4.1.2).
 const replayGrace = 5 * time.Second
 
 // Login describes an authenticated user.
@@ -42,8 +42,8 @@ type Login struct {
 	At time.Time
 }
 
-// validate validates the subject, and defaults the time to now. Opaque access tokens use a colon as separator, so a
-// subject must not contain one.
+// validate checks the subject, and returns the login with At set to now if it was zero. A subject must not contain a
+// colon, because opaque access tokens use the colon as a separator.
 func (l Login) validate() (Login, error) {
 	if l.Subject == "" || strings.Contains(l.Subject, ":") {
 		return l, fmt.Errorf("the subject %q is empty or has a colon: give another name of the user", l.Subject)
@@ -99,6 +99,7 @@ func (s *Storage) Request(ctx context.Context, id string) (*Request, error) {
 	if err != nil {
 		return nil, toOAuthError(ctx, err)
 	}
+
 	if !record.ConsumedAt.IsZero() {
 		return nil, errors.New("this login was completed before")
 	}
@@ -114,6 +115,7 @@ func (s *Storage) Approve(ctx context.Context, request *Request, login Login) er
 	if err != nil {
 		return err
 	}
+
 	updated := *request
 	updated.Login = &login
 	return s.put(ctx, jeton.NewRecord{
@@ -131,6 +133,7 @@ func (s *Storage) ApproveBrowser(w http.ResponseWriter, r *http.Request, request
 	if err := s.Approve(r.Context(), &bound, login); err != nil {
 		return err
 	}
+
 	http.SetCookie(w, &http.Cookie{
 		Name: cookieName(request.ID), Value: bound.Browser, Path: "/", MaxAge: int(codeLifetime.Seconds()),
 		Secure:   r.TLS != nil || strings.HasPrefix(op.IssuerFromContext(r.Context()), "https:"),
@@ -147,6 +150,7 @@ func (s *Storage) AuthRequestByID(ctx context.Context, id string) (op.AuthReques
 	if err != nil || request.Browser == "" {
 		return request, err
 	}
+
 	callback := stateFromContext(ctx).request
 	if callback == nil {
 		return nil, errors.New("ApproveBrowser needs a provider that was made by opstorage.NewProvider")
@@ -166,8 +170,9 @@ func (s *Storage) SaveAuthCode(ctx context.Context, id, code string) error {
 	return toOAuthError(ctx, err)
 }
 
-// AuthRequestByCode implements [op.Storage]. It also returns the request of a used code. The exchange refuses that code
-// after the provider has verified the client and PKCE.
+// AuthRequestByCode implements [op.Storage]. It returns the authorization request even if the code was already used. A
+// used code is refused later, when tokens are created, so that a replay can end the login only after the provider has
+// verified the client and PKCE.
 func (s *Storage) AuthRequestByCode(ctx context.Context, code string) (op.AuthRequest, error) {
 	record, err := s.tenant.NewestRecord(ctx, loginKind, jeton.Key(code))
 	if err != nil {
@@ -180,8 +185,8 @@ func (s *Storage) AuthRequestByCode(ctx context.Context, code string) (op.AuthRe
 	return request, toOAuthError(ctx, s.open(record, request))
 }
 
-// DeleteAuthRequest implements [op.Storage]. It keeps a login that was exchanged for tokens, to detect a replay of its
-// code.
+// DeleteAuthRequest implements [op.Storage]. If the request's code was just exchanged for tokens, it deletes nothing,
+// because the record is needed to detect a replay of the code.
 func (s *Storage) DeleteAuthRequest(ctx context.Context, id string) error {
 	if stateFromContext(ctx).issued.Position > 0 {
 		return nil

@@ -66,8 +66,8 @@ type KeyDirectory interface {
 type Options struct {
 	// Secret encrypts the stored data. It must have at least 16 random bytes, and be the same in all processes.
 	Secret []byte
-	// OtherSecrets lists additional secrets for decryption. During a rotation, first add the new secret here, and then
-	// swap it with Secret.
+	// OtherSecrets lists additional secrets that are used only for decryption. To rotate the secret, first add the new
+	// secret here in all processes. Then make it the Secret, and list the old secret here.
 	OtherSecrets [][]byte
 	// AccessLifetime is how long access tokens are valid. The default is 5 min, and values above 399 days are capped.
 	AccessLifetime time.Duration
@@ -83,7 +83,7 @@ type Storage struct {
 	tenant    *jeton.Tenant
 	directory Directory
 	options   Options
-	// peppers holds one pepper per secret. Writes use the first.
+	// peppers holds the pepper of Options.Secret, which encrypts new records, followed by those of Options.OtherSecrets.
 	peppers []*jeton.Pepper
 
 	mu           sync.Mutex
@@ -186,7 +186,7 @@ func (s *Storage) ValidateJWTProfileScopes(_ context.Context, _ string, scopes [
 	return nil, nil
 }
 
-// put seals value, and stores it as the value of record.
+// put encodes value as JSON, encrypts it, and stores it in the given record.
 func (s *Storage) put(ctx context.Context, record jeton.NewRecord, value any) error {
 	record, err := s.sealRecord(record, value)
 	if err == nil {
@@ -212,7 +212,7 @@ func (s *Storage) get(ctx context.Context, kind string, key jeton.Digest, value 
 	return record, err
 }
 
-// open decrypts a record with any of the secrets, and decodes it into value.
+// open decrypts a record by trying each configured secret, and decodes the resulting JSON into value.
 func (s *Storage) open(record jeton.Record, value any) error {
 	for _, pepper := range s.peppers {
 		text, err := s.tenant.Open(record.Kind, record.Key, record.Value, opener(pepper))
@@ -223,4 +223,5 @@ func (s *Storage) open(record jeton.Record, value any) error {
 	return errWrongSecret
 }
 
+// opener derives the secret that encrypts and decrypts the storage's records.
 func opener(pepper *jeton.Pepper) jeton.Opener { return pepper.Opener("opstorage") }

@@ -92,6 +92,7 @@ func startWithOptions(t *testing.T, endpoint string, options opstorage.Options) 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	config := &op.Config{
 		CodeMethodS256: true, GrantTypeRefreshToken: true, DefaultLogoutRedirectURI: "/bye",
 		DeviceAuthorization: op.DeviceAuthorizationConfig{Lifetime: time.Minute, UserFormPath: "/device", UserCode: op.UserCodeBase20},
@@ -100,6 +101,7 @@ func startWithOptions(t *testing.T, endpoint string, options opstorage.Options) 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	value := server{httptest.NewServer(provider), storage}
 	value.Client().CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	t.Cleanup(func() {
@@ -109,7 +111,8 @@ func startWithOptions(t *testing.T, endpoint string, options opstorage.Options) 
 	return value
 }
 
-// call sends a form, with the client's secret if it has one, and returns the response.
+// call posts a form to the provider as the given OAuth client, and returns the response's status, JSON body and
+// redirect location. A form field named "bearer" is also sent as a bearer token.
 func (s server) call(t *testing.T, path, client string, form url.Values) (status int, body map[string]any, location *url.URL) {
 	t.Helper()
 	if form == nil {
@@ -119,6 +122,7 @@ func (s server) call(t *testing.T, path, client string, form url.Values) (status
 	if isPublic {
 		form.Set("client_id", client)
 	}
+
 	request, err := http.NewRequestWithContext(t.Context(), http.MethodPost, s.URL+path, strings.NewReader(form.Encode()))
 	if err != nil {
 		t.Fatal(err)
@@ -130,6 +134,7 @@ func (s server) call(t *testing.T, path, client string, form url.Values) (status
 	if bearer := form.Get("bearer"); bearer != "" {
 		request.Header.Set("Authorization", "Bearer "+bearer)
 	}
+
 	response, err := s.Client().Do(request)
 	if err != nil {
 		t.Fatal(err)
@@ -161,16 +166,18 @@ func (s server) authorizeFor(t *testing.T, client, subject, scope string) string
 	if err != nil || request.Done() || request.Asked.Nonce != "the nonce" {
 		t.Fatalf("%+v: %v", request, err)
 	}
-	body := opstorage.Login{Subject: subject, Methods: []string{"pwd"}}
+
+	user := opstorage.Login{Subject: subject, Methods: []string{"pwd"}}
 	if err := s.storage.Approve(t.Context(), request, opstorage.Login{Subject: "users:" + subject}); err == nil {
 		t.Error("access tokens can't contain this subject")
 	}
-	if err := s.storage.Approve(t.Context(), request, body); err != nil {
+	if err := s.storage.Approve(t.Context(), request, user); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.storage.Approve(t.Context(), request, body); err == nil {
+	if err := s.storage.Approve(t.Context(), request, user); err == nil {
 		t.Error("a request was approved twice")
 	}
+
 	_, _, back := s.call(t, "/authorize/callback", client, url.Values{"id": {id}})
 	if back == nil || back.Query().Get("state") != "the state" {
 		t.Fatalf("the browser goes to %v", back)
@@ -249,16 +256,16 @@ func TestProviderIssuesAndRevokesTokens(t *testing.T) {
 	})
 
 	t.Run("a logout ends one login", func(t *testing.T) {
-		_, here := one.exchange(t, "browser", one.authorize(t, "browser", "chen"))
-		_, exists := one.exchange(t, "browser", one.authorize(t, "browser", "chen"))
-		_, _, location := other.call(t, "/end_session", "browser", url.Values{"id_token_hint": {here["id_token"].(string)}})
+		_, endedLogin := one.exchange(t, "browser", one.authorize(t, "browser", "chen"))
+		_, otherLogin := one.exchange(t, "browser", one.authorize(t, "browser", "chen"))
+		_, _, location := other.call(t, "/end_session", "browser", url.Values{"id_token_hint": {endedLogin["id_token"].(string)}})
 		if location == nil || location.Path != "/bye" {
 			t.Errorf("the browser goes to %v", location)
 		}
-		if _, refused := one.refresh(t, "browser", here["refresh_token"]); refused["error"] != "invalid_grant" {
+		if _, refused := one.refresh(t, "browser", endedLogin["refresh_token"]); refused["error"] != "invalid_grant" {
 			t.Errorf("after the logout: %v", refused)
 		}
-		if status, _ := one.refresh(t, "browser", exists["refresh_token"]); status != http.StatusOK {
+		if status, _ := one.refresh(t, "browser", otherLogin["refresh_token"]); status != http.StatusOK {
 			t.Errorf("the other login: %d", status)
 		}
 	})
@@ -274,13 +281,15 @@ func TestProviderIssuesAndRevokesTokens(t *testing.T) {
 		if waiting := poll(); waiting["error"] != "authorization_pending" {
 			t.Errorf("%v", waiting)
 		}
-		params, err := other.storage.Device(t.Context(), strings.ToLower(device["user_code"].(string)))
-		if err != nil || params.Client != "tv" {
-			t.Fatalf("%+v: %v", params, err)
+
+		authorization, err := other.storage.Device(t.Context(), strings.ToLower(device["user_code"].(string)))
+		if err != nil || authorization.Client != "tv" {
+			t.Fatalf("%+v: %v", authorization, err)
 		}
-		if err := other.storage.AnswerDevice(t.Context(), params, &opstorage.Login{Subject: "anna"}); err != nil {
+		if err := other.storage.AnswerDevice(t.Context(), authorization, &opstorage.Login{Subject: "anna"}); err != nil {
 			t.Fatal(err)
 		}
+
 		tokens := poll()
 		if tokens["refresh_token"] == nil || claimsOf(t, tokens["id_token"])["sub"] != "anna" {
 			t.Fatalf("%v", tokens)
@@ -299,18 +308,20 @@ func TestSecretCanBeRotated(t *testing.T) {
 	_, tokens := first.exchange(t, "browser", first.authorize(t, "browser", "ben"))
 	_, device, _ := first.call(t, "/device_authorization", "tv", url.Values{"scope": {"openid"}})
 
-	violations := startWithSecrets(t, endpoint, fresh)
-	if _, err := violations.storage.KeySet(t.Context()); !errors.Is(err, jeton.ErrSealUnreadable) {
+	// A provider that has only the new secret can't read the existing data.
+	misconfigured := startWithSecrets(t, endpoint, fresh)
+	if _, err := misconfigured.storage.KeySet(t.Context()); !errors.Is(err, jeton.ErrSealUnreadable) {
 		t.Errorf("a wrong secret: %v", err)
 	}
-	if _, err := violations.storage.Device(t.Context(), device["user_code"].(string)); !errors.Is(err, jeton.ErrSealUnreadable) {
+	if _, err := misconfigured.storage.Device(t.Context(), device["user_code"].(string)); !errors.Is(err, jeton.ErrSealUnreadable) {
 		t.Errorf("a device, with a wrong secret: %v", err)
 	}
 
-	if status, body := violations.exchange(t, "browser", code); status != http.StatusServiceUnavailable {
+	if status, body := misconfigured.exchange(t, "browser", code); status != http.StatusServiceUnavailable {
 		t.Errorf("a code, with a wrong secret: %d %v", status, body)
 	}
 
+	// A provider that has both secrets reads the existing data, and re-encrypts the signing keys.
 	both := startWithSecrets(t, endpoint, fresh, old)
 	status, info, _ := both.call(t, "/userinfo", "browser", url.Values{"bearer": {tokens["access_token"].(string)}})
 	if status != http.StatusOK || info["sub"] != "ben" {
@@ -328,6 +339,7 @@ func TestSecretCanBeRotated(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// The old secret is no longer needed.
 	last := startWithSecrets(t, endpoint, fresh)
 	if kept, err := last.storage.KeySet(t.Context()); err != nil || kept[0].ID() != keys[0].ID() {
 		t.Errorf("the signing key has changed: %v", err)
@@ -337,7 +349,8 @@ func TestSecretCanBeRotated(t *testing.T) {
 	}
 }
 
-// Older releases derived the record key of the signing keys from the secret.
+// TestLegacySigningKeysArePreserved stores signing keys as older releases did, under a record key derived from the
+// secret, and checks that the provider still publishes them.
 func TestLegacySigningKeysArePreserved(t *testing.T) {
 	const secret, kind = "the secret, of 128 random bits", "opstorage/keys"
 	for name, age := range map[string]time.Duration{"young": time.Hour, "replaced": 100 * 24 * time.Hour} {
@@ -348,26 +361,29 @@ func TestLegacySigningKeysArePreserved(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer client.Close()
+
 			tenant := client.Tenant("default")
 			pepper, _ := jeton.NewPepper([]byte(secret))
 			private, _ := rsa.GenerateKey(rand.Reader, 2048)
 			encoded, _ := x509.MarshalPKCS8PrivateKey(private)
 			text, _ := json.Marshal([]map[string]any{{"KeyID": "old", "CreatedAt": time.Now().Add(-age), "PKCS8": encoded}})
-			place := pepper.Key(kind)
-			value, err := tenant.Seal(kind, place, text, pepper.Opener("opstorage"))
+			legacyKey := pepper.Key(kind)
+			value, err := tenant.Seal(kind, legacyKey, text, pepper.Opener("opstorage"))
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := tenant.PutRecord(t.Context(), jeton.NewRecord{Kind: kind, Key: place, Value: value, IfAbsent: true}); err != nil {
+			if _, err := tenant.PutRecord(t.Context(), jeton.NewRecord{Kind: kind, Key: legacyKey, Value: value, IfAbsent: true}); err != nil {
 				t.Fatal(err)
 			}
 
 			if name == "replaced" {
-				// The storage can't detect yet that this secret is wrong.
+				// A provider with a wrong secret doesn't find the legacy record, so it stores new signing keys. Those must not
+				// displace the legacy keys.
 				if _, err := startWithSecrets(t, endpoint, "a wrong one, of 128 random bits").storage.KeySet(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 			}
+
 			var published []string
 			for range 2 {
 				keys, err := startWithSecrets(t, endpoint, secret).storage.KeySet(t.Context())
@@ -379,9 +395,10 @@ func TestLegacySigningKeysArePreserved(t *testing.T) {
 			if published[0] != published[1] || (published[0] == "old") != (name == "young") {
 				t.Errorf("the newest keys are %v", published)
 			}
-			kept, err := tenant.GetRecord(t.Context(), kind, place)
-			if err != nil || kept.ExpiresAt.IsZero() != (name == "young") {
-				t.Errorf("the old record ends at %v: %v", kept.ExpiresAt, err)
+
+			legacyRecord, err := tenant.GetRecord(t.Context(), kind, legacyKey)
+			if err != nil || legacyRecord.ExpiresAt.IsZero() != (name == "young") {
+				t.Errorf("the old record ends at %v: %v", legacyRecord.ExpiresAt, err)
 			}
 
 			const fresh = "the new one, of 128 random bits"
@@ -419,15 +436,18 @@ func TestResourceServersDenyAnEndedAccessTokenWithoutAFamily(t *testing.T) {
 		_, tokens := server.exchange(t, "web", code)
 		return code, tokens
 	}
+
 	code, replayed := logIn()
 	_, ended := logIn()
 	_, revoked := logIn()
 	_, kept := logIn()
+
 	time.Sleep(5500 * time.Millisecond) // Wait until replayGrace has passed.
 	if status, _ := server.exchange(t, "web", code); status != http.StatusBadRequest {
 		t.Errorf("the replay got %d", status)
 	}
 
+	// Logouts and revocations must also take effect while the user is suspended.
 	tenant := connectTenant(t, endpoint)
 	if _, err := tenant.Suspend(t.Context(), jeton.Subject("anna"), ""); err != nil {
 		t.Fatal(err)
@@ -440,6 +460,7 @@ func TestResourceServersDenyAnEndedAccessTokenWithoutAFamily(t *testing.T) {
 	if _, err := tenant.Resume(t.Context(), jeton.Subject("anna")); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, tokens := range map[string]map[string]any{"replayed": replayed, "ended": ended, "revoked": revoked, "kept": kept} {
 		if isDenied(t, endpoint, tokens["access_token"]) != (name != "kept") {
 			t.Errorf("the token that was %s has the wrong status", name)
@@ -480,12 +501,14 @@ func TestOnlyTheBrowserThatHasLoggedInCompletesTheLogin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	page := httptest.NewRecorder()
 	form := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/login", nil)
 	if err := s.storage.ApproveBrowser(page, form, request, opstorage.Login{Subject: "alice"}); err != nil {
 		t.Fatal(err)
 	}
-	back := func(cookies ...*http.Cookie) string {
+
+	fetchCode := func(cookies ...*http.Cookie) string {
 		callback, err := http.NewRequestWithContext(t.Context(), http.MethodGet, s.URL+"/authorize/callback?id="+id, nil)
 		if err != nil {
 			t.Fatal(err)
@@ -504,10 +527,11 @@ func TestOnlyTheBrowserThatHasLoggedInCompletesTheLogin(t *testing.T) {
 		}
 		return location.Query().Get("code")
 	}
-	if back() != "" {
+
+	if fetchCode() != "" {
 		t.Error("the browser of an attacker who began the login gets a code")
 	}
-	if back(page.Result().Cookies()...) == "" {
+	if fetchCode(page.Result().Cookies()...) == "" {
 		t.Error("the user's browser gets no code")
 	}
 }

@@ -74,8 +74,9 @@ func (s *Storage) CreateAccessAndRefreshTokens(
 	if err != nil {
 		return "", "", time.Time{}, toOAuthError(ctx, err)
 	}
+
 	stateFromContext(ctx).issued = issued
-	id, record, token := s.newAccess(request)
+	id, record, token := s.newAccessToken(request)
 	record.Roots.Family = issued.Family
 	return id, string(issued.Token), token.ExpiresAt, s.put(ctx, record, token)
 }
@@ -90,10 +91,12 @@ func (s *Storage) createFamily(ctx context.Context, request op.TokenRequest) (je
 	if err != nil {
 		return jeton.IssuedToken{}, err
 	}
+
 	source, err := sourceRecord(ctx, request)
 	if err != nil {
 		return jeton.IssuedToken{}, err
 	}
+
 	family := jeton.NewFamily{Subject: request.GetSubject(), Client: clientOf(request), Payload: payload, Code: source}
 	if s.options.Family != nil {
 		s.options.Family(ctx, &family)
@@ -107,12 +110,13 @@ func (s *Storage) createFamily(ctx context.Context, request op.TokenRequest) (je
 
 // CreateAccessToken implements [op.Storage].
 func (s *Storage) CreateAccessToken(ctx context.Context, request op.TokenRequest) (string, time.Time, error) {
-	id, record, token := s.newAccess(request)
+	id, record, token := s.newAccessToken(request)
 	source, err := sourceRecord(ctx, request)
 	if err != nil {
 		return "", time.Time{}, err
 	}
-	// Consume the login and store the token atomically.
+
+	// Consume the authorization code or device code, and store the access token, in one transaction.
 	var tx jeton.Transaction
 	if source != nil {
 		tx.Then.Consume(*source)
@@ -122,6 +126,7 @@ func (s *Storage) CreateAccessToken(ctx context.Context, request op.TokenRequest
 		return "", time.Time{}, err
 	}
 	tx.Then.PutRecord(record)
+
 	done, err := s.tenant.Transact(ctx, &tx)
 	if source != nil && source.RevokeOnReplay && errors.Is(err, jeton.ErrAlready) {
 		err = cmp.Or(s.endLogin(ctx, grantOf(ctx, request), "its code was replayed"), err)
@@ -130,7 +135,7 @@ func (s *Storage) CreateAccessToken(ctx context.Context, request op.TokenRequest
 	return id, token.ExpiresAt, toOAuthError(ctx, err)
 }
 
-func (s *Storage) newAccess(request op.TokenRequest) (id string, record jeton.NewRecord, token storedAccessToken) {
+func (s *Storage) newAccessToken(request op.TokenRequest) (id string, record jeton.NewRecord, token storedAccessToken) {
 	id = rand.Text()
 	token = storedAccessToken{
 		Client: clientOf(request), Subject: request.GetSubject(), Scopes: request.GetScopes(), Audience: request.GetAudience(),
@@ -142,8 +147,8 @@ func (s *Storage) newAccess(request op.TokenRequest) (id string, record jeton.Ne
 	}, token
 }
 
-// sourceRecord returns the single-use record to consume when issuing tokens. It returns nil for grants without such a
-// record, like a service's own tokens.
+// sourceRecord identifies the record of the authorization code or device code that a token request redeems. It returns
+// nil for grant types that have no code, as when a service requests a token for itself.
 func sourceRecord(ctx context.Context, request op.TokenRequest) (*jeton.Consumption, error) {
 	switch typed := request.(type) {
 	case *Request:
@@ -193,10 +198,12 @@ func (s *Storage) SetIntrospectionFromToken(ctx context.Context, response *oidc.
 	if !slices.Contains(token.Audience, client) && !slices.Contains(s.options.ResourceServers, client) {
 		return errors.New("the token is not for this client")
 	}
+
 	info := &oidc.UserInfo{Subject: token.Subject}
 	if err := s.directory.SetUserinfo(ctx, info, token.Subject, token.Scopes); err != nil {
 		return err
 	}
+
 	response.SetUserInfo(info)
 	response.Scope = token.Scopes
 	response.ClientID = token.Client
@@ -266,8 +273,9 @@ func (s *Storage) RevokeToken(ctx context.Context, token, subject, client string
 	if _, ok := jeton.Token(token).Family(); ok {
 		_, err = s.tenant.RevokeToken(ctx, jeton.Token(token), client)
 	} else {
-		err = s.revokeAccess(ctx, token, subject, client)
+		err = s.revokeAccessToken(ctx, token, subject, client)
 	}
+
 	switch {
 	case err == nil || errors.Is(err, jeton.ErrNotFound):
 		return nil
@@ -277,15 +285,18 @@ func (s *Storage) RevokeToken(ctx context.Context, token, subject, client string
 	return oidc.DefaultToServerError(toOAuthError(ctx, err), "the token could not be revoked")
 }
 
-// revokeAccess deletes an access token's record, and revokes its `jti` for resource servers that use a view.
-func (s *Storage) revokeAccess(ctx context.Context, id, subject, client string) error {
+// revokeAccessToken deletes an access token's record. It also revokes the token's `jti`, because resource servers that
+// check tokens with a [jeton.View] never read the record.
+func (s *Storage) revokeAccessToken(ctx context.Context, id, subject, client string) error {
 	var token storedAccessToken
 	record, err := s.tenant.IncludingSuspended().GetRecord(ctx, accessKind, jeton.Key(id))
 	if err == nil {
 		err = s.open(record, &token)
 	}
-	// The provider passes a subject only if it could decode the token, so the token is genuine. Revoke it even if its
-	// record is not found: nodes before release 0.4.0 hide the record during a suspension.
+
+	// Nodes before release 0.4.0 report the record as missing during a suspension, but the token must still be revoked. A
+	// non-empty subject shows that the token is genuine, because the provider passes one only if it could decode the
+	// token.
 	if errors.Is(err, jeton.ErrNotFound) && subject != "" && len(id) == len(rand.Text()) {
 		token = storedAccessToken{}
 	} else if err != nil {
@@ -293,6 +304,7 @@ func (s *Storage) revokeAccess(ctx context.Context, id, subject, client string) 
 	} else if token.Client != client {
 		return jeton.ErrClientMismatch
 	}
+
 	_, err = s.tenant.RevokeAccessToken(ctx, id, client, token.ExpiresAt)
 	if errors.Is(err, jeton.ErrInvalidRequest) { // The expiry exceeds access_ttl_max, so revoke for that maximum.
 		_, err = s.tenant.RevokeAccessToken(ctx, id, client, time.Time{})
@@ -303,8 +315,8 @@ func (s *Storage) revokeAccess(ctx context.Context, id, subject, client string) 
 	return err
 }
 
-// endLogin revokes everything derived from a grant. Views don't track grants, so tokens without a family carry the
-// grant as their `sid`, which is revoked too.
+// endLogin revokes all tokens and records of a grant. A [jeton.View] doesn't see revocations by grant, so access tokens
+// without a family carry the grant's name as their session id (`sid`). endLogin revokes that session id too.
 func (s *Storage) endLogin(ctx context.Context, grant, reason string) error {
 	_, err := s.tenant.RevokeWhere(ctx, jeton.WhereGrant(grant), jeton.Because(reason))
 	if err == nil {

@@ -118,7 +118,8 @@ type watch struct {
 
 func (w watch) Close() { w.cancel() }
 
-// next returns the next event. It combines all notices of a snapshot into one response.
+// next waits for the watch's next revocation event. It reports a whole snapshot as one response, however many notices
+// the snapshot has.
 func (w watch) next() (response, error) {
 	for outcome := "event"; ; {
 		notice, err, ok := w.pull()
@@ -134,7 +135,8 @@ func (w watch) next() (response, error) {
 	}
 }
 
-// lastGrants maps a vault handle and an entry name to the grant that was last returned.
+// lastGrants holds the latest result of vault_get for each vault and entry name. A later command can then report that
+// the upstream server has rejected that result's access token.
 var lastGrants sync.Map
 
 func handleVaults(ctx context.Context, tenant *jeton.Tenant, cmd command) (response, error) {
@@ -177,17 +179,20 @@ func (q command) refresh(ctx context.Context, old *jeton.Grant) (*jeton.Grant, e
 	if err != nil {
 		return nil, err
 	}
+
 	got, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = got.Body.Close() }()
+
 	switch got.StatusCode {
 	case http.StatusBadRequest:
 		return nil, errors.New("invalid_grant")
 	case http.StatusInternalServerError:
 		panic("the refresh has crashed")
 	}
+
 	var issued upstreamTokens
 	err = json.NewDecoder(got.Body).Decode(&issued)
 	return new(issued.grant(jeton.Roots{})), err

@@ -18,7 +18,8 @@ import (
 	jeton "github.com/jeton-store/jeton/packages/go"
 )
 
-// response is the JSON reply to a command. A handler returns nil for commands that it doesn't implement.
+// response is the JSON reply to a command. A command handler returns a nil response to pass the command on to the next
+// handler.
 type response map[string]any
 
 type commandHandler func(context.Context, *jeton.Tenant, command) (response, error)
@@ -41,10 +42,12 @@ func main() {
 		log.Fatal(err)
 	}
 	handles.Store(firstClient, client)
-	// Shut down as the manual recommends, so that running vault refreshes are saved.
+
+	// Close the client on SIGTERM too, so that the tokens of vault refreshes in progress are stored before the exit.
 	defer client.Close()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
+
 	go func() {
 		defer stop()
 		lines := bufio.NewScanner(os.Stdin)
@@ -61,11 +64,12 @@ func startCommand(ctx context.Context, line []byte) {
 	// Some scenarios send misspelt fields or values of the wrong type. The Go compiler would reject such arguments, so
 	// the driver responds without calling the client.
 	if err := json.Unmarshal(line, &cmd); err != nil || cmd.Misspelt != nil {
-		var only struct{ ID int }
-		_ = json.Unmarshal(line, &only)
-		respond(only.ID, response{"outcome": "untypable"})
+		var idOnly struct{ ID int }
+		_ = json.Unmarshal(line, &idOnly)
+		respond(idOnly.ID, response{"outcome": "untypable"})
 		return
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	cancelFuncs.Store(cmd.ID, cancel)
 	go func() {
@@ -88,12 +92,14 @@ func runCommand(ctx context.Context, cmd command) response {
 		ctx, cancel = context.WithTimeout(ctx, cmd.Timeout.duration())
 		defer cancel()
 	}
+
 	tenant := cmd.client().Tenant(cmd.Tenant)
 	if cmd.Strict {
 		tenant = tenant.Strict()
 	}
-	for _, group := range []commandHandler{handleTokens, handleSessions, handleRecords, handleRevocations, handleLocks, handleViews, handleVaults, handleClients} {
-		value, err := group(ctx, tenant, cmd)
+
+	for _, handler := range []commandHandler{handleTokens, handleSessions, handleRecords, handleRevocations, handleLocks, handleViews, handleVaults, handleClients} {
+		value, err := handler(ctx, tenant, cmd)
 		if refusal, ok := errors.AsType[*jeton.Refusal](err); ok {
 			return response{"outcome": refusal.Code}
 		}

@@ -16,21 +16,23 @@ const (
 	recordPurpose = "jeton/record/1"
 	wrapSize      = NonceSize + chacha20poly1305.KeySize + chacha20poly1305.Overhead
 
-	// OpenersMax is the maximum number of secrets per value: one for the record's key, and one for each index key.
+	// OpenersMax is the maximum number of secrets (openers) that can each decrypt one value. It allows one secret for the
+	// record's key, and one for each of its 8 index keys.
 	OpenersMax = 9
 )
 
-// RecordSize returns how many random bytes [Record] needs.
+// RecordSize returns how many random bytes [Record] needs to encrypt a value for the given number of secrets.
 func RecordSize(openers int) int {
 	return chacha20poly1305.KeySize + (openers+1)*NonceSize
 }
 
-// Record seals the value of the record with this kind and digest. The argument random supplies the data key, followed
-// by the nonces in order of use.
+// Record encrypts the value of the record with this kind and key digest. Each secret in openers can decrypt the result.
+// The argument random supplies the data key, followed by the nonces in order of use.
 func Record(tenant, kind string, digest, value []byte, openers [][]byte, random []byte) []byte {
 	context := recordContext(tenant, kind, digest)
 	take := bytes.NewBuffer(random).Next
 	dataKey := take(chacha20poly1305.KeySize)
+
 	sealed := []byte{recordVersion, byte(len(openers))}
 	for _, opener := range openers {
 		sealed = encrypt(sealed, deriveKey(opener, context, recordPurpose), take(NonceSize), context, dataKey)
@@ -38,15 +40,19 @@ func Record(tenant, kind string, digest, value []byte, openers [][]byte, random 
 	return encrypt(sealed, dataKey, take(NonceSize), context, value)
 }
 
-// OpenRecord decrypts a value sealed by [Record]. It returns false if the opener, tenant, kind or digest doesn't match.
+// OpenRecord decrypts a result of [Record] with the secret opener. It returns false if the value was encrypted for
+// another secret, tenant, kind or digest.
 func OpenRecord(tenant, kind string, digest, sealed, opener []byte) ([]byte, bool) {
 	if len(sealed) < 2 || sealed[0] != recordVersion || len(sealed) < 2+int(sealed[1])*wrapSize {
 		return nil, false
 	}
+
 	context := recordContext(tenant, kind, digest)
 	key := deriveKey(opener, context, recordPurpose)
 	wraps := sealed[2 : 2+int(sealed[1])*wrapSize]
 	value := sealed[2+int(sealed[1])*wrapSize:]
+
+	// Each wrap is the data key encrypted for one secret. Find the wrap that this secret decrypts.
 	for ; len(wraps) > 0; wraps = wraps[wrapSize:] {
 		if dataKey, ok := decrypt(key, context, wraps[:wrapSize]); ok {
 			return decrypt(dataKey, context, value)

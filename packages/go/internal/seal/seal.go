@@ -17,7 +17,8 @@ import (
 // NonceSize is the length of a nonce.
 const NonceSize = chacha20poly1305.NonceSizeX
 
-// Scope is the secret and the context that a seal is bound to. Both must match to open the seal.
+// Scope holds the inputs of an encryption other than the nonce and the content: a secret, and context such as the
+// tenant. [Open] succeeds only with the scope that was passed to [Seal].
 type Scope struct {
 	version byte
 	purpose string
@@ -26,14 +27,15 @@ type Scope struct {
 	aad     []byte
 }
 
-// Native returns the scope for a native token's successor. The family, generation and secret come from the presented
-// token.
+// Native returns the [Scope] for encrypting the successor of a native refresh token. The family, generation and secret
+// are those of the token being exchanged.
 func Native(tenant string, family []byte, generation uint64, client string, secret []byte) Scope {
 	context := binary.BigEndian.AppendUint64(append(appendString(nil, tenant), family...), generation)
 	return Scope{1, "jeton/seal/1", secret, context, appendString(context, client)}
 }
 
-// Opaque returns the scope for an opaque token's successor, given the presented token and its digest.
+// Opaque returns the [Scope] for encrypting the successor of an opaque refresh token. The token and digest are those of
+// the token being exchanged.
 func Opaque(tenant string, digest []byte, client, token string) Scope {
 	context := append(appendString(nil, tenant), digest...)
 	return Scope{2, "jeton/seal/2", []byte(token), context, appendString(context, client)}
