@@ -9,7 +9,10 @@ import { types } from "node:util";
 
 import { invalid, type Violation } from "./error.js";
 
-/** The start of 2001. An earlier timestamp indicates seconds that were passed as milliseconds. */
+/**
+ * The start of 2001, in Unix milliseconds. An earlier timestamp almost certainly means that the
+ * caller passed seconds instead of milliseconds.
+ */
 export const UNIX_MS_MIN = 978_307_200_000;
 
 /** The fields for storing and for consuming a record. Callers may pass one object to both calls. */
@@ -106,15 +109,18 @@ export function validated<T>(input: T, shape: keyof typeof ALLOWED_FIELDS, path 
   if (!isPlain(input)) {
     throw invalid({ field: shape, problem: "is not a plain object" });
   }
+
   const known = ALLOWED_FIELDS[shape];
-  // Ignoring a misspelt criterion would revoke too much, so the getters of criteria are checked, too. Other arguments
-  // may be class instances with unrelated getters.
+  // An ignored, misspelt criterion would make a revocation match too much, so unknown getters of
+  // criteria are reported, too. For other arguments, only own fields are reported, because they may
+  // be class instances with unrelated getters.
   const violations = Object.keys(shape === "criteria" ? fieldsOf(input) : input)
     .filter((name) => !known.includes(name))
     .map((name) => ({
       field: path + name,
       problem: `is unknown: the valid fields are ${known.join(", ")}`,
     }));
+
   // Read each field by name, so that inherited fields and getters are validated, too.
   for (const name of known) {
     const rule = RULES.get(name);
@@ -123,9 +129,11 @@ export function validated<T>(input: T, shape: keyof typeof ALLOWED_FIELDS, path 
       violations.push({ field: path + name, problem: `is not ${rule.wanted}` });
     }
   }
+
   if (violations.length > 0) {
     throw invalid(...violations);
   }
+
   return input;
 }
 
@@ -148,7 +156,10 @@ export function blankFields(
     .map(([name]) => ({ field: path + name, problem }));
 }
 
-/** Returns the empty criteria and roots that `Object.entries` overlooks, such as getters of a class. */
+/**
+ * Returns a violation for each empty criterion or root that is inherited or defined as a getter.
+ * `blankFields` misses these fields, because it uses `Object.entries`.
+ */
 export function blankInheritedFields(input: object): Violation[] {
   return [...ALLOWED_FIELDS.criteria, "familyId"]
     .filter((name) => name in input && !Object.keys(input).includes(name))
@@ -156,7 +167,10 @@ export function blankInheritedFields(input: object): Violation[] {
     .map((field) => ({ field, problem: "has no usable value, and would match all users" }));
 }
 
-/** Returns a copy that can be spread. A spread of the original would lose the getters of a class. */
+/**
+ * Copies an object's fields, including inherited fields and getters, to a plain object. The spread
+ * operator alone would copy only the object's own fields.
+ */
 export function fieldsOf<T extends object | undefined>(input: T): T {
   return input && { ...input, ...Object.fromEntries(entriesOf(input)) };
 }
@@ -175,6 +189,7 @@ export function entriesOf<T extends object>(input: T): [string, T[keyof T]][] {
       }
     }
   }
+
   return [...found].map((name) => [name, input[name as keyof T]]);
 }
 

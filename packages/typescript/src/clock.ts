@@ -1,9 +1,12 @@
 /**
- * Monotonic time, for deadlines, ages and leases.
+ * A monotonic clock for deadlines, ages and leases.
  *
- * On many systems such clocks stop while the machine is suspended, but the cluster's time continues. Wall clocks
- * don't stop: if one has advanced some seconds more, the machine was suspended. If the wall clock was only set
- * ahead, leases and views end early, which is safe. Setting it back has no effect.
+ * On many systems, the monotonic clock stops while the machine is suspended, but the cluster's time
+ * continues. The wall clock doesn't stop. When the wall clock jumps ahead of the monotonic clock,
+ * this module therefore adds the difference to the time that it reports.
+ *
+ * If an operator sets the wall clock ahead, leases expire and views become stale early, which is
+ * safe. Setting the wall clock back has no effect.
  */
 
 import { performance } from "node:perf_hooks";
@@ -57,6 +60,7 @@ export async function within<T>(
     if (background === true) {
       timer?.unref();
     }
+
     signal?.addEventListener("abort", giveUp);
     work
       .then((value) => ({ value }))
@@ -90,6 +94,7 @@ export function setStallTolerantTimeout(
   if (background) {
     timer.unref();
   }
+
   return () => {
     clearInterval(timer);
   };

@@ -1,6 +1,6 @@
 /**
- * The trusted authorities, the client's certificate and its API key. Files are read for each connection, so renewed
- * ones apply from the next connection on.
+ * Loads the CA certificates, the client certificate and the API key. Files are read again for each
+ * new connection, so renewed credentials need no restart.
  */
 
 import { readFileSync } from "node:fs";
@@ -46,12 +46,14 @@ export function authorization({ apiKey, apiKeyFile }: KeyOptions): string | unde
   if (text === undefined) {
     return undefined;
   }
+
   // Strip common copy-and-paste artefacts: a byte order mark, whitespace, quotes and a `Bearer` prefix.
   const bare = text.replace(/^\ufeff/u, "").trim();
   const key = bare.replace(/^(["'`])(.*)\1$/su, "$2").replace(/^bearer\s+/iu, "");
   if (!/^[\x21-\x7e]+$/u.test(key)) {
     throw new Error(key === "" ? "is empty" : "has characters that no header can carry");
   }
+
   return `Bearer ${key}`;
 }
 
@@ -101,6 +103,7 @@ export function validateCredentials(tls: TlsOptions | undefined, keys: KeyOption
       violations.push({ field, problem: error instanceof Error ? error.message : String(error) });
     }
   };
+
   const checkExclusive = <T extends object>(
     input: T,
     field: keyof T,
@@ -125,6 +128,7 @@ export function validateCredentials(tls: TlsOptions | undefined, keys: KeyOption
       check("tls", () => secureContext(tls));
     }
   }
+
   checkExclusive(keys, "apiKey", "apiKeyFile");
   check(keys.apiKeyFile === undefined ? "apiKey" : "apiKeyFile", () => authorization(keys));
   return violations;

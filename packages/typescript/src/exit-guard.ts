@@ -10,15 +10,21 @@
 const SIGNALS = ["SIGTERM", "SIGINT", "SIGHUP"] as const;
 
 const unfinished = new Set<Promise<unknown>>();
-/** Performs the deferred exit. */
+/**
+ * Ends the process by raising the postponed signal or exception again. Unset if none was postponed.
+ */
 let deferredExit: (() => void) | undefined;
 
-/** Delays the exit of the process until `work` settles, and adds the work to its client's pending set. */
+/**
+ * Delays the exit of the process until `work` settles. Meanwhile, `work` is also kept in
+ * `clientWork`, the set of promises that a closing client waits for.
+ */
 export function delayExitUntil(work: Promise<unknown>, clientWork: Set<Promise<unknown>>): void {
   if (unfinished.size === 0) {
     SIGNALS.forEach((signal) => process.on(signal, onSignal));
     process.on("uncaughtException", onException);
   }
+
   unfinished.add(work);
   clientWork.add(work);
   const finished = (): void => {
@@ -28,6 +34,7 @@ export function delayExitUntil(work: Promise<unknown>, clientWork: Set<Promise<u
       release();
     }
   };
+
   work.then(finished, finished);
 }
 
@@ -39,6 +46,7 @@ function release(): void {
 }
 
 function onSignal(signal: NodeJS.Signals): void {
+  // If the program has its own handler for this signal, that handler decides when to exit.
   if (process.listenerCount(signal) > 1) {
     return;
   }

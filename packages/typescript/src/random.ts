@@ -22,6 +22,7 @@ export function randomBytes(count: number): Buffer {
     randomFillSync(pool);
     used = 0;
   }
+
   pool.copy(bytes, 0, used, used + count);
   pool.fill(0, used, used + count);
   used += count;
@@ -29,8 +30,8 @@ export function randomBytes(count: number): Buffer {
 }
 
 /**
- * Memoizes random values for the latest request id. A repeated request needs the same values, or the cluster
- * would treat it as a different request.
+ * Wraps `generate`, so that consecutive calls with the same request id return the same random
+ * values. With new values, the cluster would not recognize a repeated request.
  */
 export function memoizeByRequestId<T>(generate: () => T): (requestId: Uint8Array | undefined) => T {
   let last: { readonly id: Buffer; readonly drawn: T } | undefined;

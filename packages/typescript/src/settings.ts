@@ -75,6 +75,7 @@ export function resolveSettings(options: ConnectOptions): Settings {
   const list: readonly unknown[] = typeof addresses === "string" ? addresses.split(",") : addresses;
   const input = list.map((endpoint) => String(endpoint).trim());
   const hasHttpsEndpoint = input.some((endpoint) => /^https:/iu.test(endpoint));
+
   // JavaScript callers may pass `false`.
   const tlsOption = options.tls as TlsOptions | false | undefined;
   const tls = tlsOption === false ? undefined : (tlsOption ?? (hasHttpsEndpoint ? {} : undefined));
@@ -89,11 +90,13 @@ export function resolveSettings(options: ConnectOptions): Settings {
     const problem = `has ${String(endpoints.length)} addresses: give 1 to ${String(ENDPOINTS_MAX)}, host:port`;
     violations.push({ field: "endpoints", problem });
   }
+
   const remoteEndpoint = endpoints.find((endpoint) => endpoint !== "" && !isLocal(endpoint));
   const keyField = apiKey === undefined ? "apiKeyFile" : "apiKey";
   if (options[keyField] !== undefined && tls === undefined && remoteEndpoint !== undefined) {
     violations.push({ field: keyField, problem: "would travel unencrypted: set tls, too" });
   }
+
   violations.push(...validateCredentials(tls, { apiKey, apiKeyFile }));
   const duration = (field: keyof ConnectOptions & `${string}Ms`, otherwise: number): number => {
     const input: unknown = options[field] ?? otherwise;
@@ -104,6 +107,7 @@ export function resolveSettings(options: ConnectOptions): Settings {
     }
     return ms;
   };
+
   const settings: Settings = {
     endpoints,
     tls,
@@ -126,6 +130,7 @@ export function resolveSettings(options: ConnectOptions): Settings {
   if (violations.length > 0) {
     throw invalid(...violations);
   }
+
   return settings;
 }
 
@@ -145,6 +150,7 @@ export function origin(
       `has the scheme ${input}: with${encrypted ? "" : "out"} tls it is ${scheme}`,
     );
   }
+
   const [, host, port] = /^(\[[0-9a-f:.%]+\]|[^\s:/?#@[\]]+):([0-9]{1,5})\/?$/iu.exec(rest) ?? [];
   if (host === undefined || !(Number(port) >= 1 && Number(port) <= 65_535)) {
     const bare = /^[0-9a-f:]*:[0-9a-f:]*:([0-9]+)$/iu.test(rest);
@@ -152,8 +158,10 @@ export function origin(
       bare ? "is an IPv6 address without brackets" : "is not an address: write host:port",
     );
   }
+
   if (!URL.canParse(`${scheme}//${host}`)) {
     return invalidAddress(`has the host ${host}, which is neither a name nor an IP address`);
   }
+
   return { origin: `${scheme}//${host.toLowerCase()}:${String(Number(port))}`, problem: undefined };
 }

@@ -140,9 +140,12 @@ export interface PutOptions extends CallOptions {
 
 /** The decrypted content of a vault record. */
 interface Entry extends UpstreamTokens {
-  /** The fence of the lease that wrote the entry. Flight results up to this fence are outdated. */
+  /**
+   * The fence of the lease under which the entry was written. A cached single-flight result is
+   * newer than the entry only if it has a greater fence.
+   */
   readonly fence: bigint;
-  /** The roots of its record. */
+  /** The owners whose revocation ends the entry. */
   readonly roots?: Roots | undefined;
 }
 
@@ -172,28 +175,41 @@ interface ClientState {
   readonly unsaved: Map<string, PendingSave>;
   /** The refreshes in flight, by tenant and lock. */
   readonly running: Map<string, Promise<unknown>>;
-  /** The marker records that this client has written. Each marker shows that a vault secret is in use. */
+  /**
+   * The ids of the marker records that this client has written. A marker record shows that entries
+   * were stored with a certain vault secret.
+   */
   readonly writtenMarkers: Set<string>;
   readonly checkedMarkers: Set<string>;
 }
 
 const CLIENT_STATES = new WeakMap<Caller, ClientState>();
 
-/** The name of the marker record, which shows that a secret is in use. */
+/**
+ * The reserved name of the marker record that a vault writes for its secret. A vault that finds
+ * only the markers of other secrets warns that its own secret may be wrong.
+ */
 const MARKER = "\0marker";
 const MARKER_INDEX_KEY = "jeton/vault/1/marker";
 /**
- * An update with an impossible version, which is always refused. Unlike a read, its refusal distinguishes a suspended
- * entry from a missing entry.
+ * An update that tests whether an entry is suspended. It expects a version that no record has, so
+ * the cluster always refuses it. The refusal distinguishes a suspended entry from a missing entry,
+ * which an ordinary read doesn't.
  */
-const SUSPENSION_PROBE = { version: 1n << 62n, lifetimeMs: 1 };
-/** The expiry of a placeholder access token, which is stored only to preserve a new refresh token. */
+const SUSPENSION_CHECK_UPDATE = { version: 1n << 62n, lifetimeMs: 1 };
+/**
+ * An expiry in the past, for saving a new refresh token that came without an access token. The
+ * entry's access token then counts as expired, and needs another refresh.
+ */
 const PLACEHOLDER_EXPIRY = new Date(1);
 /** Timeout for saving a new refresh token, including retries. It exceeds a failover. */
 const SAVE_TIMEOUT_MS = 60_000;
 /** The fraction of its timeout that `put` may spend waiting for a running refresh. */
 const LOCK_WAIT_FRACTION = 0.75;
-/** The TTL of the in-memory cache. Another process may replace an entry with the tokens of another account. */
+/**
+ * How long a token is cached in memory. Even an unexpired token must be read again, because another
+ * process may have replaced the entry with another account's tokens.
+ */
 const CACHE_TTL_MS = 60_000;
 /** Timeout for revalidating a cached token. After a timeout, the cached token is used. */
 const REVALIDATE_TIMEOUT_MS = 1_000;
@@ -205,7 +221,10 @@ const CACHE_ENTRIES_MAX = 10_000;
 /** Keeps the tokens that other servers have issued, and lets one process at a time refresh them. */
 export class Vault {
   readonly #scope: Scope;
-  /** Validates call options. Unlike `#scope`, it is strict only if the tenant is. */
+  /**
+   * The scope that validates call options. It is strict only if the caller's tenant is strict,
+   * whereas `#scope` is always strict.
+   */
   readonly #tenantScope: Scope;
   readonly #records: Records;
   readonly #locks: Locks;
@@ -214,15 +233,18 @@ export class Vault {
   readonly #failureMs: number;
   readonly #refreshTimeoutMs: number;
   readonly #pepper: Pepper;
-  readonly #opener: Opener;
+  readonly #decryptionKey: Opener;
   readonly #flightSecret: Uint8Array;
   /** One vault for each older secret. */
   readonly #fallbackVaults: readonly Vault[];
   readonly #coalescer = new RequestCoalescer<Entry>();
   readonly #cache = new Map<string, { readonly entry: Entry; readonly until: number }>();
   readonly #clientState: ClientState;
-  /** Counts puts and deletions, to detect reads that a write has outdated. */
-  #writes = 0;
+  /**
+   * The number of puts and deletions so far. If it changes during a read, the read's result may be
+   * outdated, and is not cached.
+   */
+  #writeCount = 0;
 
   /** @internal */
   constructor(scope: Scope, records: Records, locks: Locks, options: VaultOptions) {
@@ -239,6 +261,7 @@ export class Vault {
       const problem = `is ${String(refreshTimeoutMs)}: give 1 to ${String(TIMEOUT_MS_MAX)} milliseconds`;
       throw invalid({ field: "refreshTimeoutMs", problem });
     }
+
     this.#scope = new Scope(scope.caller, scope.tenant, true);
     this.#tenantScope = scope;
     this.#clientState = CLIENT_STATES.get(scope.caller) ?? {
@@ -247,6 +270,7 @@ export class Vault {
       writtenMarkers: new Set(),
       checkedMarkers: new Set(),
     };
+
     CLIENT_STATES.set(scope.caller, this.#clientState);
     this.#records = records;
     this.#locks = locks;
@@ -255,7 +279,7 @@ export class Vault {
     this.#failureMs = failureMs;
     this.#refreshTimeoutMs = refreshTimeoutMs;
     this.#pepper = new Pepper(deriveSecret(secret, "names"));
-    this.#opener = new Opener(deriveSecret(secret, "records"));
+    this.#decryptionKey = new Opener(deriveSecret(secret, "records"));
     this.#flightSecret = deriveSecret(secret, "flights");
     this.#fallbackVaults = older.map(
       (secret) => new Vault(scope, records, locks, { ...fieldsOf(options), secret }),
@@ -281,18 +305,23 @@ export class Vault {
     ) {
       return tokenOf(cached.entry);
     }
+
     const { signal } = options;
     const current = (deadline: () => number): Promise<Entry> =>
       this.#readOrRefresh(name, refresh, rejectedToken, () => ({
         timeoutMs: Math.max(1, deadline() - now()),
       }));
+
     try {
       for (;;) {
-        const key = JSON.stringify([name, rejectedToken, this.#writes]);
+        // The key includes the write count, so that this call never joins a read that began before
+        // a write.
+        const key = JSON.stringify([name, rejectedToken, this.#writeCount]);
         const { answer, first } = await this.#coalescer.request(key, until, signal, current);
         if (first || answer.roots === undefined) {
           return tokenOf(answer);
         }
+
         // This call joined a read that was already in flight, and that read may have missed a recent revocation. Read
         // the entry again.
         const remaining = { signal, timeoutMs: Math.max(1, until - now()) };
@@ -326,6 +355,7 @@ export class Vault {
     const waitMs = leftMs * LOCK_WAIT_FRACTION;
     const timeoutMs = Math.max(1, leftMs - waitMs);
     const lease = await this.#acquire(key, { signal, waitMs, timeoutMs });
+
     try {
       const entry = { ...normalizeTokens(tokens), fence: lease.fence, roots };
       const remaining = { signal, timeoutMs: Math.max(1, until - now()) };
@@ -334,6 +364,7 @@ export class Vault {
     } finally {
       void lease.release().catch(() => false);
     }
+
     await this.#markSecretInUse();
   }
 
@@ -345,13 +376,18 @@ export class Vault {
    */
   async delete(name: string, options?: CallOptions): Promise<void> {
     const input = this.#tenantScope.checked<ChangeOptions>(options ?? {}, "vault.delete");
-    const own = { timeoutMs: input.timeoutMs, signal: input.signal, requestId: input.requestId };
-    await this.#replace(name, undefined, own);
+    const callOptions = {
+      timeoutMs: input.timeoutMs,
+      signal: input.signal,
+      requestId: input.requestId,
+    };
+    await this.#replace(name, undefined, callOptions);
   }
 
   /**
-   * Deletes the entry under all secrets, and then creates `record`. Overwriting would keep the old origin
-   * position.
+   * Deletes the entry's record for each of the vault's secrets, and creates `record` in the same
+   * transaction. Overwriting the record instead would keep its old origin position, which decides
+   * whether a revocation applies.
    */
   async #replace(name: string, record?: NewRecord, options?: CallOptions): Promise<void> {
     try {
@@ -363,7 +399,7 @@ export class Vault {
       this.#clientState.unsaved.delete(this.#entryId(this.#key(name)));
     } finally {
       // Invalidate the cache even after an error, because the write may have been applied.
-      this.#writes++;
+      this.#writeCount++;
       this.#cache.delete(name);
     }
   }
@@ -376,9 +412,10 @@ export class Vault {
     remaining: () => CallOptions,
   ): Promise<Entry> {
     const cached = this.#cache.get(name)?.entry;
-    const writes = this.#writes;
+    const writes = this.#writeCount;
     const isUsable = cached !== undefined && this.#isUsable(cached, rejectedToken);
     let entry: Entry | undefined;
+
     try {
       const options = isUsable ? { timeoutMs: REVALIDATE_TIMEOUT_MS } : remaining();
       ({ entry } = await this.#read(this.#key(name), options));
@@ -388,13 +425,15 @@ export class Vault {
       }
       throw error;
     }
+
     this.#cache.delete(name);
     if (entry === undefined || !this.#isUsable(entry, rejectedToken)) {
       entry = await this.#refreshShared(name, entry, refresh, rejectedToken, remaining);
     }
-    if (writes === this.#writes) {
+    if (writes === this.#writeCount) {
       this.#cacheEntry(name, entry);
     }
+
     return entry;
   }
 
@@ -416,6 +455,7 @@ export class Vault {
         resultTtlMs: this.#failureMs,
         after,
       };
+
       const { result, fence } = await this.#locks.singleFlight(
         this.#lock(key),
         flight,
@@ -433,6 +473,7 @@ export class Vault {
           if (stored.entry !== undefined && this.#isUsable(stored.entry, rejectedToken)) {
             return textOf(stored.entry);
           }
+
           try {
             const unsaved = this.#clientState.unsaved.get(this.#entryId(key));
             if (unsaved !== undefined) {
@@ -443,12 +484,16 @@ export class Vault {
               }
               stored = await this.#read(key);
             }
+
+            // An entry that seems to be missing may be suspended. Fail in that case, instead of
+            // replacing the entry.
             for (const id of stored.entry === undefined ? this.#keys(name) : []) {
               acceptedOr(
-                await this.#records.update(this.#kind, id, SUSPENSION_PROBE, remaining()),
+                await this.#records.update(this.#kind, id, SUSPENSION_CHECK_UPDATE, remaining()),
                 "NOT_FOUND",
               );
             }
+
             // Start the refresh only if the lease is still held after the reads. Otherwise another caller may be
             // presenting the same refresh token.
             const begin = (): Promise<Entry> =>
@@ -463,21 +508,25 @@ export class Vault {
           }
         },
       );
+
       const flightResult = entryOf(result);
       if (typeof flightResult === "string") {
         const message = `the upstream token was not refreshed: ${flightResult}`;
         throw new JetonError("REFRESH_FAILED", message, { retriable: true, cause });
       }
-      // A flight's result has no roots, and may have been revoked since. Only the stored entry is
-      // authoritative.
+
+      // Read the stored entry instead of returning the flight's result. Revocations apply only to
+      // the record, so the cached result may contain tokens that were revoked since.
       const newest = (await this.#read(key, remaining())).entry;
-      // Accept the token that this flight produced, even if it expires within the margin.
+      // Accept the token that this flight produced, even if it expires within `marginMs`. Otherwise
+      // a short-lived token would be refreshed over and over.
       if (
         newest !== undefined &&
         (newest.fence === fence || this.#isUsable(newest, rejectedToken))
       ) {
         return newest;
       }
+
       after = fence;
     }
   }
@@ -493,12 +542,14 @@ export class Vault {
       if ((await older.#read(id)).entry === undefined) {
         continue;
       }
+
       const lease = await this.#acquire(id, { waitMs: this.#refreshTimeoutMs });
       try {
         const unsaved = this.#clientState.unsaved.get(this.#entryId(id));
         if (unsaved !== undefined) {
           await older.#save(id, unsaved);
         }
+
         const { entry } = await older.#read(id);
         if (entry !== undefined) {
           const put = this.#record(this.#key(name), { ...entry, fence }, undefined);
@@ -511,6 +562,7 @@ export class Vault {
         void lease.release().catch(() => false);
       }
     }
+
     return false;
   }
 
@@ -524,6 +576,7 @@ export class Vault {
     const when = version ?? "absent";
     const stop = new AbortController();
     const response = (async () => await refresh(entry && toUpstreamTokens(entry), stop.signal))();
+
     // Save even a late response, and even without the lease: no other process has this refresh token.
     const stored = response.then(async (issued) => {
       const isNew = Boolean(issued.refreshToken);
@@ -540,15 +593,18 @@ export class Vault {
         // old refresh token is spent.
         await save({ accessToken: "", ...entry, expiresAt: PLACEHOLDER_EXPIRY });
       }
+
       return await save(normalizeTokens(issued));
     });
+
     stored.catch(() => undefined);
     const ms = this.#refreshTimeoutMs;
     if ((await within(response, ms, { background: true })) === undefined) {
-      const late = new DOMException(`no answer within ${String(ms)} ms`, "TimeoutError");
-      stop.abort(late);
-      throw late;
+      const timeoutError = new DOMException(`no answer within ${String(ms)} ms`, "TimeoutError");
+      stop.abort(timeoutError);
+      throw timeoutError;
     }
+
     return await stored;
   }
 
@@ -565,22 +621,30 @@ export class Vault {
       await this.#markSecretInUse();
       return unsaved.newEntry;
     }
+
     // Another caller has replaced or deleted the entry, and that write wins.
     const { entry } = await this.#read(key);
     if (entry === undefined) {
       throw new JetonError("REFRESH_FAILED", "the entry was deleted during its refresh");
     }
+
     return entry;
   }
 
-  /** Makes the next refresh, closing the client, and ending the process wait for this work. */
+  /**
+   * Awaits a refresh or a save, and registers it as running. Until it settles, the entry's next
+   * refresh doesn't start, the client doesn't close, and the process delays its exit.
+   */
   async #trackRefresh(key: Digest, work: Promise<Entry>): Promise<Entry> {
     delayExitUntil(work, this.#scope.caller.unfinished);
     this.#clientState.running.set(this.#entryId(key), work);
     return await work.finally(() => this.#clientState.running.delete(this.#entryId(key)));
   }
 
-  /** Records once that this secret is in use. */
+  /**
+   * Writes a marker record which shows that entries exist for this vault's secret. Each client
+   * tries this once, and ignores a failure.
+   */
   async #markSecretInUse(): Promise<void> {
     const key = this.#key(MARKER);
     if (addIfAbsent(this.#clientState.writtenMarkers, this.#entryId(key))) {
@@ -590,8 +654,8 @@ export class Vault {
   }
 
   /**
-   * Warns once of a probably wrong secret: the tenant has entries stored under other secrets, but none under this
-   * vault's secrets.
+   * Logs a warning, once, if the tenant has vault entries for other secrets but none for this
+   * vault's secrets. The configured secret is then probably wrong.
    */
   async #warnIfSecretUnknown(remaining: () => CallOptions): Promise<void> {
     if (
@@ -600,11 +664,13 @@ export class Vault {
     ) {
       return;
     }
+
     for (const key of this.#keys(MARKER)) {
       if ((await this.#records.get(this.#kind, key, remaining())).outcome === "found") {
         return;
       }
     }
+
     const message = `only other secrets have stored entries of the kind ${this.#kind}`;
     this.#scope.caller.router.log(`the vault's secret may be wrong: ${message}`);
   }
@@ -614,19 +680,21 @@ export class Vault {
     if (found === undefined) {
       return {};
     }
+
     const { value, version, createdPosition: created, roots } = found.record;
-    const opened = this.#records.open(this.#kind, key, value, this.#opener);
+    const opened = this.#records.open(this.#kind, key, value, this.#decryptionKey);
     const entry = opened && entryOf(opened);
     if (entry === undefined || typeof entry === "string") {
       const message = "the vault entry can't be decrypted: it was sealed under another secret";
       throw new JetonError("SEAL_UNREADABLE", message);
     }
+
     const isRooted = Object.keys(roots).length > 0;
     return { entry: isRooted ? { ...entry, roots } : entry, version, created };
   }
 
   #record(key: Digest, entry: Entry, when: "absent" | bigint | undefined): NewRecord {
-    const value = this.#records.seal(this.#kind, key, textOf(entry), [this.#opener]);
+    const value = this.#records.seal(this.#kind, key, textOf(entry), [this.#decryptionKey]);
     const { roots } = entry;
     const lifetimeMs = roots === undefined ? undefined : LIFETIME_MAX_MS;
     return { kind: this.#kind, key, value, when, roots, lifetimeMs };
@@ -718,6 +786,7 @@ function normalizeTokens(tokens: UpstreamTokens): UpstreamTokens {
   if (!hasAccessToken(tokens)) {
     throw invalid({ field: "accessToken", problem: "is missing" });
   }
+
   const input = (tokens.expiresAt ?? NaN) as Date | number | string;
   // Upstream servers count seconds since 1970, JavaScript milliseconds.
   const isSeconds = typeof input === "number" && input < SECONDS_MAX;
@@ -759,8 +828,8 @@ function describeErrorType(error: unknown): string {
   if (!(error instanceof Error)) {
     return "a value other than an Error was thrown";
   }
-  const { error: ofOAuth, code: ofNode } = error as { error?: unknown; code?: unknown };
-  const code = [ofOAuth, ofNode].filter(isText).find((value) => /^[\w.-]{1,40}$/u.test(value));
+  const { error: oauthCode, code: nodeCode } = error as { error?: unknown; code?: unknown };
+  const code = [oauthCode, nodeCode].filter(isText).find((value) => /^[\w.-]{1,40}$/u.test(value));
   return code === undefined ? error.name : `${error.name} ${code}`;
 }
 

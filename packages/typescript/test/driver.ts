@@ -83,7 +83,10 @@ const FIELD_CONVERSIONS: Record<string, readonly [string, (value: unknown) => un
   ],
 };
 
-/** Picks the given fields, and converts them to the client's names. The result's type fits every call. */
+/**
+ * Picks the named fields of a story's request, and converts their names and values for the client.
+ * The return type is `never`, so that TypeScript accepts the result as any argument.
+ */
 function pick(given: object, ...names: string[]): never {
   const present = Object.entries(given).filter(([name]) => names.includes(name));
   const fields = present.map(([name, value]): [string, unknown] => {
@@ -347,6 +350,7 @@ const STATEFUL_HANDLERS: Record<string, CommandHandler> = {
         return request.result;
       },
     );
+
     return { outcome: "landed", result: text(result), shared };
   },
   async view(tenant, request) {

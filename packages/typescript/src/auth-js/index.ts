@@ -26,7 +26,10 @@ export interface SessionsOptions extends SecretOptions {
    * migrates to Jeton when it is extended.
    */
   readonly users: Adapter;
-  /** Stores the user's id with each session, so that `revocations` of this subject end them. Default: false. */
+  /**
+   * Stores the user's id as the subject of each session, so that revoking the subject ends the
+   * user's sessions. Default: false.
+   */
   readonly namesSubjects?: boolean | undefined;
   /** The prefix of the record kinds. Default `"auth-js:"`. */
   readonly prefix?: string | undefined;
@@ -45,7 +48,10 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
   const sessions = new SealedRecords(tenant, `${prefix}session`, secrets);
   const tokens = new SealedRecords(tenant, `${prefix}verification`, secrets);
 
-  /** Stores a session, unless it was ended. */
+  /**
+   * Stores a session. Returns `false` if the cluster refuses the write because the session has
+   * ended.
+   */
   const store = async (
     session: AdapterSession,
     since?: bigint,
@@ -60,6 +66,7 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
     });
     return acceptedOr(put, "ALREADY", "NOT_FOUND", "REVOKED") !== undefined;
   };
+
   /** Migrates a session from the database to Jeton, where revocations apply to it. */
   const migrate = async (change: Change): Promise<AdapterSession | null> => {
     const since = await tenant.strict().position();
@@ -67,16 +74,19 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
     if (!old) {
       return null;
     }
+
     const session = { ...old.session, ...change };
     const isStored = await store(session, since);
     try {
       await users.deleteSession?.(change.sessionToken);
     } catch (error) {
-      // A concurrent request may have migrated the session. Some databases fail to delete a missing row.
+      // Some databases throw when they delete a missing row. Ignore the error if the row is gone,
+      // because a concurrent request has then migrated the session.
       if (await users.getSessionAndUser?.(change.sessionToken)) {
         throw error;
       }
     }
+
     return isStored ? session : null;
   };
 
@@ -92,11 +102,13 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
       if (old) {
         return old;
       }
+
       // A concurrent request may have migrated the session between the two reads.
       found ??= await sessions.find(sessionToken);
       if (found?.text === undefined) {
         return null;
       }
+
       const session = withParsedExpiry(JSON.parse(found.text) as AdapterSession);
       const user = await users.getUser?.(session.userId);
       return user ? { session, user } : null;

@@ -1,9 +1,12 @@
 /**
- * The list of a user's sessions. better-auth reads it, changes it and writes it back. So of two simultaneous
- * sign-ins, one could be missing, and would survive when the user's other sessions are revoked.
+ * Merges concurrent changes to the list of a user's sessions.
  *
- * To prevent this, each request remembers what it has read, and only its changes are applied to the current list.
- * Asynchronous context identifies the request.
+ * better-auth reads the list, changes it, and writes it back. If two sign-ins do this at the same
+ * time, one session can be dropped from the list. That session would then survive a revocation of
+ * the user's other sessions.
+ *
+ * To prevent this, each request remembers the list that it has read, in its asynchronous context.
+ * Only the request's own changes are applied to the stored list.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
@@ -29,7 +32,10 @@ export function isSessionList(key: string): boolean {
   return key.startsWith(PREFIX);
 }
 
-/** Tracks a read of the list for the rest of the request. Call this before any `await`, and set `text` later. */
+/**
+ * Remembers that the current request is reading a session list. Call this function before any
+ * `await`. When the read completes, store the list in `text` of the returned object.
+ */
 export function trackListRead(key: string): ListRead {
   const reading = { key, text: undefined };
   listReads.enterWith(reading);
@@ -48,6 +54,8 @@ export function mergeSessionList(
   const changed = new Map(
     [...wanted].filter(([token, { expiresAt }]) => read.get(token)?.expiresAt !== expiresAt),
   );
+
+  // Keep the other stored sessions, unless this request has read and then removed them.
   const unchanged = [...entriesOf(stored).values()].filter(
     ({ token }) => !changed.has(token) && (wanted.has(token) || !read.has(token)),
   );

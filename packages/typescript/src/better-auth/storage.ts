@@ -1,9 +1,10 @@
 /**
- * A key-value storage for concurrent servers: only one caller gets a one-time value, and no increment is
- * lost.
+ * A key-value storage for concurrent servers: only one caller gets a one-time value, and no
+ * increment is lost.
  *
- * Both guarantees use compare-and-set on versions, which restart when a record is deleted. A deletion
- * therefore leaves a temporary tombstone: an empty value with a new version.
+ * Both guarantees rely on compare-and-set with record versions. If a record were deleted and
+ * recreated, its version would restart, and an outdated write could match again. A deletion
+ * therefore writes a temporary tombstone: an empty value with a new version.
  */
 
 import type { NewRecord } from "../operations/records.js";
@@ -38,7 +39,10 @@ export class JetonStorage {
   readonly #records: SealedRecords;
   readonly #sessions: ReadSessions;
   readonly #previous: PreviousStorage | undefined;
-  /** The next batch of increments for each key, which waits for the batch in flight. */
+  /**
+   * For each key, the increments that will be sent together once the key's current write has
+   * completed.
+   */
   readonly #nextBatches = new Map<string, Batch>();
   readonly #batchesInFlight = new Map<string, Promise<unknown>>();
 
@@ -64,6 +68,7 @@ export class JetonStorage {
     if (key.startsWith(LOGOUT_TIME_KEY_PREFIX)) {
       return await this.#readCutoff(key);
     }
+
     const reading = isSessionList(key) ? trackListRead(key) : undefined;
     const { text } = await (reading
       ? this.#readList(key)
@@ -71,6 +76,7 @@ export class JetonStorage {
     if (reading !== undefined) {
       reading.text = text;
     }
+
     return text ?? null;
   };
 
@@ -106,11 +112,13 @@ export class JetonStorage {
       await this.#merge(key, undefined);
       return;
     }
+
     await this.#previous?.delete(key);
     if (SESSION_TOKEN_PATTERN.test(key)) {
       await this.#records.end(key);
       return;
     }
+
     const emptied = await this.#records.put(key, undefined, { lifetimeMs: TOMBSTONE_LIFETIME_MS });
     if (acceptedOr(emptied, "SUSPENDED") === undefined) {
       await this.#records.delete(key);
@@ -155,6 +163,7 @@ export class JetonStorage {
     this.#nextBatches.delete(key);
     const counted = this.#add(key, batch.count, ttl);
     this.#batchesInFlight.set(key, counted);
+
     try {
       return await counted;
     } finally {
@@ -179,7 +188,10 @@ export class JetonStorage {
     }
   }
 
-  /** Reads the time of a user's last logout of all sessions. Either storage may have the later time. */
+  /**
+   * Returns the time at which a user last logged out of all sessions. If both Jeton and the
+   * previous storage have such a time, returns the later time.
+   */
   async #readCutoff(key: string): Promise<string | null> {
     const { text, found } = await this.#sessions.read(key, false);
     const fallback = found && (await this.#previous?.get(key));
@@ -201,13 +213,16 @@ export class JetonStorage {
     } else if (previous?.set !== undefined) {
       await previous.set(key, value, ttl);
     } else if (previous !== undefined) {
-      // Without the logout time, sessions that are missing from the user's list would stay valid, so throw the
-      // refusal.
+      // The previous storage has no `set` method, so the logout time can't be stored anywhere.
+      // Throw the refusal, because sessions that are missing from the user's list stay valid.
       accepted(response);
     }
   }
 
-  /** Reads the list of a user's sessions, also during a suspension: a logout needs it, and it grants no access. */
+  /**
+   * Reads the list of a user's sessions, even during a suspension. A logout needs the list to find
+   * the sessions, and the list alone grants no access.
+   */
   async #readList(key: string): Promise<CurrentValue> {
     return await this.#sessions.read(key, false, { includeSuspended: true });
   }
@@ -225,7 +240,9 @@ export class JetonStorage {
           return;
         }
       } catch (error) {
-        // A logout must not fail in a suspended tenant. better-auth skips the entries of ended sessions.
+        // A suspended tenant refuses the write, but a logout must still succeed. If the write only
+        // removes sessions from the list, it can be dropped: better-auth ignores list entries whose
+        // sessions have ended.
         const onlyRemoves = mergeSessionList(key, value, undefined) === undefined;
         const isSuspended = error instanceof RefusedError && error.refusal.code === "SUSPENDED";
         if (isSuspended && onlyRemoves) {

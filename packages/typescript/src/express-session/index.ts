@@ -37,8 +37,9 @@ const DAY_MS = 86_400_000;
 /** The shortest idle lifetime that the cluster accepts. */
 const IDLE_MS_MIN = 1_000;
 /**
- * Marks the empty placeholder that is returned instead of a suspended session. The value is a symbol, so the mark
- * survives when a framework copies the session, but is never stored as JSON.
+ * A property that identifies the empty placeholder which the store returns instead of a suspended
+ * session. Frameworks copy the property with the session. It is never stored, because
+ * `JSON.stringify` omits symbol values.
  */
 const SUSPENDED_MARKER = { jetonSuspended: Symbol("a suspension hides this session") };
 

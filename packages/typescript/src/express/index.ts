@@ -64,8 +64,10 @@ export function guard(options: GuardOptions): GuardHandler {
         request.auth = decision.claims;
         next();
       });
+
       // Writing headers throws if other middleware, such as a timeout, has already responded.
       handling.catch(next);
     };
+
   return Object.assign(scopes(), { scopes });
 }

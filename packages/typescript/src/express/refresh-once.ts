@@ -29,16 +29,22 @@ export function refreshOnce<Request extends IncomingMessage & { body?: unknown }
         response.end(JSON.stringify(decision.body));
         return;
       }
+
       if (decision.answered !== undefined) {
         deferResponse(response, decision.answered);
       }
+
       next();
     };
+
     handle().catch(next);
   };
 }
 
-/** Sends a response only after its content was stored, even if the client has disconnected by then. */
+/**
+ * Patches `response.end`, so that the response completes only after `answered` has stored its body.
+ * The body is stored even if the client has disconnected.
+ */
 function deferResponse(response: ServerResponse, answered: ResponseHandler): void {
   const write = response.write.bind(response);
   const end = response.end.bind(response);
@@ -51,6 +57,7 @@ function deferResponse(response: ServerResponse, answered: ResponseHandler): voi
       parts.push(Buffer.from(part));
     }
   };
+
   let ended = false;
   response.write = (...args: unknown[]): boolean => {
     if (ended) {
@@ -59,16 +66,20 @@ function deferResponse(response: ServerResponse, answered: ResponseHandler): voi
     captureChunk(args[0], args[1]);
     return write(...(args as Parameters<typeof write>));
   };
+
   response.end = (...args: unknown[]): ServerResponse => {
     // Other code, such as an error handler, may call `end` again while the response is being stored.
     if (ended) {
       return response;
     }
+
     ended = true;
     captureChunk(args[0], args[1]);
     const { statusCode, headersSent } = response;
     const headers = Object.entries(response.getHeaders());
+
     void answered(statusCode, Buffer.concat(parts)).then(() => {
+      // Undo any changes that other code made to the status or headers during the wait.
       if (!headersSent) {
         response.getHeaderNames().forEach((name) => {
           response.removeHeader(name);
@@ -78,6 +89,7 @@ function deferResponse(response: ServerResponse, answered: ResponseHandler): voi
       }
       end(...(args as Parameters<typeof end>));
     });
+
     return response;
   };
 }

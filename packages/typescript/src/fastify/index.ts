@@ -58,7 +58,9 @@ export function guard(options: GuardOptions): GuardHook {
         void reply.hijack();
         return;
       }
+
       request.auth = decision.claims;
     };
+
   return Object.assign(scopes(), { scopes });
 }

@@ -27,14 +27,19 @@ export function accessOf(claims: Claims, options: GuardOptions): AccessClaims {
     }
     throw new Error(`the claim ${name} has the wrong form`);
   };
+
   const client = text("client_id") ?? text("azp");
   const position = text("jpos", /^\d{1,19}$/u);
   const issuedMs = Number(claims["iat"] ?? 0) * 1_000;
-  // Without a position, a token with a future `iat` would escape all revocations until that time.
+
+  // A token without a position is compared with revocations by its issue time. If that time were
+  // far in the future, the token would count as newer than every revocation, so only the default
+  // clock skew is tolerated.
   const aheadMs = position === undefined ? SKEW_MS : Math.max(SKEW_MS, clockToleranceMs ?? 0);
   if (issuedMs < 0 || issuedMs > Date.now() + aheadMs) {
     throw new Error("the claim iat is not a time in the past");
   }
+
   return {
     subject: text("sub"),
     client,

@@ -44,7 +44,10 @@ export interface GuardOptions extends CookieOptions {
   readonly audience: string | readonly string[];
   /** The maximum age of the revocation view. Beyond it, the guard queries the cluster. Default 3 s. */
   readonly maxStalenessMs?: number | undefined;
-  /** The tolerated clock skew. Default 5 s. A larger value still admits no token over 5 s after its `exp`. */
+  /**
+   * The tolerated clock skew. Default 5 s. Even with a larger value, the guard rejects a token 5 s
+   * after its `exp`.
+   */
   readonly clockToleranceMs?: number | undefined;
   /**
    * The claim that holds the id of the refresh token family. An access token without this claim stays valid when its
@@ -65,7 +68,10 @@ export interface GuardOptions extends CookieOptions {
    * issuer refuses: the guard responds with 401. If the function throws, the guard responds with 503.
    */
   readonly refresh?: ((refreshToken: string) => Promise<TokenResponse | undefined>) | undefined;
-  /** Gets the cause of a 503 as one line, at most once in 10 s. Default: `console.warn`. */
+  /**
+   * Receives one line with the cause when the guard responds with 503. It is called at most once in
+   * 10 s. Default: `console.warn`.
+   */
   readonly log?: ((line: string) => void) | undefined;
 }
 
@@ -75,7 +81,10 @@ export interface GuardRequest {
   readonly headers: IncomingHttpHeaders;
 }
 
-/** The caller's claims, or an error response. Send the cookies in both cases, because they contain new tokens. */
+/**
+ * The caller's claims, or an error response. Send `cookies` in both cases: the guard may have
+ * refreshed the tokens before it denied the request.
+ */
 export type GuardDecision = ({ readonly claims: Claims } | { readonly denied: DenialResponse }) & {
   readonly cookies: readonly string[];
 };
@@ -113,6 +122,7 @@ export class Guard {
     const violations: Violation[] = (["tenant", "issuer", "audience"] as const)
       .filter((field) => !input[field])
       .map((field) => ({ field, problem: "is missing" }));
+
     // Other options treat `null` as omitted. For these options, `null` would disable a check or delete a cookie, so
     // reject it.
     const { familyClaim, deviceClaim, secure, cookieMaxAgeMs } = input;
@@ -124,11 +134,13 @@ export class Guard {
         violations.push({ field, problem: "is not a non-negative number" });
       }
     }
+
     const isSet = Array.isArray((keys as Partial<JwkSet> | undefined)?.keys);
     if (!isSet && !(keys instanceof URL) && typeof keys !== "function") {
       const problem = "is not a key set: give one, `new URL(…)` or a function";
       violations.push({ field: "keys", problem });
     }
+
     const refreshOptionCount = [refreshCookie, refresh].filter(
       (value) => value !== undefined,
     ).length;
@@ -138,6 +150,7 @@ export class Guard {
     if (violations.length > 0) {
       throw invalid(...violations);
     }
+
     this.#options = { ...input, tenant: tenant.strict() };
     this.#keys = new Keys(keys);
     this.#view = tenant.view({ maxStalenessMs });
@@ -159,6 +172,7 @@ export class Guard {
           `the request requires the scope ${missing.join(" ")}`,
         );
       }
+
       return { claims, cookies };
     } catch (error) {
       if (error instanceof Denial) {
@@ -180,6 +194,7 @@ export class Guard {
         ? denial(401, "", "a token is needed")
         : denial(401, "invalid_token", "the token has ended");
     }
+
     await this.#refuseRevoked(claims);
     return claims;
   }
@@ -195,12 +210,14 @@ export class Guard {
     if (bearer !== undefined && cookieToken !== undefined && cookieToken !== bearer) {
       throw denial(401, "invalid_request", "the header and the cookie have different tokens");
     }
+
     // Prevent cross-site request forgery: browsers also send cookies with requests from other sites. A WebSocket
     // upgrade counts as unsafe, because the other site can read from the socket.
     const isSafe = ["GET", "HEAD", "OPTIONS", undefined].includes(method) && !headers.upgrade;
     if (bearer === undefined && !isSafe && headers["sec-fetch-site"] === "cross-site") {
       throw denial(403, "invalid_request", "cross-site requests can't use cookie authentication");
     }
+
     return { token: bearer ?? cookieToken, isCookie: bearer === undefined };
   }
 
@@ -209,6 +226,7 @@ export class Guard {
     if (token === undefined) {
       return undefined;
     }
+
     const { issuer, audience, clockToleranceMs } = this.#options;
     const clockTolerance = (clockToleranceMs ?? SKEW_MS) / 1_000;
     const verified = await this.#keys
@@ -225,7 +243,10 @@ export class Guard {
     if ("problem" in verified) {
       throw denial(401, "invalid_token", verified.problem);
     }
-    // The cluster drops a token's revocation `SKEW_MS` after its expiry, regardless of the guard's tolerance.
+
+    // The cluster deletes a token's revocation `SKEW_MS` after the token expires. From then on, a
+    // revoked token would look active, so treat the token as expired regardless of the guard's
+    // clock tolerance.
     const isForgotten = Number(verified.claims["exp"]) * 1_000 + SKEW_MS <= Date.now();
     return isForgotten ? undefined : verified.claims;
   }
@@ -238,6 +259,7 @@ export class Guard {
     } catch (error) {
       throw denial(401, "invalid_token", (error as Error).message);
     }
+
     const { verdict } = await this.#view
       .checkOrAsk(accessClaims, { timeoutMs: CLUSTER_CHECK_TIMEOUT_MS })
       .catch(this.#unavailable("revocations can't be checked at the moment"));
@@ -255,10 +277,12 @@ export class Guard {
     if (cookie === undefined || refreshCookie === undefined || refresh === undefined) {
       return undefined;
     }
+
     const old = cookieOf(headers.cookie, refreshCookie);
     if (old === undefined) {
       return undefined;
     }
+
     const name = hex(digest(old).expose());
     let ownRefresh: Promise<TokenResponse | undefined> | undefined;
     const shared = this.#refreshing
@@ -269,13 +293,17 @@ export class Guard {
         () => (ownRefresh = this.#exchange(name, old, refresh)),
       )
       .then(({ answer }) => answer);
+
+    // If the wait times out, the request that started the refresh keeps waiting for its result.
     const tokens = await shared
       .catch(() => ownRefresh ?? shared)
       .catch(this.#unavailable("the token can't be refreshed at the moment"));
     if (tokens === undefined) {
       return undefined;
     }
-    // The browser needs the new refresh token even without an access token. An empty token counts as absent.
+
+    // Set the cookies even if the issuer returned no access token, because the browser needs the
+    // new refresh token. If the issuer returned no refresh token, keep the old refresh token.
     const token = typeof tokens.access_token === "string" ? tokens.access_token : "";
     const next = tokens.refresh_token ?? "";
     cookies.push(setCookie(cookie, token, this.#options));
@@ -295,6 +323,7 @@ export class Guard {
     const secret = old.padEnd(SECRET_BYTES_MIN, "\0");
     const options = { secret, timeoutMs: REFRESH_WAIT_TIMEOUT_MS, [MUST_FINISH]: true };
     const refused = new Error("the issuer refused: the next caller asks it again");
+
     try {
       const { result } = await locks.singleFlight(`guard/${name}`, options, async () => {
         const tokens = await refresh(old);

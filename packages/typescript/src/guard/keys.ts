@@ -72,22 +72,27 @@ export class Keys {
     } catch {
       return { problem: "the token is not a signed JWT" };
     }
+
     const { alg, kid } = header;
     if (typeof alg !== "string" || !ALGORITHMS.test(alg)) {
       return { problem: "the token's algorithm is not accepted" };
     }
+
     const matchesHeader = (key: Jwk): boolean =>
       (key.use ?? "sig") === "sig" &&
       (key.alg ?? alg) === alg &&
       (kid === undefined || (key.kid ?? kid) === kid);
-    const tried = this.#cachedKeys;
-    let verified = await verifyWith(tried.filter(matchesHeader), token, options);
-    // Some issuers omit `kid`. Only the signature then shows whether the key is known.
-    const isNamed = kid !== undefined && tried.some((key) => key.kid === kid);
-    await this.#renew(isNamed || verified !== undefined);
-    if (this.#cachedKeys !== tried) {
+    const triedKeys = this.#cachedKeys;
+    let verified = await verifyWith(triedKeys.filter(matchesHeader), token, options);
+
+    // The signing key is already cached if a cached key has the token's `kid`, or has verified the
+    // signature. The second test is needed because some issuers omit `kid`.
+    const isKeyIdCached = kid !== undefined && triedKeys.some((key) => key.kid === kid);
+    await this.#renew(isKeyIdCached || verified !== undefined);
+    if (this.#cachedKeys !== triedKeys) {
       verified = await verifyWith(this.#cachedKeys.filter(matchesHeader), token, options);
     }
+
     return verified ?? { problem: "no key of the issuer has signed the token" };
   }
 
@@ -95,13 +100,15 @@ export class Keys {
   async #renew(isKnown: boolean): Promise<void> {
     const due = isKnown ? this.#cachedUntil : this.#fetchedAt + KEY_FETCH_INTERVAL_MS;
     if (this.#fetch !== undefined && now() >= due) {
-      this.#fetching ??= this.#get(this.#fetch).finally(() => (this.#fetching = undefined));
+      this.#fetching ??= this.#fetchAndCache(this.#fetch).finally(
+        () => (this.#fetching = undefined),
+      );
       // The cached keys stay valid while the issuer is unreachable.
       await (isKnown ? this.#fetching.catch(() => undefined) : this.#fetching);
     }
   }
 
-  async #get(fetch: () => Promise<JwkSet>): Promise<void> {
+  async #fetchAndCache(fetch: () => Promise<JwkSet>): Promise<void> {
     this.#cachedUntil = now() + KEY_CACHE_TTL_MS;
     const { keys } = (await fetch()) as Partial<JwkSet>;
     if (!Array.isArray(keys)) {
@@ -133,10 +140,14 @@ async function verifyWith(
       }
     }
   }
+
   return undefined;
 }
 
-/** `jose` lacks Ed448: so this checks the signature, and `jose` then checks only the claims. */
+/**
+ * Verifies a token that is signed with Ed448, which `jose` doesn't support. Node.js checks the
+ * signature, and `jose` checks the claims in an unsigned copy of the token.
+ */
 function verifyEd448(token: string, key: JWK, options: JWTVerifyOptions): { payload: Claims } {
   const [, signed = "", body = "", signature = ""] = JWT_PARTS.exec(token) ?? [];
   const { alg, crit } = decodeProtectedHeader(token);
@@ -148,7 +159,10 @@ function verifyEd448(token: string, key: JWK, options: JWTVerifyOptions): { payl
   return UnsecuredJWT.decode(`${UNSIGNED_HEADER}.${body}.`, options);
 }
 
-/** Caches the public keys, because `jose` caches its imports by object identity. */
+/**
+ * Caches the results of `publicPartOf`. `jose` reuses an imported key only if it receives the same
+ * object again.
+ */
 const publicParts = new WeakMap<Jwk, JWK>();
 
 /**

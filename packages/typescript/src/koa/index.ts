@@ -37,6 +37,7 @@ export function refreshOnce<Context extends TokenContext>(
       context.body = decision.body;
       return;
     }
+
     try {
       await next();
       await decision.answered?.(context.status, context.body);

@@ -1,4 +1,7 @@
-/** Renews all leases of a client, with one command for each tenant and interval, for up to 256 leases. */
+/**
+ * Renews a client's leases in the background. Leases of one tenant that are due at about the same
+ * time share a request, with up to 256 leases in each request.
+ */
 
 import { now } from "../clock.js";
 import type { Lease } from "./lease.js";
@@ -7,7 +10,10 @@ import type { Lease } from "./lease.js";
 const BATCH_MAX = 256;
 /** A lease is renewed after this fraction of its TTL. */
 const RENEWAL_TTL_FRACTION = 1 / 3;
-/** A renewal that is due within this fraction of its TTL joins the current batch. */
+/**
+ * How early a lease may be renewed, as a fraction of its TTL, so that it can share a request with
+ * another lease.
+ */
 const BATCH_WINDOW_TTL_FRACTION = 1 / 6;
 /** The attempt timeout of a renewal, as a fraction of the shortest TTL in the batch. */
 const ATTEMPT_TIMEOUT_TTL_FRACTION = 1 / 6;
@@ -60,11 +66,13 @@ export class LeaseKeeper {
         }
       }
     }
-    for (const ofTenant of due.values()) {
-      while (ofTenant.length > 0) {
-        void this.#renew(ofTenant.splice(0, BATCH_MAX));
+
+    for (const tenantRenewals of due.values()) {
+      while (tenantRenewals.length > 0) {
+        void this.#renew(tenantRenewals.splice(0, BATCH_MAX));
       }
     }
+
     this.#schedule();
   };
 
@@ -78,6 +86,7 @@ export class LeaseKeeper {
       timeoutMs: Math.max(1, until - sentAt),
     };
     const lost = await batch[0]?.renew(leases, times).catch(() => undefined);
+
     for (const [index, renewal] of batch.entries()) {
       if (lost === undefined) {
         // The renewal failed, but the lease is still valid: retry until its deadline.
@@ -89,6 +98,7 @@ export class LeaseKeeper {
         renewal.dueAt = sentAt + renewal.lease.ttlMs * RENEWAL_TTL_FRACTION;
       }
     }
+
     this.#schedule();
   }
 }

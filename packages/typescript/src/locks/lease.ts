@@ -20,7 +20,10 @@ import type { LeaseName } from "../generated/jeton/v1/lock.js";
 /** The safety margin for clock drift: 2 % each for the holder and the leader. */
 const CLOCK_DRIFT_MARGIN = 0.04;
 
-/** The interval of deadline checks. A single timer would stop while the machine is suspended. */
+/**
+ * The interval at which a lease checks whether it has expired. One long timer would fire too late,
+ * because timers stop while the machine is suspended.
+ */
 const DEADLINE_CHECK_INTERVAL_MS = 1_000;
 
 /** Releases a lease on the cluster, and returns whether it was still held. */
@@ -108,10 +111,12 @@ export class Lease implements AsyncDisposable {
       this.lose();
       throw signal.reason as Error;
     }
+
     const done = await within(Promise.resolve(work(signal)), Infinity, { signal });
     if (done === undefined) {
       throw signal.reason as Error;
     }
+
     return done.value;
   }
 

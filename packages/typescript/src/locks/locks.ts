@@ -19,11 +19,20 @@ const RESULT_TTL_MS = 30_000;
 const SECRET_BYTES_MIN = 16;
 /** If acquiring took longer than this fraction of the TTL, the lease is renewed before use. */
 const SLOW_ACQUIRE_TTL_FRACTION = 0.1;
-/** The time limit for withdrawing a request that no caller waits for. */
+/**
+ * Timeout for withdrawing a lock request, or releasing its lease, after the call of `acquire` has
+ * failed.
+ */
 const WITHDRAW_TIMEOUT_MS = 5_000;
-/** A caller waits at least this long for its result to be published. */
+/**
+ * The minimum timeout for which the caller that ran a single flight waits for the cluster to store
+ * the result, even if the call's deadline is earlier.
+ */
 const PUBLISH_WAIT_MS = 5_000;
-/** Timeout for publishing a result in the background. Attempts run in the first half of each retry interval. */
+/**
+ * Total timeout for publishing a single flight's result, including retries in the background. Each
+ * retry may take half of `PUBLISH_RETRY_INTERVAL_MS`.
+ */
 const PUBLISH_TIMEOUT_MS = 600_000;
 const PUBLISH_RETRY_INTERVAL_MS = 3_000;
 /** How long a closing client waits for work marked `MUST_FINISH`, counted from the start of the work. */
@@ -69,9 +78,15 @@ export interface FlightOptions extends CallOptions {
   readonly ttlMs?: number | undefined;
   /** How long the result is cached for later callers: at most 1 h. Default 30 s. */
   readonly resultTtlMs?: number | undefined;
-  /** Accepts only a result with a greater fence. Pass the `fence` of a result that turned out to be stale. */
+  /**
+   * Ignores cached results whose fence is not greater than this value. If a result turns out to be
+   * stale, pass its `fence` to get a newer result.
+   */
   readonly after?: bigint | undefined;
-  /** Marks work that spends a token. The caller and `close` wait for it even if the lease is lost. @internal */
+  /**
+   * Set for work that must not be abandoned because it spends a token. `singleFlight` and
+   * `Client.close` wait for such work even if its lease is lost. @internal
+   */
   readonly [MUST_FINISH]?: boolean;
 }
 
@@ -114,29 +129,37 @@ export class Locks {
       holder = hex(randomBytes(16)),
       signal,
     } = options;
+
     const endsAt = now() + waitMs;
     const deadline = this.#scope.deadlineOf(options, "acquire") + waitMs;
     for (;;) {
       const sentAt = now();
       const left = Math.max(0, endsAt - sentAt);
       const response = await this.#requestLock({ lock, holder }, ttlMs, left, deadline, signal);
-      const grant = decodeOutcome(response, (details) => ({ outcome: "granted", ...details }));
-      if (grant.outcome === "refused") {
-        const { refusal } = grant;
+      const acquisition = decodeOutcome(response, (details) => ({
+        outcome: "granted",
+        ...details,
+      }));
+      if (acquisition.outcome === "refused") {
+        const { refusal } = acquisition;
         if (refusal.code === "HELD") {
           return { outcome: "held", holder: refusal.holder, remainingMs: refusal.remainingMs };
         }
         if (refusal.code === "LOST" && now() < endsAt) {
           continue;
         }
-        return grant;
+        return acquisition;
       }
-      const { fence, ttlMs: granted, waited } = grant;
+
+      const { fence, ttlMs: granted, waited } = acquisition;
       const name = { lock, holder, fence };
-      // After a wait, the lease's remaining time is unknown, so renew it first.
-      const isOld = waited || now() - sentAt > Number(granted) * SLOW_ACQUIRE_TTL_FRACTION;
-      const countsFrom = isOld ? await this.#renewBeforeUse(name, deadline, signal) : sentAt;
-      if (countsFrom === undefined) {
+      // If the request was queued or slow, the client doesn't know when the lease began. Renew the
+      // lease first, so that its deadline counts from a known time.
+      const needsRenewal = waited || now() - sentAt > Number(granted) * SLOW_ACQUIRE_TTL_FRACTION;
+      const leaseStartedAt = needsRenewal
+        ? await this.#renewBeforeUse(name, deadline, signal)
+        : sentAt;
+      if (leaseStartedAt === undefined) {
         if (now() < endsAt) {
           continue;
         }
@@ -144,9 +167,10 @@ export class Locks {
         const refusal = { code: "LOST", message } as const;
         return { outcome: "refused", refusal, position: response.position };
       }
+
       const { tenant } = this.#scope;
-      const lease = new Lease(tenant, name, Number(granted), countsFrom, this.#release);
-      this.#keeper.keep(lease, countsFrom, this.#renew);
+      const lease = new Lease(tenant, name, Number(granted), leaseStartedAt, this.#release);
+      this.#keeper.keep(lease, leaseStartedAt, this.#renew);
       return { outcome: "granted", lease };
     }
   }
@@ -187,6 +211,7 @@ export class Locks {
       const problem = `has ${String(secret.length)} bytes: give at least 16 random ones`;
       this.#scope.reportMisuse("secret", invalid({ field: "secret", problem }));
     }
+
     const openResult = ({ fence, sealedResult }: SealedResult): Landed => {
       const result = open(flightSealParams(this.#scope.tenant, lock, fence, secret), sealedResult);
       if (result === undefined) {
@@ -195,6 +220,7 @@ export class Locks {
       }
       return { result, fence, shared: true };
     };
+
     for (;;) {
       const timeoutMs = Math.max(1, deadline - now());
       const acquired = accepted(await this.acquire(lock, { ttlMs, timeoutMs, signal }));
@@ -208,6 +234,7 @@ export class Locks {
           await within(this.#publish(lease, sealed, Math.max(1, resultTtlMs), waitMs), waitMs);
           return { result, fence: lease.fence, shared: false };
         };
+
         try {
           // Another flight may have published its result before the lock was granted.
           const flight = await this.#awaitResult(lock, after, 0, { timeoutMs, signal });
@@ -215,6 +242,7 @@ export class Locks {
             void lease.release().catch(() => false);
             return openResult(flight.value);
           }
+
           const { landing } = await lease.whileHeld(async () => {
             const working = Promise.resolve(work(lease));
             // Publish the result even if the lease has expired locally, because the cluster may still consider the
@@ -226,8 +254,12 @@ export class Locks {
             } else {
               await working;
             }
+
+            // Wrap the promise, so that it is awaited outside `whileHeld`. Publishing releases the
+            // lease, which `whileHeld` would report as a loss.
             return { landing: publishedResult };
           });
+
           return await landing;
         } catch (error) {
           // Release the lock, so that the next caller can try.
@@ -235,6 +267,7 @@ export class Locks {
           throw error;
         }
       }
+
       const leftMs = deadline - now();
       // Reserve a tenth of the time for the round trip.
       const waitMs = Math.max(0, leftMs * 0.9);
@@ -275,6 +308,7 @@ export class Locks {
       ttlMs: toUnsigned(ttlMs, "ttlMs") ?? 0n,
       waitMs: toUnsigned(waitMs, "waitMs") ?? 0n,
     };
+
     try {
       // One attempt covers the whole wait, because a retry would only rejoin the queue at the same position.
       const firstAttemptTimeoutMs = waitMs + this.#scope.caller.router.settings.attemptTimeoutMs;
@@ -282,7 +316,8 @@ export class Locks {
       return await this.#scope.send("acquire", request, { requestId, signal }, attemptOptions);
     } catch (error) {
       if (error instanceof JetonError && !error.outcomeKnown) {
-        // Withdraw the abandoned request. If that fails, its wait or lease expires.
+        // The cluster may have queued the request or granted the lock, so withdraw the request. If
+        // the withdrawal fails, the queue entry or the lease expires by itself.
         const withdrawal = { lock: name.lock, acquireId: requestId };
         const options = { timeoutMs: WITHDRAW_TIMEOUT_MS };
         void this.#scope.send("withdraw", withdrawal, options).catch(() => undefined);
@@ -335,6 +370,7 @@ export class Locks {
       ttlMs: toUnsigned(ttlMs, "resultTtlMs") ?? 0n,
       release: true,
     };
+
     const until = now() + PUBLISH_TIMEOUT_MS;
     for (let timeoutMs = waitMs; now() < until; timeoutMs = PUBLISH_RETRY_INTERVAL_MS / 2) {
       try {
@@ -353,12 +389,15 @@ export class Locks {
           break;
         }
       }
-      // A pending call prevents the process from exiting. Align the retry delays of all flights, so that there are
-      // periods without any pending call.
+
+      // A pending call prevents the process from exiting. All flights therefore retry at the same
+      // multiples of the interval, which leaves gaps without pending calls in which the process can
+      // exit.
       await sleep(PUBLISH_RETRY_INTERVAL_MS - (now() % PUBLISH_RETRY_INTERVAL_MS), {
         background: true,
       });
     }
+
     void lease.release().catch(() => false);
   }
 
@@ -383,6 +422,7 @@ export class Locks {
     if (outcome.$case === "refusal") {
       throw new RefusedError(refusalOf(outcome.value));
     }
+
     return outcome;
   }
 }

@@ -39,5 +39,6 @@ export function refreshOnce<Provider extends OAuthServerProvider>(
     }
     return tokens;
   };
+
   return provider;
 }

@@ -67,9 +67,15 @@ const SOURCE_MODELS = new Set([
 const REVOCABLE_MODELS = new Set(["AccessToken", "ClientCredentials", "RefreshToken"]);
 /** The routes of a user's logout. */
 const LOGOUT_ROUTES = new Set<unknown>(["end_session", "end_session_confirm"]);
-/** How long an undelivered successor is retained for the client's retry. */
+/**
+ * How long a new refresh token that no response has delivered yet stays available to a client that
+ * retries with the old token.
+ */
 const UNDELIVERED_SUCCESSOR_TTL_MS = 86_400_000;
-/** The version that a successor token's record has until a response delivers the successor and starts the grace period. */
+/**
+ * The initial version of the record that links a spent refresh token to its successor. The record
+ * is updated when a response delivers the successor, so this version means "not delivered yet".
+ */
 const UNDELIVERED_VERSION = 1n;
 /** Models whose records survive the revocation of a grant, even if they contain the grant's id. */
 const MODELS_OUTLIVING_GRANT = new Set(["Grant", "Interaction", "Session"]);
@@ -111,6 +117,7 @@ export class JetonAdapter {
       await this.destroy(id);
       return;
     }
+
     const { grantId }: PayloadFields = SOURCE_MODELS.has(model) ? payload : {};
     const text = JSON.stringify(payload);
     const writeOptions = this.#writeOptions(payload, expiresIn);
@@ -126,18 +133,23 @@ export class JetonAdapter {
       request?.consume === undefined
         ? await this.#records.put(id, text, writeOptions)
         : await this.#exchange(request, id, this.#records.record(id, text, writeOptions));
-    // The grant was revoked after the code was consumed, for example because the code was used again. The client
-    // gets a token that is already revoked, as if that had happened a moment later.
+
+    // The grant may be revoked after its code was consumed, for example because the code was
+    // reused. The refused write is not an error then: the client gets an invalid token, just as if
+    // the revocation had come a moment later.
     const code = response?.outcome === "refused" ? response.refusal.code : undefined;
     const isRevoked = code === "REVOKED";
-    // A session that this request had read was ended meanwhile, and must not come back.
+    // The session was revoked after this request read it. Drop the write without an error, so that
+    // the session stays ended.
     const isEnded = isRevoked && writeOptions.authenticatedAt !== undefined;
     const isLoggedOut = code === "ALREADY" && model === "Session";
     const isHarmless = isEnded || isLoggedOut || (isRevoked && writeOptions.madeFrom !== undefined);
     if (isEnded) {
-      // The record may still exist, for example if its user only has to reauthenticate.
+      // Delete the stored session, because some revocations, such as a required reauthentication,
+      // can leave its record in place.
       await this.#records.delete(id);
     }
+
     if (response?.outcome === "refused" && !isHarmless) {
       throw this.#refusal(response);
     }
@@ -155,10 +167,12 @@ export class JetonAdapter {
     if (model === "Session") {
       sessions.enterWith(session);
     }
+
     const grant = model === "Grant" ? grants.take(id) : undefined;
     if (grant !== undefined) {
       return JSON.parse(grant) as Payload;
     }
+
     await requests.getStore()?.earlyWrites.get(model);
     const reading = SOURCE_MODELS.has(model) ? grants.readAhead(id) : undefined;
     const read = (): Promise<StoredValue | Refused> => this.#records.get(id, readOptions());
@@ -180,6 +194,7 @@ export class JetonAdapter {
       }
       return payload;
     }
+
     const { accountId, loginTs } = payload;
     Object.assign(session, { origin: found.record.originPosition, accountId, loginTs });
     if (model === "Client" || found.record.expiresAt === undefined) {
@@ -187,10 +202,12 @@ export class JetonAdapter {
       // retired.
       await this.#records.renew(id, found, this.#writeOptions(payload, undefined));
     }
+
     if (exchange !== undefined) {
       exchange.presented = found;
       exchange.successor = found.record.consumedAt && (await this.#successorOf(exchange, id));
     }
+
     return exchange?.successor === undefined ? payload : payloadOf(found, true);
   }
 
@@ -225,6 +242,7 @@ export class JetonAdapter {
     if (SOURCE_MODELS.has(this.#config.model)) {
       sources.enterWith(source);
     }
+
     const consume = async (): Promise<void> => {
       const response = await this.#records.consume(id);
       if (response.outcome === "refused") {
@@ -233,12 +251,15 @@ export class JetonAdapter {
       source.record = response.record;
       source.grantId = (JSON.parse(response.text) as PayloadFields).grantId;
     };
+
     const exchange = this.#config.model === "RefreshToken" ? exchangeOf(id) : undefined;
     if (exchange?.presented === undefined) {
       await consume();
     } else {
       source.record = exchange.presented.record;
       source.grantId = (payloadOf(exchange.presented) as PayloadFields | undefined)?.grantId;
+      // Postpone consuming the token, so that `upsert` can consume it and store its successor in
+      // one transaction.
       exchange.consume = consume;
     }
   }
@@ -263,8 +284,8 @@ export class JetonAdapter {
    */
   async revokeByGrantId(grantId: string): Promise<undefined> {
     if (sourceOf(grantId) !== undefined) {
-      // If this request revokes the grant and then issues tokens for it, the new tokens are meant to be
-      // valid.
+      // Forget the record that this request has consumed. Otherwise the revocation would also apply
+      // to tokens that the request issues for this grant afterwards.
       sources.enterWith({});
     }
     await this.#previous?.revokeByGrantId(grantId);
@@ -273,8 +294,9 @@ export class JetonAdapter {
   }
 
   /**
-   * Ends a session that a suspension hides, with the grants that end at a logout. The provider can't do that: it would
-   * first have to store its confirmation in the session.
+   * Logs out a suspended session, and revokes its grants except those with `persistsLogout`. The
+   * provider can't do this itself: its logout first writes to the session, which the suspension
+   * prevents.
    */
   async #endHiddenSession(id: string): Promise<void> {
     const session: PayloadFields | undefined = payloadOf(await this.#records.findToEnd(id));
@@ -305,10 +327,13 @@ export class JetonAdapter {
     if (exchange.successor !== undefined || presented === undefined) {
       return undefined;
     }
+
     const old = String(context.oidc?.params?.["refresh_token"]);
     const { kind, key, version } = presented.record;
     const { roots = {}, madeFrom } = successor;
-    // A grace of 0 is stored as 1 ms, and allows no retry.
+
+    // `refreshGrace` rounds a grace period of 0 up to 1 ms. Retries are not allowed in that case,
+    // so the link to the successor expires at once.
     const lifetimeMs = graceMs > 1 ? UNDELIVERED_SUCCESSOR_TTL_MS : graceMs;
     const successorLink = this.#successors.record(old, id, { lifetimeMs, roots, madeFrom });
     const done = await this.#tenant.transact({
@@ -327,6 +352,7 @@ export class JetonAdapter {
         throw new ProtocolError("invalid_grant", "the refresh token has ended");
       }
     }
+
     const response = done.outcome === "stopped" ? done.answer : done;
     return response.outcome === "refused" ? response : undefined;
   }
@@ -342,8 +368,10 @@ export class JetonAdapter {
     if (successorLink?.text === undefined || successorLink.record.version !== UNDELIVERED_VERSION) {
       return successorLink?.text;
     }
-    // The successor is marked as undelivered, but the write that starts the grace period may have failed. If the
-    // successor was already used, the client did receive it, so count the grace period from the exchange.
+
+    // According to the link's version, the client has not received the successor yet. But the write
+    // that records the delivery may have failed. If the successor was already used, the client did
+    // receive it, so count the grace period from the token exchange.
     const isLate = Date.now() > successorLink.record.createdAt.getTime() + exchange.graceMs;
     if (
       isLate &&
@@ -351,6 +379,7 @@ export class JetonAdapter {
     ) {
       return undefined;
     }
+
     this.#startGraceWithResponse(exchange, successorLink.record);
     return successorLink.text;
   }
@@ -392,24 +421,30 @@ export class JetonAdapter {
       // payload.
       found = acceptedOr(await read(), ...GONE_CODES);
     }
+
     return { found, payload: payloadOf(found) };
   }
 
-  /** Migrates a payload from the previous storage, unless it was revoked after the position `missedAt`. */
+  /**
+   * Moves a payload from the previous storage to Jeton. `missedAt` is the log position of the read
+   * that didn't find the payload in Jeton. Revocations after that position apply to the new record.
+   */
   async #migrate(id: string, payload: Payload, missedAt: bigint): Promise<void> {
     const { exp }: PayloadFields = payload;
     const expiresIn = exp === undefined ? undefined : exp - Math.floor(Date.now() / 1_000);
     if (expiresIn !== undefined && expiresIn <= 0) {
       return;
     }
+
     const writeOptions = { ...this.#writeOptions(payload, expiresIn), authenticatedAt: missedAt };
     const put = await this.#records.put(id, JSON.stringify(payload), {
       ...writeOptions,
       when: "absent",
     });
     const isDecided = put.outcome === "put" || ALREADY_MIGRATED_CODES.includes(put.refusal.code);
-    // Delete the old copy, which would reappear once the new record ends. Clients are configuration, and
-    // stay.
+
+    // Delete the payload from the previous storage, or it would be migrated again after the new
+    // record has ended. Registered clients are not deleted, because they are configuration.
     if (isDecided && this.#config.model !== "Client") {
       await this.#previous?.destroy(id);
     }
@@ -425,6 +460,7 @@ export class JetonAdapter {
       ...(storesSubject && accountId !== undefined && { subject: String(accountId) }),
       ...(storesSubject && isText(clientId) && { client: clientId }),
     };
+
     const isRooted = Object.keys(roots).length > 0;
     return {
       others: [model === "Session" ? uid : undefined, userCode].filter(isText),
@@ -448,6 +484,7 @@ export class JetonAdapter {
     if (this.#config.model === "Client") {
       return { idleMs: this.#config.unusedClientsEndAfterMs };
     }
+
     // The TTL exceeds a record's maximum lifetime, so use an idle timeout instead.
     return Number.isFinite(ms) ? { idleMs: LIFETIME_MAX_MS } : {};
   }
@@ -471,12 +508,18 @@ export class JetonAdapter {
   }
 }
 
-/** The provider's name for the endpoint of this request. Only the middleware `refreshGrace` knows it. */
+/**
+ * Returns the provider's name for the endpoint of the current request, such as `token`. Returns
+ * `undefined` if the `refreshGrace` middleware is not installed.
+ */
 function currentRoute(): string | undefined {
   return requests.getStore()?.context.oidc?.route;
 }
 
-/** Returns the read options. Only the revocation endpoint, which grants nothing, sees suspended records. */
+/**
+ * Returns the read options for the current request. Suspended records are included only for the
+ * revocation endpoint, which must find them and never grants access.
+ */
 function readOptions(): RecordReadOptions {
   return { includeSuspended: currentRoute() === "revocation" };
 }

@@ -49,6 +49,7 @@ export function refreshGrace({ graceMs: input }: { readonly graceMs?: number | u
         context.oidc?.provider?.emit(refusal ? "grant.error" : "server_error", context, cause);
       }
     });
+
     const { body } = context;
     if (typeof body !== "object" || body === null || !("access_token" in body)) {
       return;
@@ -58,6 +59,7 @@ export function refreshGrace({ graceMs: input }: { readonly graceMs?: number | u
     } else if ("refresh_token" in body) {
       context.body = { ...body, refresh_token: request.successor };
     }
+
     request.startGrace?.();
   };
 }

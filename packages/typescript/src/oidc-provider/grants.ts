@@ -11,7 +11,10 @@ import type { Tenant } from "../tenant.js";
 import type { Pepper } from "../tokens/digest.js";
 import { openRequest } from "./request.js";
 
-/** Names, reads ahead and revokes the grants of one provider. The adapters of all models share it. */
+/**
+ * Prefetches and revokes the grants of one provider, and derives their names in the cluster. The
+ * adapters of all models share one instance.
+ */
 export class Grants {
   readonly #tenant: Tenant;
   readonly #kind: string;
@@ -30,7 +33,10 @@ export class Grants {
     return Buffer.from(pepper.digest(`grant:${grantId}`).expose()).toString("base64url");
   }
 
-  /** Sets a token as the index key of its grant. A refusal, as for an ended grant, is ignored. */
+  /**
+   * Stores a token as the index key of its grant's record, so that `readAhead` can find the grant
+   * by the token. A refusal is ignored, for example if the grant has ended.
+   */
   async hint(grantId: string | undefined, token: string): Promise<void> {
     if (grantId !== undefined && openRequest() !== undefined) {
       const [pepper] = this.#peppers;
@@ -48,7 +54,10 @@ export class Grants {
     }
   }
 
-  /** Returns and clears the prefetched grant. Returns `undefined` for another grant, whose id can't decrypt it. */
+  /**
+   * Returns the JSON of the grant that `readAhead` has prefetched, and removes it from the request.
+   * Returns `undefined` if nothing was prefetched, or if the prefetched grant has another id.
+   */
   take(grantId: string): string | undefined {
     const request = openRequest();
     const [pepper] = this.#peppers;
@@ -72,6 +81,7 @@ export class Grants {
   }
 
   async #revoke(grantId: string): Promise<void> {
+    // Yield once, so that the calls for the other models can join this revocation.
     await Promise.resolve();
     // A later call needs a new revocation, which also covers tokens created in the meantime.
     this.#queuedRevocations.delete(grantId);

@@ -23,8 +23,8 @@ export interface AdapterOptions extends SecretOptions {
   /** The prefix of the record kinds. Set it if several issuers share a tenant. Default `"oidc:"`. */
   readonly prefix?: string | undefined;
   /**
-   * Stores the account's name with its tokens, sessions and grants, so that `revocations` of this subject end them.
-   * Default: false.
+   * Stores the account id as the subject of its tokens, sessions and grants, so that revoking the
+   * subject ends them. Default: false.
    */
   readonly namesSubjects?: boolean | undefined;
   /** The idle timeout of dynamically registered clients. Default: none. */

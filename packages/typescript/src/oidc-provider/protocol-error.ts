@@ -1,4 +1,7 @@
-/** A refusal with the fields of the provider's own errors: the client gets an OAuth error, and no server error. */
+/**
+ * An error with the same fields as the errors of `oidc-provider`, so that the provider responds
+ * with an OAuth error instead of status 500.
+ */
 export class ProtocolError extends Error {
   override readonly name = "ProtocolError";
   readonly error: string;

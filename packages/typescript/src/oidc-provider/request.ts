@@ -1,9 +1,10 @@
 /**
  * Per-request state of the adapter, provided by the `refreshGrace` middleware.
  *
- * The provider makes its calls sequentially. An *early* write returns before it is acknowledged, so it is
- * pipelined with the next call. Later calls for its model, the next ordinary write, and the response all wait
- * for it.
+ * The provider awaits each storage call before it makes the next. To save round trips, some writes
+ * return *early*, before the cluster has acknowledged them. The acknowledgement is awaited later:
+ * by the next call for the same model, by the next ordinary write, or before the HTTP response is
+ * sent.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
@@ -28,7 +29,10 @@ export interface ProviderRequest {
   readonly context: ProviderContext;
   readonly graceMs: number;
   readonly earlyWrites: Map<string, Promise<unknown>>;
-  /** The sealed grant that was read together with the token. Any write discards it. */
+  /**
+   * The encrypted grant that was prefetched together with the token. Any write of this request
+   * clears the field, because the grant may have changed.
+   */
   grant?: Uint8Array | undefined;
   /** The refresh token that was presented, as it is stored. */
   presented?: StoredValue;
@@ -68,11 +72,14 @@ export async function write(model: string, send: () => Promise<unknown>): Promis
   const { route, params } = openRequest()?.context.oidc ?? {};
   if (EARLY_WRITE_ROUTES[model]?.includes(route === "token" ? params?.["grant_type"] : route)) {
     early.set(model, sent);
+    // Prevent an unhandled rejection. The error is reported when the write is awaited later.
     sent.catch(() => undefined);
     return;
   }
+
   await Promise.all([sent, ...early.values()]).finally(() => {
-    // The provider saves the session last, and reports a failure to the browser itself.
+    // The session is the provider's last write, and the provider reports its failure to the
+    // browser. Forget the early writes, so that the middleware doesn't report the failure again.
     if (model === "Session") {
       early.clear();
     }

@@ -1,9 +1,10 @@
 /**
- * Remembers the record that a request has consumed. Tokens of the same grant that it saves afterwards are made from
- * this record: if the grant is revoked in between, they are never stored.
+ * Remembers the code or refresh token that a request has consumed. Tokens of the same grant that
+ * the request saves afterwards name the consumed record in `madeFrom`. The cluster then refuses
+ * them if the grant was revoked in between.
  *
- * The provider consumes a code, and then saves tokens, without passing anything that connects the two. Only the
- * request does, which asynchronous context identifies.
+ * The provider passes no argument that connects the two calls, so the record is kept in the
+ * request's asynchronous context.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";

@@ -45,7 +45,10 @@ export interface AccessClaims {
   readonly issuedAt?: Date | undefined;
 }
 
-/** The check that denied a token. All checks except `IAT` are exact. */
+/**
+ * The check that denied a token. `IAT` compares the token's issue time with the time of a
+ * revocation, and is approximate. All other checks are exact.
+ */
 export type Basis = keyof typeof WireBasis;
 
 /** A token that must not be used. */
@@ -87,6 +90,7 @@ export class AccessTokens extends Operations {
     if (answers.length !== tokens.length) {
       throw malformed("the number of verdicts differs from the number of tokens");
     }
+
     return { outcome: "checked", answers: answers.map(accessOf), ...at };
   }
 
@@ -159,10 +163,12 @@ function accessOf({ verdict }: WireAccess): Access {
   if (verdict?.$case === "active" && verdict.value) {
     return { verdict: "active" };
   }
+
   const { basis, revoked } = verdict?.$case === "denied" ? verdict.value : {};
   if (basis === undefined || revoked === undefined) {
     throw malformed("a token is neither active nor revoked");
   }
+
   return {
     verdict: "denied",
     basis: (WireBasis[basis] as Basis | undefined) ?? "UNRECOGNIZED",

@@ -16,7 +16,10 @@ export interface Consumption {
   readonly key: Key;
   /** The presented values, which must match the record's preconditions exactly: at most 8. */
   readonly preconditions?: Preconditions | undefined;
-  /** The session or address that failed attempts are counted against, in kinds that limit guesses. */
+  /**
+   * Identifies the caller, for example by session or IP address. If the record kind limits guesses,
+   * failed attempts are counted for this identity.
+   */
   readonly guesser?: Key | undefined;
   /**
    * If `true` and the record was already consumed, the call atomically revokes the family that was created from the

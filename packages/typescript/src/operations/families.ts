@@ -60,6 +60,7 @@ export function updateFamily(
     change,
     "familyChange",
   );
+
   const request = {
     familyId: familyBytes(familyId),
     version,
@@ -68,6 +69,7 @@ export function updateFamily(
     graceMs: toUnsigned(graceMs, "graceMs"),
     graceUntilUsed: graceUntilUsed ?? false,
   };
+
   return stepOf("updateFamily", request, ({ version, position }) => {
     return { outcome: "updated", version, position };
   });

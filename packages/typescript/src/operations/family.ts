@@ -70,7 +70,10 @@ export interface NewFamily {
    * To override that default with a fixed grace, set `graceMs`.
    */
   readonly graceUntilUsed?: boolean | undefined;
-  /** The result of `tenant.position()` from before the user's credentials were checked. Later revocations apply. */
+  /**
+   * The result of `tenant.position()` from before the user's credentials were checked. Revocations
+   * after that position apply to the family, even if they precede its creation.
+   */
   readonly authenticatedAt?: bigint | undefined;
   /** Limits the number of the subject's active families. */
   readonly cap?: FamilyCap | undefined;
@@ -117,7 +120,10 @@ export interface Family {
   readonly createdPosition: bigint;
   /** The creation time. */
   readonly createdAt: Date;
-  /** The position that revocations are compared with: later revocations apply to the family. */
+  /**
+   * The log position at which the family's authorization began. A matching revocation applies to
+   * the family only if it has a later position.
+   */
   readonly originPosition: bigint;
   /** The position at which the user's credentials were checked, if known. */
   readonly authenticatedAt: bigint | undefined;

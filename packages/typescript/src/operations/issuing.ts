@@ -45,6 +45,7 @@ export function issue(
     id: randomBytes(FAMILY_BYTES),
     secret: preset ?? randomBytes(SECRET_BYTES),
   }));
+
   return {
     plan: (tenant, requestId) => {
       const { id, secret } = generate(requestId);
@@ -62,7 +63,10 @@ export function issue(
   };
 }
 
-/** Returns a step that creates a family with the opaque token `first`. The last argument is its default id. */
+/**
+ * Returns a step that creates a family with the opaque token `first`. The family's id is
+ * `family.familyId` if that is set, otherwise `preset`, and otherwise random.
+ */
 export function issueOpaque(
   family: NewFamily,
   first: OpaqueToken,

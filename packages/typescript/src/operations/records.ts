@@ -74,10 +74,14 @@ export interface NewRecord {
   readonly familyId?: string | undefined;
   /** Up to 8 values that a caller must present to consume the record. */
   readonly preconditions?: Preconditions | undefined;
-  /** The result of `tenant.position()` from before the user's credentials were checked. Later revocations apply. */
+  /**
+   * The result of `tenant.position()` from before the user's credentials were checked. Revocations
+   * after that position apply to the record, even if they precede its creation.
+   */
   readonly authenticatedAt?: bigint | undefined;
   /**
-   * The source record, which may be consumed. Revocations since the source's creation also apply to the new
+   * The record from which this record derives, such as an authorization code, even if it was
+   * already consumed. Revocations since the creation of that source record also apply to the new
    * record. The new record inherits the source's grant unless it has its own.
    */
   readonly madeFrom?: { readonly kind: string; readonly key: Key } | undefined;
@@ -107,7 +111,10 @@ export interface StoredRecord {
   readonly createdPosition: bigint;
   /** The creation time. */
   readonly createdAt: Date;
-  /** The position that revocations are compared with: later revocations apply. */
+  /**
+   * The log position at which the record's authorization began. A matching revocation applies to
+   * the record only if it has a later position.
+   */
   readonly originPosition: bigint;
   /** The expiry time, or `undefined` if the record has none. */
   readonly expiresAt: Date | undefined;
@@ -141,7 +148,10 @@ export interface Consumed {
   readonly value: Uint8Array;
   /** The creation time. */
   readonly createdAt: Date;
-  /** The position that revocations are compared with: later revocations apply. */
+  /**
+   * The log position at which the record's authorization began. A matching revocation applies to
+   * the record only if it has a later position.
+   */
   readonly originPosition: bigint;
   /** The position at which the user's credentials were checked, if known. */
   readonly authenticatedAt: bigint | undefined;
@@ -216,6 +226,7 @@ export function putRecord(put: NewRecord): Step<Put | Refused, "putRecord"> {
     madeFrom: put.madeFrom && { kind: put.madeFrom.kind, key: digestOf(put.madeFrom.key) },
     createdPosition: put.created,
   };
+
   return stepOf(
     "putRecord",
     request,
@@ -241,6 +252,7 @@ export function updateRecord(
     indexKeys: indexKeys && { keys: indexKeys.map(digestOf) },
     createdPosition: change.created,
   };
+
   return stepOf("updateRecord", request, ({ version, position }) => {
     return { outcome: "updated", version, position };
   });
@@ -276,6 +288,7 @@ export function consume(
     record: consumption(record),
     familyId: record.familyId === undefined ? NO_BYTES : familyBytes(record.familyId),
   };
+
   return stepOf("consume", request, (first, position) => ({
     outcome: "first",
     value: Uint8Array.from(first.value),
@@ -414,6 +427,7 @@ export class Records extends Operations {
           : ({ $case: "indexKey", value: digestOf(by.indexKey) } as const),
       guesser: digestOf(guesser),
     };
+
     const response = await this.scope.send("lookUpRecord", request, options);
     const { position } = response;
     return decodeOutcome(response, (found) => ({
@@ -496,7 +510,10 @@ export class Records extends Operations {
   }
 
   /**
-   * Encrypts a value for the record with this kind and key. Each of the `openers` can decrypt the result.
+   * Encrypts a value for the record with this kind and key, and returns the encrypted bytes.
+   *
+   * @param openers The decryption keys. Any one of them can decrypt the result with
+   * {@link Records.open}.
    *
    * @throws JetonError `INVALID_REQUEST` unless there are 1 to 9 openers.
    */
@@ -505,7 +522,10 @@ export class Records extends Operations {
     return sealValue(context, bytesOf(value, "value"), openers);
   }
 
-  /** Decrypts a result of {@link Records.seal}. Returns `undefined` if the opener, tenant, kind or key differs. */
+  /**
+   * Decrypts a result of {@link Records.seal} with the decryption key `opener`. Returns `undefined`
+   * if the value was sealed for another opener, tenant, kind or record key.
+   */
   open(kind: string, key: Key, sealed: Uint8Array, opener: Opener): Uint8Array | undefined {
     return this.opening(kind, key, opener)(sealed);
   }

@@ -42,6 +42,7 @@ export class RequestCoalescer<T> {
     if (signal?.aborted === true) {
       throw new JetonError("ABORTED", "the call was aborted", { cause: signal.reason });
     }
+
     removeListenerLimit(signal);
     const shared = existing ?? { deadline, callers: 0, stop: new AbortController() };
     const forget = (): boolean =>
@@ -62,6 +63,7 @@ export class RequestCoalescer<T> {
       const message = "the call was aborted; whether it happened is unknown";
       throw new JetonError("ABORTED", message, { outcomeKnown: false, cause: signal.reason });
     }
+
     const message = "no answer in time; it may still be under way";
     throw new JetonError("DEADLINE_EXCEEDED", message, { retriable: true, outcomeKnown: false });
   }

@@ -98,8 +98,9 @@ export interface RevokedWhere {
   /** The numbers of matches, or `undefined` if counting took too long. */
   readonly matched: Matched | undefined;
   /**
-   * Whether the criteria go beyond exact keys, so that a background sweep marks the matches. The revocation
-   * is effective before the sweep finishes.
+   * Whether the cluster must scan for the matching objects, as for a region or an IP range. A
+   * background sweep then marks each match as revoked. The revocation takes effect before the sweep
+   * finishes.
    */
   readonly predicate: boolean;
   /** The families that were exempted. */
@@ -177,6 +178,7 @@ export class Revocations extends Operations {
         });
         throw Object.assign(upgrade, { outcomeKnown: error.outcomeKnown });
       }
+
       throw error;
     }
   }
@@ -250,6 +252,7 @@ export class Revocations extends Operations {
     if (typeof position !== "bigint" || position < 0n) {
       throw invalid({ field: "position", problem: "is not a position" });
     }
+
     const request = WaitForAllRequest.encode({
       position,
       waitMs: toUnsigned(waitMs, "waitMs") ?? 0n,
@@ -262,6 +265,7 @@ export class Revocations extends Operations {
       firstAttemptTimeoutMs: waitMs + attemptTimeoutMs,
       repeat: "read",
     });
+
     const { pending, boundedReadsSafeAfterMs } = response;
     return {
       pending: pending.map(({ node, clientAddr }) => ({ node: Number(node), address: clientAddr })),
@@ -344,6 +348,7 @@ export class Revocations extends Operations {
       const problem = "is before 2001, and would match nothing: a Date takes milliseconds";
       this.scope.reportMisuse("time", invalid({ field: "where.createdBefore", problem }));
     }
+
     return {
       subject: criteria.subject ?? "",
       client: criteria.client ?? "",
@@ -398,6 +403,7 @@ function criteriaOf(request: RevokeWhereRequest | undefined): Criteria | "whole 
   if (request === undefined || request.wholeTenant) {
     return "whole tenant";
   }
+
   const { subject, client, device, session, region, ip, grant } = request;
   const createdBefore = dateOf(request.createdBeforeUnixMs);
   const attributes = request.attributes.size ? Object.fromEntries(request.attributes) : undefined;
@@ -418,6 +424,7 @@ function encodeSuspendable(what: Suspendable): WireSuspendable {
   if (what === "whole tenant") {
     return { root: { $case: "wholeTenant", value: true } };
   }
+
   validated(what, "suspension");
   if (["subject", "client", "familyId"].filter((name) => name in what).length !== 1) {
     throw invalid({ field: "what", problem: "must name one subject, client or family" });
@@ -425,6 +432,7 @@ function encodeSuspendable(what: Suspendable): WireSuspendable {
   if ("subject" in what) {
     return { root: { $case: "subject", value: what.subject } };
   }
+
   return "client" in what
     ? { root: { $case: "client", value: what.client } }
     : { root: { $case: "familyId", value: familyBytes(what.familyId) } };

@@ -38,8 +38,9 @@ export interface RefreshContext {
 /** Describes the client that presents an opaque refresh token. */
 export interface OpaqueRefreshContext extends RefreshContext {
   /**
-   * If another caller has rotated the token first, accept this caller's own successor as an alias of the other one.
-   * For frameworks that generate the successor before they call the storage.
+   * Set this for frameworks that generate the successor before they call the storage. If another
+   * caller has rotated the token first, the cluster then accepts this call's successor as an alias
+   * of that caller's successor.
    */
   readonly adopt?: boolean | undefined;
 }
@@ -86,6 +87,7 @@ export function refresh(
   const generate = memoizeByRequestId(
     () => preset ?? { secret: randomBytes(SECRET_BYTES), nonce: randomBytes(NONCE_BYTES) },
   );
+
   return {
     plan: (tenant, requestId) => {
       const { secret, nonce } = generate(requestId);
@@ -124,6 +126,7 @@ export function refreshOpaque(
         }
         return opened.equals(successor) ? successor : opened;
       };
+
       const adopt = context.adopt ?? false;
       return {
         kind: "rotate",
@@ -181,10 +184,13 @@ function decodeRotateResponse<T>(
           "the token is spent, and its successor can't be opened: another client sealed it, or a newer release";
         throw new JetonError("SEAL_UNREADABLE", message, { outcomeKnown: false });
       }
+
       if (details === undefined) {
         throw malformed("a replay names no token");
       }
-      // A replay of this call's own earlier attempt counts as `rotated`.
+
+      // If the stored successor is the one that this call generated, an earlier attempt of this
+      // call rotated the token. Report `rotated` in that case.
       const isOwn = opened.length === own.length && timingSafeEqual(opened, own);
       const issued = issuedOf(tokenOf(opened, details), details, position);
       return { outcome: isOwn ? "rotated" : "replayed", ...issued };

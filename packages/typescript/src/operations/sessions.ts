@@ -143,6 +143,7 @@ export function createSession(
     authenticatedAtPosition: session.authenticatedAt,
     proof: session.signIn && encodeSignIn(session.signIn),
   };
+
   return stepOf("createSession", request, ({ expiresAtUnixMs, idleExpiresAtUnixMs }, position) => ({
     outcome: "created",
     expiresAt: new Date(Number(expiresAtUnixMs)),
@@ -164,6 +165,7 @@ export function touchSession(
     client: change?.client ?? "",
     proof: change?.signIn && encodeSignIn(change.signIn),
   };
+
   return stepOf("touchSession", request, ({ version, idleExpiresAtUnixMs }, position) => {
     const idleExpiresAt = new Date(Number(idleExpiresAtUnixMs));
     return { outcome: "touched", version, idleExpiresAt, position };

@@ -50,9 +50,12 @@ export interface PreparedRequest<K extends Kind, A> {
   readonly request: RequestBody<K>;
   /** The roots that the caller passed, for {@link Scope.checkCriteria}. */
   readonly roots?: object | undefined;
-  /** A field that the caller has given, and that has no effect. */
+  /** The name of a field that the caller has set, but that has no effect in this operation. */
   readonly ignored?: string | undefined;
-  /** Decodes the response. Declared as a method, whose bivariance lets steps of all kinds share a list. */
+  /**
+   * Decodes the response. It is declared as a method because TypeScript checks method parameters
+   * less strictly, which allows one list to hold steps of different kinds.
+   */
   answer(response: ResponseOf<K>): A;
 }
 
@@ -134,8 +137,9 @@ export class Scope {
   }
 
   /**
-   * Checks that each given criterion, filter or root has a value. Violations in `empty` throw even on a
-   * non-strict tenant.
+   * Checks that each given criterion, filter or root has a value. Always throws the violations in
+   * `empty`, which by default are the empty strings. Other missing values throw on a strict tenant,
+   * and otherwise cause a warning.
    */
   checkCriteria(criteria: object, empty = blankFields(criteria, (value) => value === "")): void {
     if (empty.length > 0) {
@@ -190,6 +194,7 @@ export class Scope {
       const problem = `has ${String(id.length)} bytes instead of ${String(REQUEST_ID_BYTES)}`;
       throw invalid({ field: "requestId", problem });
     }
+
     Object.assign(request, { request: { id, ageMs: 0n } });
     return await this.#call(kind, request, {
       ...fieldsOf(options),
@@ -253,6 +258,7 @@ export class Scope {
     if (refusal === undefined && !isDecided(response)) {
       throw malformed("it has neither a result nor a refusal");
     }
+
     const { code = "", message = "" } = refusal === undefined ? {} : refusalOf(refusal);
     if (CALLER_FAULT_CODES.includes(code)) {
       // A stale request is older than the cluster's history of request ids, so an earlier attempt may have been
@@ -261,6 +267,7 @@ export class Scope {
       const description = `a call of the tenant ${this.tenant} was refused: ${message}`;
       this.reportMisuse("refusal", new JetonError(code, description, { outcomeKnown }));
     }
+
     return response;
   }
 }
@@ -292,7 +299,10 @@ export function decodeOutcome<R extends Decision & { readonly position: bigint }
   return granted(value as SuccessValue<R>, response.position);
 }
 
-/** Returns whether a response has an outcome, or a position if its type has no `outcome` field. */
+/**
+ * Returns whether a response contains a result. Response types with an `outcome` field must have
+ * that field set. All other types must have a log position.
+ */
 function isDecided(response: Decision): boolean {
   const { outcome, read, position = read?.position } = response;
   return Boolean("outcome" in response ? outcome : position);

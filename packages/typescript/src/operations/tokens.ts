@@ -39,7 +39,10 @@ export function touch(token: AnyToken): Step<Done<"confirmed">, "touch"> {
   return stepOf("touch", request, (_, position) => ({ outcome: "confirmed", position }));
 }
 
-/** The refreshes in flight. They are keyed by client, because tenant objects may be short-lived. */
+/**
+ * The refreshes in flight for each Jeton client. They are not stored in the `Tenant`, because a
+ * program may create a new `Tenant` object for each call.
+ */
 const refreshes = new WeakMap<object, RequestCoalescer<Refreshed>>();
 
 /** Issues, exchanges, checks and revokes refresh tokens. */
@@ -83,10 +86,12 @@ export class Tokens extends Operations {
     if (!(presented instanceof RefreshToken)) {
       throw invalid(WRONG_TYPE);
     }
+
     const step = refresh(presented, context);
     if (options.requestId !== undefined) {
       return await this.scope.change(step, options);
     }
+
     const { client, binding: keys, device, ip, adopt = false }: OpaqueRefreshContext = context;
     const key = [presented.expose(), client, keys?.jkt, keys?.x5tS256, device, ip, adopt];
     const firstAt = now();
@@ -100,6 +105,7 @@ export class Tokens extends Operations {
       options.signal,
       async (deadline, signal) => await this.scope.change(step, { signal }, { deadline }),
     );
+
     const refreshUnshared = async (): Promise<Refreshed> =>
       await this.scope.change(step, options, { deadline: () => until, firstAt });
     if (!first && answer.outcome === "refused" && answer.refusal.code === "REVOKED") {
@@ -107,9 +113,11 @@ export class Tokens extends Operations {
       // since, so send a new request.
       return await refreshUnshared();
     }
+
     if (first || !("token" in answer)) {
       return answer;
     }
+
     // This call joined a request that was already in flight, and a logout or rotation may have happened since. Check
     // that the successor is still valid.
     const remaining = { signal: options.signal, timeoutMs: Math.max(1, until - now()) };
@@ -119,6 +127,7 @@ export class Tokens extends Operations {
     if (state.outcome === "refused") {
       return state.refusal.code === "SPENT" ? await refreshUnshared() : state;
     }
+
     return { ...answer, outcome: "replayed" };
   }
 
@@ -142,11 +151,13 @@ export class Tokens extends Operations {
     if (presented === undefined) {
       return MALFORMED_TOKEN_REFUSAL;
     }
+
     const request = {
       token: presented,
       client: options.client ?? "",
       binding: encodeBinding(options.binding),
     };
+
     return await this.scope.find("validate", request, options, (family) => {
       return { outcome: "active", family: familyOf(family) };
     });
@@ -249,6 +260,7 @@ function encodeToken(token: AnyToken): PresentedToken | undefined {
   if (typeof token !== "string") {
     throw invalid(WRONG_TYPE);
   }
+
   const native = RefreshToken.parse(token);
   const parsed = native === "prefix" ? OpaqueToken.parse(token) : native;
   return typeof parsed === "string" || /\p{Cs}/u.test(token) ? undefined : parsed.presented();

@@ -158,6 +158,7 @@ export async function transact<const S extends Steps, const O extends Steps = []
       scope.reportIgnored(planned.ignored);
       return planned;
     });
+
   const steps = plan(validated(transaction, "transaction").steps);
   const others = plan(transaction.otherwise ?? []);
   const request = {
@@ -165,6 +166,7 @@ export async function transact<const S extends Steps, const O extends Steps = []
     then: steps.map(operation),
     otherwise: others.map(operation),
   };
+
   const { position, unmet, outcome } = await scope.send("transact", request, options);
   const branch = unmet === undefined ? steps : others;
   switch (outcome?.$case) {

@@ -103,6 +103,7 @@ export async function refreshOnce<T extends object>(
       throw invalid({ field, problem: "is missing" });
     }
   }
+
   let ownRefresh: Promise<T | undefined> | undefined;
   const flight = {
     secret: secretOf(refreshToken),
@@ -111,6 +112,7 @@ export async function refreshOnce<T extends object>(
     signal,
     [MUST_FINISH]: true,
   };
+
   try {
     const { result, shared } = await tenant
       .strict()
@@ -130,6 +132,7 @@ export async function refreshOnce<T extends object>(
       throw error;
     }
   }
+
   // Return the response even if publishing failed: the token is spent, and only this call has its successor.
   return await ownRefresh;
 }

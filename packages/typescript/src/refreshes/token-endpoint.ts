@@ -34,7 +34,7 @@ export const REFUSED = {
     "the refresh token was used by another client, or for another key, scope or resource",
 } as const;
 
-const UNCOMPRESSED = { "accept-encoding": "identity" };
+const NO_COMPRESSION_HEADERS = { "accept-encoding": "identity" };
 
 /** Timeout for the endpoint's response. Afterwards, another request may try the exchange. */
 const ENDPOINT_TIMEOUT_MS = 60_000;
@@ -51,8 +51,9 @@ export function createRefreshDecider<Request>(
       return {};
     }
     const presenter = await options.authenticate(request);
-    // A compressed response couldn't be stored.
-    Object.assign((request as { headers?: object }).headers ?? {}, UNCOMPRESSED);
+    // Disable compression for this request, because the middleware must parse the response in order
+    // to store it.
+    Object.assign((request as { headers?: object }).headers ?? {}, NO_COMPRESSION_HEADERS);
     return presenter ? await decideRefresh({ ...presenter, refreshToken, form }, options) : {};
   };
 }
@@ -70,9 +71,14 @@ async function decideRefresh(
           response(status === 200 ? tokensIn(body) : undefined);
           await exchange.catch(() => undefined);
         };
+        // Let the request continue to the endpoint. The lock stays held until the endpoint responds
+        // or times out.
         resolve({ answered });
       });
+
     const exchange = refreshOnce(options.tenant, presented, runEndpoint, options);
+    // If this request has run the endpoint, the promise is already resolved, and this has no
+    // effect.
     exchange.then((body) => {
       resolve(body === undefined ? { status: 400, body: REFUSED } : { status: 200, body });
     }, reject);

@@ -20,8 +20,8 @@ export function u64(number: bigint): Buffer {
 }
 
 /**
- * A key of 32 bytes that only a holder of `secret` can derive: HKDF with SHA-256 (RFC 5869), of which one
- * block is enough. Node's own `hkdfSync` takes twice as long.
+ * Derives a 32-byte key from `secret` with HKDF-SHA256 (RFC 5869). The key is a single output
+ * block, so two HMACs suffice. Node's `hkdfSync` takes twice as long.
  */
 export function derive(secret: Uint8Array, context: Uint8Array, purpose: string): Buffer {
   const extracted = createHmac("sha256", context).update(secret).digest();

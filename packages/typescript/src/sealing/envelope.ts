@@ -20,7 +20,10 @@ const VERSION = 1;
 const PURPOSE = "jeton/record/1";
 const KEY_BYTES = 32;
 const WRAP_BYTES = NONCE_BYTES + KEY_BYTES + TAG_BYTES;
-/** The maximum number of openers: a record's key and its 8 index keys. */
+/**
+ * The maximum number of decryption keys for one value: one for the record's key, and one for each
+ * of its 8 index keys.
+ */
 const OPENERS_MAX = 9;
 
 /** Returns the context that binds a sealed value to its tenant, kind and key. */
@@ -28,7 +31,10 @@ export function recordContext(tenant: string, kind: string, key: Uint8Array): Bu
   return Buffer.concat([withLength(tenant), withLength(kind), key]);
 }
 
-/** Seals a value, which each of the openers can open. `random` is for tests. */
+/**
+ * Encrypts a value so that any one of the keys in `openers` can decrypt it. Tests pass `random` to
+ * get reproducible output.
+ */
 export function sealValue(
   context: Uint8Array,
   value: Uint8Array,
@@ -47,7 +53,10 @@ export function sealValue(
   return Buffer.concat([head, ...wraps, encrypt(dataKey, random(NONCE_BYTES), context, value)]);
 }
 
-/** Decrypts a value. Returns `undefined` if the opener or the context is wrong. */
+/**
+ * Decrypts a record's value. Returns `undefined` if the value was encrypted with another key, or
+ * for another record.
+ */
 export type OpenValue = (sealed: Uint8Array) => Buffer | undefined;
 
 /** Returns a function that decrypts results of {@link sealValue}. The key is derived in advance. */
@@ -59,12 +68,14 @@ export function valueOpener(context: Uint8Array, opener: Opener): OpenValue {
     if (version !== VERSION || sealed.length < valueAt + NONCE_BYTES + TAG_BYTES) {
       return undefined;
     }
+
     for (let at = 2; at < valueAt; at += WRAP_BYTES) {
       const dataKey = decrypt(key, context, sealed.subarray(at, at + WRAP_BYTES));
       if (dataKey !== undefined) {
         return decrypt(dataKey, context, sealed.subarray(valueAt));
       }
     }
+
     return undefined;
   };
 }

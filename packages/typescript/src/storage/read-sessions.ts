@@ -35,10 +35,16 @@ interface SessionRead {
 
 /** The longest that a request may take from reading its session to saving it. */
 const REQUEST_MS_MAX = 300_000;
-/** Reads stay cached beyond `REQUEST_MS_MAX` until the process has read this many other sessions. */
+/**
+ * The number of session reads that must accumulate before older reads are discarded, even if those
+ * are older than `REQUEST_MS_MAX`.
+ */
 const CACHED_READS_MIN = 50_000;
 
-/** Remembers the origins of the sessions that this process has read, and saves each session with its origin. */
+/**
+ * Remembers the origin position of each session that this process reads, and saves the session with
+ * that position. A revocation between the read and the save therefore still applies.
+ */
 export class ReadSessions {
   readonly #records: SealedRecords;
   readonly #previous: PreviousStorage | undefined;
@@ -69,11 +75,13 @@ export class ReadSessions {
       // A concurrent request may have migrated the value between the two reads.
       response = await this.#records.get(key, options);
     }
+
     const found = acceptedOr(response, "NOT_FOUND");
     if (isSession && found !== undefined) {
       const { originPosition: origin, createdPosition: created } = found.record;
       this.#recordRead(key, { origin, created, readAt: now() });
     }
+
     return { text: found?.text, found };
   }
 
@@ -89,7 +97,8 @@ export class ReadSessions {
   /** Stores a session. If the session has ended, the write is silently skipped. */
   async save(id: string, text: string, writeOptions: WriteOptions): Promise<void> {
     const read = this.#newer.get(id) ?? this.#older.get(id);
-    // Ignore old reads, because an application may reuse the key of an expired value.
+    // Require the same record only if the read is recent. After a longer time, the application may
+    // be storing a new value under the key of an expired value.
     const created = read && now() <= read.readAt + REQUEST_MS_MAX ? read.created : undefined;
     // Skip a create-if-absent write for a session that this process has read from Jeton. The write could only succeed
     // if the session had ended, and would restore it.
@@ -98,6 +107,7 @@ export class ReadSessions {
       const put = await this.#records.put(id, text, { ...writeOptions, authenticatedAt, created });
       acceptedOr(put, "ALREADY", "ALREADY_EXISTS", "NOT_FOUND", "REVOKED");
     }
+
     await this.#previous?.delete(id);
   }
 }

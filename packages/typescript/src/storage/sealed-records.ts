@@ -1,9 +1,10 @@
 /**
- * Encrypted key-value storage for adapters. Keys are hashed and values are sealed with a secret that the
- * cluster never sees.
+ * Encrypted key-value storage for adapters. Keys are hashed and values are sealed with a secret
+ * that the cluster never sees.
  *
- * During a secret rotation, a value is stored under either the new or the old secret, and each write moves
- * it. Its index keys are stored for all secrets, so one read by index key finds it.
+ * During a secret rotation, a value is stored under either the new or the old secret. Each write
+ * moves the value to the writer's first secret. Index keys are hashed with every secret, so a
+ * single read by index key finds the value.
  */
 
 import { JetonError } from "../error.js";
@@ -22,10 +23,16 @@ import type { Tenant } from "../tenant.js";
 import type { Digest, Pepper } from "../tokens/digest.js";
 import type { StorageSecrets } from "./secrets.js";
 
-/** The lifetime of the tombstone for a missing value. The cluster retains it for one more day. */
+/**
+ * The lifetime of the tombstone that `end` writes if the key has no value. The cluster retains the
+ * tombstone for one more day.
+ */
 const TOMBSTONE_LIFETIME_MS = 60_000;
 
-/** The maximum number of a record's index keys, and of its additional openers. */
+/**
+ * The maximum number of a record's index keys. Each index key also adds a key that can decrypt the
+ * record's value.
+ */
 const INDEX_KEYS_MAX = 8;
 /**
  * The maximum number of attempts of a lookup while other processes keep re-encrypting the value with different
@@ -45,7 +52,7 @@ export interface StoredValue {
   /** The decrypted value, or `undefined` if the record is empty. */
   readonly text: string | undefined;
   readonly record: StoredRecord;
-  /** The pepper of the secret that sealed the value. */
+  /** The secret that sealed the value, as a {@link Pepper}. */
   readonly pepper: Pepper;
 }
 
@@ -125,6 +132,7 @@ export class SealedRecords {
         ? current
         : await this.#move({ ...put, created: undefined }, older);
     }
+
     return writeOptions?.when === "absent"
       ? await this.#move(
           put,
@@ -204,14 +212,17 @@ export class SealedRecords {
         response.outcome === "refused" &&
         ["NOT_FOUND", "EXPIRED"].includes(response.refusal.code)
       ) {
-        // A write may be in flight, or use another secret, so block the key with a consumed tombstone. Delete
+        // No value was found under this secret, but another request may be about to write one.
+        // Store an empty record and consume it, so that the cluster refuses later writes. Delete
         // first, because a suspended record may occupy the key.
         const steps = [
           step.deleteRecord(this.kind, record.key),
           step.putRecord({ ...record, lifetimeMs: TOMBSTONE_LIFETIME_MS }),
           step.consume(record),
         ];
-        // In release 0.3.0, a suspended tenant accepts only the deletion.
+
+        // Nodes of release 0.3.0 refuse this transaction while the tenant is suspended, but accept
+        // a plain deletion.
         if ((await this.#tenant.transact({ steps })).outcome !== "done") {
           await this.delete(key);
         }
@@ -239,17 +250,21 @@ export class SealedRecords {
     const { kind } = this;
     const { peppers } = this.#secrets;
     const digest = peppers[0].digest(key);
-    const ofOthers = <T>(make: (pepper: Pepper, other: string) => T): T[] =>
+    const deriveForIndexKeys = <T>(make: (pepper: Pepper, other: string) => T): T[] =>
       peppers
         .flatMap((pepper) => others.map((other) => make(pepper, other)))
         .slice(0, INDEX_KEYS_MAX);
-    const openers = [peppers[0].opener(key), ...ofOthers((pepper, other) => pepper.opener(other))];
+    const openers = [
+      peppers[0].opener(key),
+      ...deriveForIndexKeys((pepper, other) => pepper.opener(other)),
+    ];
+
     return {
       ...writeOptions,
       kind,
       key: digest,
       value: text === undefined ? "" : this.#tenant.records.seal(kind, digest, text, openers),
-      indexKeys: ofOthers((pepper, other) => pepper.digest(other)),
+      indexKeys: deriveForIndexKeys((pepper, other) => pepper.digest(other)),
     };
   }
 
@@ -305,13 +320,17 @@ export class SealedRecords {
       if (!isMiss(response) || peppers.length === 1) {
         return response;
       }
-      // A transaction checks all keys atomically. It needs a step, so it deletes a key that never exists.
+
+      // Each secret gives the value a different record key. Use a transaction's conditions to check
+      // atomically that none of these records exists. A transaction needs at least one step, so
+      // delete a key that never exists.
       const when = peppers.map((pepper) => holds.recordAbsent(this.kind, pepper.digest(key)));
       const steps = [step.deleteRecord(this.kind, "nothing")];
       if (accepted(await this.#tenant.transact({ when, steps })).outcome !== "otherwise") {
         return response;
       }
     }
+
     const message = `a value of ${this.kind} keeps moving between secrets: give all processes the same first one`;
     throw new JetonError("OVERLOADED", message, { retriable: true });
   }

@@ -76,6 +76,7 @@ export class StorageSecrets {
     const openers = this.peppers.map((pepper) => pepper.opener(VERIFIER_KEY));
     const opens = (value: Uint8Array, openers: readonly Opener[]): boolean =>
       openers.some((opener) => records.open(kind, key, value, opener) !== undefined);
+
     for (;;) {
       // A process that starts while the tenant is suspended must be able to log users out.
       const read = await records.get(kind, key, { includeSuspended: true });
@@ -89,7 +90,9 @@ export class StorageSecrets {
           "To replace it, give [old, new] everywhere, and then [new, old]";
         throw new JetonError("SEAL_UNREADABLE", message);
       }
-      // This is the first process to use this kind, or to use a new secret.
+
+      // The verifier record is missing, or only an older secret decrypts it. Write it for all of
+      // this process's secrets, and check again.
       const value = records.seal(kind, key, "", openers);
       const put = await records.put({ kind, key, value, when: verifier?.version ?? "absent" });
       acceptedOr(put, ...WRITE_CONFLICT_CODES);

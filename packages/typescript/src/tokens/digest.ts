@@ -1,6 +1,8 @@
 /**
- * Digests of keys. The cluster never sees a code, a `user_code` or a proof, only 16 bytes: of the SHA-256 of a
- * random value (128 bits or more), or of an HMAC under a {@link Pepper} of a value that could be guessed.
+ * Hashes keys, so that the cluster never sees a code, a `user_code` or a proof.
+ *
+ * A digest has 16 bytes. A random key (128 bits or more) is hashed with SHA-256. A guessable key is
+ * hashed with an HMAC under a secret {@link Pepper}.
  */
 
 import { createHash, createHmac } from "node:crypto";
@@ -70,7 +72,10 @@ export function digestOf(key: Key): Uint8Array {
   return key instanceof Digest ? key.expose() : truncatedSha256(key);
 }
 
-/** Key material that decrypts a sealed value: see `records.seal`. */
+/**
+ * A decryption key for record values. Pass it to `records.seal` to encrypt a value, and to
+ * `records.open` to decrypt the value.
+ */
 export class Opener extends Hidden {
   readonly #bytes: Uint8Array;
 
@@ -126,9 +131,13 @@ export class Pepper extends Hidden {
     return new Digest(this.#mac(key).subarray(0, DIGEST_BYTES));
   }
 
-  /** Returns the opener for values that are sealed under a guessable key. */
+  /**
+   * Derives a decryption key for `records.seal` and `records.open` from this secret and a guessable
+   * key, such as a `user_code`.
+   */
   opener(key: string): Opener {
-    // The prefix separates the opener from the digest's MAC, half of which the cluster stores.
+    // Without the prefix, this would be the same HMAC as in `digest`, and the cluster would know
+    // half of the decryption key.
     return new Opener(this.#mac(`open:${key}`));
   }
 

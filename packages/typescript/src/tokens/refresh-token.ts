@@ -54,11 +54,13 @@ export class RefreshToken extends Hidden {
     if (text.length !== TEXT_CHARS) {
       return "length";
     }
+
     const bytes = Buffer.from(text.slice(PREFIX.length), "base64url");
     // Accept only the canonical encoding, as the other client libraries do.
     if (bytes.length !== TOKEN_BYTES || textOf(bytes) !== text) {
       return "encoding";
     }
+
     return bytes[0] === VERSION ? new RefreshToken(bytes) : "version";
   }
 
@@ -123,7 +125,10 @@ function textOf(bytes: Buffer): string {
   return PREFIX + bytes.toString("base64url");
 }
 
-/** Four bytes that name a tenant inside its tokens. Not secret, not unique. */
+/**
+ * Returns the four-byte hash of a tenant's name that its tokens contain. The tag is not secret, and
+ * two tenants may have the same tag.
+ */
 export function tenantTag(tenant: string): Uint8Array {
   const hash = createHash("sha256").update("jeton/tenant-tag/1").update(tenant);
   return hash.digest().subarray(0, 4);

@@ -9,7 +9,10 @@ import { ENDPOINTS_MAX, type Settings } from "../settings.js";
 
 /** How long an address is skipped after it didn't answer. */
 const UNREACHABLE_BACKOFF_MS = 5_000;
-/** The minimum interval between status requests that check whether a redirect's unknown address belongs to a member. */
+/**
+ * The minimum interval between status requests that redirects trigger. After a redirect to an
+ * unknown address, the client fetches a status to check that the address belongs to a member.
+ */
 const STATUS_FETCH_INTERVAL_MS = 1_000;
 
 /** The known node addresses and their reachability. Addresses are origins, and times are monotonic. */
@@ -50,7 +53,10 @@ export class AddressBook {
     return this.#origins.includes(origin) && !this.#isUnreachable(origin, at);
   }
 
-  /** Returns whether to fetch a status now to confirm an unknown address. Rate-limited. */
+  /**
+   * Returns whether the client should fetch the member list now, to check that an unknown address
+   * belongs to a member. Returns `true` at most once per `STATUS_FETCH_INTERVAL_MS`.
+   */
   mayConfirm(origin: string, at: number): boolean {
     const isUnknown = this.#settings.reach === "members" && !this.#origins.includes(origin);
     const isDue = isUnknown && at >= this.#statusFetchedAt + STATUS_FETCH_INTERVAL_MS;

@@ -27,7 +27,10 @@ export interface AttemptOptions extends CallOptions {
    * `timeoutMs`.
    */
   readonly deadline?: (() => number) | undefined;
-  /** When the call began, from which its age counts. Default: now. */
+  /**
+   * The monotonic time at which the call began. Each attempt reports the time since then to the
+   * node, as the request's age. Default: now.
+   */
   readonly firstAt?: number;
   /** Prepares the request for an attempt. */
   readonly prepare?: (() => void) | undefined;
@@ -116,6 +119,7 @@ export class Caller {
       attemptOptions.firstAttemptTimeoutMs ?? this.router.settings.attemptTimeoutMs,
     );
     let leader: string | undefined;
+
     for (;;) {
       if (signal?.aborted === true) {
         throw retry.ended("ABORTED", "the call was aborted", signal.reason);
@@ -123,6 +127,7 @@ export class Caller {
       if (this.router.closed.aborted) {
         throw retry.ended("CLOSED", "the client was closed");
       }
+
       const endsAt = Math.min(retry.begin(now()), deadline());
       const current = leader === undefined ? this.router.current : undefined;
       const node = current ?? (await this.#selectNode(leader, endsAt, signal));
@@ -130,6 +135,7 @@ export class Caller {
       if (outcome.status === "answer") {
         return outcome.response;
       }
+
       const from = "pipe" in node ? node : undefined;
       if (
         from &&
@@ -138,12 +144,14 @@ export class Caller {
       ) {
         continue;
       }
+
       const endedAt = now();
       const next = retry.evaluate(outcome, endedAt, deadline() - endedAt);
       if (outcome.status === "abort") {
         // The next iteration throws the abort error.
         continue;
       }
+
       leader = from && (await this.router.follow(next.leader, from, deadline() - now()));
       // Fail over even after the last attempt, so that the next call avoids the unresponsive node.
       if (from && (leader !== undefined || next.failOver)) {
@@ -152,6 +160,7 @@ export class Caller {
       if (leader === undefined && next.error !== undefined) {
         throw next.error;
       }
+
       const backoffMs = leader === undefined ? next.backoffMs : retry.followRedirect(next);
       if (backoffMs > 0) {
         await sleep(backoffMs, { signal });
@@ -172,12 +181,14 @@ export class Caller {
         return node;
       }
     }
+
     const found =
       this.router.current ??
       (await within(this.router.connect(), endsAt - now(), { signal }))?.value;
     if (signal?.aborted === true) {
       return { status: "abort", sent: false };
     }
+
     return found ?? { status: "notSent", why: "no endpoint answered in time" };
   }
 }

@@ -1,8 +1,8 @@
 /**
- * One HTTP/2 connection to one node, and gRPC streams on it.
+ * One HTTP/2 connection to one node, and the gRPC streams on that connection.
  *
- * The connection doesn't keep the process running; callers have timers that do. It is probed regularly. If a probe
- * isn't answered, the connection and all its streams end.
+ * The connection doesn't keep the process running; only the timers of pending calls do. It sends
+ * keep-alive pings, and closes with all its streams if a ping times out.
  */
 
 import * as http2 from "node:http2";
@@ -18,7 +18,10 @@ import { FrameReader, encodeFrame } from "./frames.js";
 
 /** The HTTP/2 flow control window, which exceeds a node's largest message. */
 const WINDOW_BYTES = 4 * 1024 * 1024;
-/** The fraction of a timeout that counts as elapsed, because timers may fire slightly early. */
+/**
+ * A keep-alive ping times out after 95 % of its timeout, because the timer that checks the ping may
+ * fire slightly early.
+ */
 const TIMER_TOLERANCE = 0.95;
 
 /** Matches the HTTP/2 error `INADEQUATE_SECURITY` (12), on a stream or a connection. */
@@ -101,6 +104,7 @@ export class Connection {
     if (authHeader !== undefined && settings.tls === undefined && !isLocal(origin)) {
       throw new Error("the API key would be sent unencrypted: set tls, too");
     }
+
     const socket = dial(new URL(origin), settings).unref();
     const session = http2.connect(origin, {
       settings: { enablePush: false, initialWindowSize: WINDOW_BYTES },
@@ -109,10 +113,12 @@ export class Connection {
       maxSessionMemory: 4_096,
       createConnection: () => socket,
     });
+
     const connection = new Connection(origin, session, authHeader);
     connection.#cluster = cluster;
     const ms = settings.connectTimeoutMs;
     let stop = ignore;
+
     await new Promise<void>((resolve) => {
       const onTimeout = (): void => {
         connection.close(`no answer within ${String(ms)} ms`);
@@ -122,14 +128,16 @@ export class Connection {
       // Wait for the SETTINGS frame, which proves that the peer is an HTTP/2 server.
       session.once("remoteSettings", resolve).once("error", resolve).once("close", resolve);
     });
+
     stop();
     if (connection.closeReason !== undefined) {
       session.destroy();
       socket.destroy();
       throw new Error(connection.closeReason);
     }
+
     session.setLocalWindowSize(WINDOW_BYTES);
-    connection.#probe(settings.keepAliveMs);
+    connection.#startKeepAlive(settings.keepAliveMs);
     return connection;
   }
 
@@ -153,7 +161,10 @@ export class Connection {
     this.#session.once("close", notify);
   }
 
-  /** Opens a stream. The node gets `timeoutMs`; without it, the stream has no time limit. */
+  /**
+   * Opens a gRPC stream. `timeoutMs` is sent to the node as `grpc-timeout`. If it is omitted, the
+   * stream has no time limit.
+   */
   stream(path: string, listener: Listener, timeoutMs?: number): Stream {
     const headers: http2.OutgoingHttpHeaders = {
       ":method": "POST",
@@ -168,6 +179,7 @@ export class Connection {
     if (this.#authorization !== undefined) {
       headers.authorization = this.#authorization;
     }
+
     const frames = new FrameReader();
     let status: StreamEnd | undefined;
     let isListening = true;
@@ -177,6 +189,7 @@ export class Connection {
         listener.end(streamEnd);
       }
     };
+
     let request: http2.ClientHttp2Stream;
     try {
       request = this.#session.request(headers, { endStream: false });
@@ -185,10 +198,12 @@ export class Connection {
       process.nextTick(end, new StreamEnd(this.#closeReason ?? describeError(error)));
       return { send: ignore, finish: ignore, cancel: () => (isListening = false) };
     }
+
     const abortStream = (why: string): void => {
       end(new StreamEnd(why));
       request.close(http2.constants.NGHTTP2_CANCEL);
     };
+
     request.on("response", (response) => {
       this.#receivedAt = now();
       status = statusOf(response);
@@ -198,6 +213,7 @@ export class Connection {
         listener.accepted?.();
       }
     });
+
     request.on("data", (chunk: Buffer) => {
       this.#receivedAt = now();
       try {
@@ -210,9 +226,11 @@ export class Connection {
         abortStream(describeError(error));
       }
     });
+
     request.on("trailers", (trailers: http2.IncomingHttpHeaders) => {
       status = statusOf(trailers);
     });
+
     // Close the stream explicitly when the node ends its side. Otherwise it would stay open while the client's side is
     // open or has unsent messages.
     request.on("end", () => {
@@ -221,13 +239,16 @@ export class Connection {
       }
       request.end();
     });
-    let broken: string | undefined;
-    request.on("error", (error) => (broken = describeError(error)));
+
+    let streamError: string | undefined;
+    request.on("error", (error) => (streamError = describeError(error)));
     request.on("close", () => {
       end(
-        status ?? new StreamEnd(broken ?? this.#closeReason ?? "the stream ended without a status"),
+        status ??
+          new StreamEnd(streamError ?? this.#closeReason ?? "the stream ended without a status"),
       );
     });
+
     return {
       send: (frame) => {
         if (!request.destroyed && !request.writableEnded) {
@@ -263,11 +284,13 @@ export class Connection {
       stream.send(encodeFrame(request));
       stream.finish();
     });
+
     const end = (await within(ended, timeoutMs, options))?.value;
     if (end !== DONE || responses.length === 0) {
       stream?.cancel();
       throw end ?? TIMED_OUT;
     }
+
     return responses as [T, ...T[]];
   }
 
@@ -278,7 +301,7 @@ export class Connection {
   }
 
   /** Sends keep-alive pings, and closes the connection if a ping times out. */
-  #probe(intervalMs: number): void {
+  #startKeepAlive(intervalMs: number): void {
     let pingSentAt: number | undefined;
     const timer = setInterval(() => {
       if (this.#session.destroyed) {
@@ -292,9 +315,11 @@ export class Connection {
         });
         return;
       }
+
       // After a stall of the event loop, timers fire before pending I/O. Process the I/O first.
       setImmediate(() => {
-        // Data that arrives while a ping is pending only postpones the timeout.
+        // Measure the silence from the ping or from the last received data, whichever is later.
+        // Received data thus restarts the ping's timeout, but doesn't cancel it.
         const quietMs =
           pingSentAt === undefined ? 0 : now() - Math.max(pingSentAt, this.#receivedAt);
         if (quietMs >= intervalMs * TIMER_TOLERANCE) {
@@ -302,6 +327,7 @@ export class Connection {
         }
       });
     }, intervalMs);
+
     timer.unref();
     this.#session.once("close", () => {
       clearInterval(timer);
@@ -315,6 +341,7 @@ function dial(url: URL, { tls: options }: Settings): net.Socket {
   if (options === undefined) {
     return net.connect({ host, port, noDelay: true });
   }
+
   const name = options.serverName ?? host;
   const socket = tls.connect({
     host,
@@ -327,6 +354,7 @@ function dial(url: URL, { tls: options }: Settings): net.Socket {
     checkServerIdentity: (_, certificate) => tls.checkServerIdentity(name, certificate),
     ALPNProtocols: ["h2"],
   });
+
   return socket.setNoDelay(true);
 }
 
@@ -339,6 +367,7 @@ function statusOf(headers: http2.IncomingHttpHeaders): StreamEnd | undefined {
   if (code === "0") {
     return DONE;
   }
+
   // Unlike `decodeURIComponent`, `unescape` tolerates malformed input.
   const message = unescape(String(headers["grpc-message"] ?? ""));
   const failure = failureFromStatus(
@@ -346,6 +375,7 @@ function statusOf(headers: http2.IncomingHttpHeaders): StreamEnd | undefined {
     message,
     String(headers["grpc-status-details-bin"] ?? ""),
   );
+
   return new StreamEnd(`${DONE.message}: ${message}`, failure);
 }
 

@@ -32,7 +32,10 @@ export type Code = (typeof CODES)[number];
 /** A node's failure, instead of a response. */
 export interface NodeFailure {
   readonly code: Code;
-  /** The cluster's reason, or `TRANSPORT` for a status without one, such as a proxy's. */
+  /**
+   * The failure reason that the cluster reported, or `TRANSPORT` if the gRPC status has no reason,
+   * for example because a proxy sent it.
+   */
   readonly reason: string;
   readonly message: string;
   readonly retryAfterMs: number | undefined;
@@ -63,6 +66,7 @@ export function failureFromStatus(code: number, message: string, details: string
     detailsOf(details).find(({ typeUrl }) => typeUrl.endsWith(`/${name}`))?.value ?? NO_BYTES;
   const { reason, metadata } = ErrorInfo.decode(detail("google.rpc.ErrorInfo"));
   const delay = RetryInfo.decode(detail("google.rpc.RetryInfo")).retryDelay;
+
   return failureFromOperation({
     code,
     reason: reason || "TRANSPORT",

@@ -36,6 +36,7 @@ export class FrameReader {
     if (this.#length < this.#bytesNeeded()) {
       return [];
     }
+
     const all = this.#chunks.length === 1 ? chunk : Buffer.concat(this.#chunks, this.#length);
     const messages: Buffer[] = [];
     let offset = 0;
@@ -47,6 +48,7 @@ export class FrameReader {
       messages.push(all.subarray(offset + HEADER_BYTES, end));
       offset = end;
     }
+
     this.#chunks = offset === all.length ? [] : [all.subarray(offset)];
     this.#length = all.length - offset;
     return messages;

@@ -66,6 +66,7 @@ export class EndpointLatencies {
       // Wait for the current node's first measurement, because it may still be the nearest.
       return current;
     }
+
     const measured = [...this.#latencies].filter(([, { ms }]) => ms < Infinity);
     const least = Math.min(...measured.map(([, { ms }]) => ms));
     const near = measured
@@ -78,6 +79,7 @@ export class EndpointLatencies {
   async #measure(origin: string, pending: Latency): Promise<void> {
     this.#latencies.set(origin, pending);
     const ms = await this.#roundTripMs(origin).catch(() => Infinity);
+    // Discard the result if `forget` has replaced the entry during the measurement.
     if (this.#latencies.get(origin) === pending) {
       this.#latencies.set(origin, {
         ms,

@@ -14,7 +14,10 @@ export type RequestOf<K extends Kind> = Extract<AnyRequest, { $case: K }>["value
 /** The response to an operation of this kind. */
 export type ResponseOf<K extends Kind> = Extract<AnyResponse, { $case: K }>["value"];
 
-/** When an operation was first tried, and when this attempt at it ends, by the monotonic clock. */
+/**
+ * The monotonic times at which an operation's first attempt began, and at which its current attempt
+ * times out.
+ */
 export interface Attempt {
   readonly firstAt: number;
   readonly endsAt: number;

@@ -50,10 +50,10 @@ export class Pipe {
   #closeReason: string | undefined;
 
   /**
-   * Opens the stream, and waits until the node has accepted it: a stopped process accepts
-   * connections, too.
+   * Opens the stream, and waits until the node has accepted it. An open connection is not enough,
+   * because the operating system accepts connections even for a paused process.
    *
-   * @throws StreamEnd if the stream ends instead.
+   * @throws StreamEnd if the stream ends before the node accepts it.
    */
   static async open(connection: Connection, timeoutMs: number): Promise<Pipe> {
     const pipe = new Pipe();
@@ -65,6 +65,7 @@ export class Pipe {
       const message = pipe.#deliver.bind(pipe);
       pipe.#stream = connection.stream(PATH, { accepted: resolve, message, end });
     });
+
     const stop = setStallTolerantTimeout(timeoutMs, () => {
       connection.close(`no answer within ${String(timeoutMs)} ms`);
     });
@@ -88,24 +89,26 @@ export class Pipe {
     if (this.#pendingCalls.size >= OUTSTANDING_MAX) {
       return { status: "full", max: OUTSTANDING_MAX };
     }
+
     return await new Promise((resolve) => {
       const tag = this.#nextTag++;
       const giveUp = (status: "timeout" | "abort"): void => {
         if (this.#pendingCalls.has(tag)) {
-          slot.settle({ status, sent: slot.sent !== undefined });
+          pendingCall.settle({ status, sent: pendingCall.sent !== undefined });
         }
       };
+
       const aborted = (): void => {
         giveUp("abort");
       };
-      const slot: PendingCall = {
+      const pendingCall: PendingCall = {
         tag,
         request,
         attempt,
         traceparent: currentTraceparent(),
         settle: (outcome) => {
           this.#pendingCalls.delete(tag);
-          clearTimeout(slot.timer);
+          clearTimeout(pendingCall.timer);
           signal?.removeEventListener("abort", aborted);
           resolve(outcome);
         },
@@ -113,9 +116,10 @@ export class Pipe {
         timer: setTimeout(() => setImmediate(giveUp, "timeout"), attempt.endsAt - now()),
         sent: undefined,
       };
+
       signal?.addEventListener("abort", aborted, { once: true });
-      this.#pendingCalls.set(tag, slot);
-      if (this.#queue.push(slot) === 1) {
+      this.#pendingCalls.set(tag, pendingCall);
+      if (this.#queue.push(pendingCall) === 1) {
         // Flush after all pending microtasks, so that callers that resume together share a batch.
         queueMicrotask(() => {
           process.nextTick(this.#flush);
@@ -136,6 +140,7 @@ export class Pipe {
     const at = now();
     let operations: Uint8Array[] = [];
     let bytes = 0;
+
     const send = (): void => {
       if (operations.length > 0) {
         this.#stream?.send(encodeBatch(operations));
@@ -143,37 +148,42 @@ export class Pipe {
         bytes = 0;
       }
     };
-    for (const slot of queue) {
-      const leftMs = slot.attempt.endsAt - at;
+
+    for (const pendingCall of queue) {
+      const leftMs = pendingCall.attempt.endsAt - at;
       // Skip calls that were aborted or timed out in the queue.
-      if (leftMs <= 0 || !this.#pendingCalls.has(slot.tag)) {
+      if (leftMs <= 0 || !this.#pendingCalls.has(pendingCall.tag)) {
         continue;
       }
-      const operation = encodeOperation(slot, at, leftMs);
+
+      const operation = encodeOperation(pendingCall, at, leftMs);
       if (!(operation instanceof Uint8Array)) {
-        slot.settle(operation);
+        pendingCall.settle(operation);
         continue;
       }
+
       const size = operation.length + HEADER_BYTES;
       if (bytes + size > BATCH_BYTES_MAX || operations.length >= OPERATIONS_MAX) {
         send();
       }
-      slot.sent = size;
+
+      pendingCall.sent = size;
       operations.push(operation);
       bytes += operation.length;
     }
+
     send();
   };
 
   #deliver(bytes: Buffer): void {
     for (const { tag, response } of PipelineResponse.decode(bytes).results) {
-      const slot = this.#pendingCalls.get(Number(tag));
+      const pendingCall = this.#pendingCalls.get(Number(tag));
       if (response === undefined) {
-        slot?.settle({ status: "garbled", what: "an answer without content" });
+        pendingCall?.settle({ status: "garbled", what: "an answer without content" });
       } else if (response.$case === "failure") {
-        slot?.settle({ status: "failure", failure: failureFromOperation(response.value) });
+        pendingCall?.settle({ status: "failure", failure: failureFromOperation(response.value) });
       } else {
-        slot?.settle({ status: "answer", response });
+        pendingCall?.settle({ status: "answer", response });
       }
     }
   }
@@ -182,32 +192,35 @@ export class Pipe {
     if (this.#closeReason !== undefined) {
       return;
     }
+
     this.#closeReason = why;
-    const slots = [...this.#pendingCalls.values()];
-    const largest = slots.reduce((most, { sent = 0 }) => Math.max(most, sent), 0);
+    const pendingCalls = [...this.#pendingCalls.values()];
+    const largest = pendingCalls.reduce((most, { sent = 0 }) => Math.max(most, sent), 0);
     const tooLarge = failure?.code === "OUT_OF_RANGE";
-    for (const slot of slots) {
-      if (slot.sent === undefined) {
-        slot.settle({ status: "notSent", why });
-      } else if (tooLarge && slot.sent === largest && largest > BATCH_BYTES_MAX) {
+
+    for (const pendingCall of pendingCalls) {
+      if (pendingCall.sent === undefined) {
+        pendingCall.settle({ status: "notSent", why });
+      } else if (tooLarge && pendingCall.sent === largest && largest > BATCH_BYTES_MAX) {
         const message = `the operation has ${String(largest)} bytes, more than a node takes`;
-        slot.settle(refusal("TOO_LARGE", message));
+        pendingCall.settle(refusal("TOO_LARGE", message));
       } else {
-        slot.settle({ status: "lost", why });
+        pendingCall.settle({ status: "lost", why });
       }
     }
   }
 }
 
 function encodeOperation(
-  slot: PendingCall,
+  pendingCall: PendingCall,
   at: number,
   leftMs: number,
 ): Uint8Array | FailedAttempt {
-  const { tag, request, attempt, traceparent } = slot;
+  const { tag, request, attempt, traceparent } = pendingCall;
   if ("request" in request.value && request.value.request !== undefined) {
     request.value.request.ageMs = BigInt(Math.max(0, Math.floor(at - attempt.firstAt)));
   }
+
   const deadlineMs = BigInt(Math.max(1, Math.floor(leftMs)));
   try {
     const operation = { tag: BigInt(tag), deadlineMs, traceparent, request };

@@ -26,14 +26,20 @@ export type RetrySafety = "read" | "named";
 
 /** The maximum number of leader redirects for one operation. */
 const REDIRECTS_MAX = 3;
-/** The minimum time for another attempt, if the cluster has already returned a failure. */
+/**
+ * The time that must remain until the deadline for another retry, once the cluster has reported a
+ * failure.
+ */
 const LAST_ATTEMPT_MIN_MS = 50;
 const BACKOFF_FIRST_MS = 10;
 const BACKOFF_MAX_MS = 200;
 
 /** The next action after a failed attempt. */
 export interface RetryDecision {
-  /** The leader's address from the failure. If the address is allowed, the client retries there despite `error`. */
+  /**
+   * The leader's address, if the failure contained it. If the client may connect to that address,
+   * it retries there even if `error` is set.
+   */
   readonly leader?: string | undefined;
   /** The final error. If unset, another attempt follows after the backoff. */
   readonly error?: JetonError;
@@ -81,7 +87,8 @@ export class Retry {
 
   /** Decides whether and when to retry a failed attempt, given the call's remaining time. */
   evaluate(outcome: FailedAttempt, now: number, leftMs: number): RetryDecision {
-    // A node reports a timeout slightly before the attempt's deadline. Timers may fire early, too.
+    // Recognize a timeout by the outcome as well as by the clock, because both the node and the
+    // local timer may report it slightly before the attempt's deadline.
     const isLate =
       outcome.status === "failure"
         ? outcome.failure.code === "DEADLINE_EXCEEDED"
@@ -90,6 +97,7 @@ export class Retry {
     if (outcome.status === "lost" || ("sent" in outcome && outcome.sent)) {
       this.#markOutcomeUnknown();
     }
+
     switch (outcome.status) {
       case "failure":
         return this.#handleFailure(outcome.failure, leftMs);
@@ -133,6 +141,7 @@ export class Retry {
     if (!isTransient && !overloaded && !(limited && this.#isOutcomeUnknown)) {
       return stop(this.#errorOf(failure));
     }
+
     this.#lastFailure = message;
     // Fail over after transient failures only, because limits are the same on every node.
     const next = this.#planRetry(failure.retryAfterMs ?? 0, isTransient, message, leftMs, failure);
@@ -150,7 +159,8 @@ export class Retry {
   ): RetryDecision {
     const bound = Math.min(BACKOFF_FIRST_MS * 2 ** Math.max(0, this.#attempts - 1), BACKOFF_MAX_MS);
     const backoffMs = atLeastMs + Math.random() * bound;
-    // The cluster's own failure is more useful than the timeout of a last, short attempt.
+    // Don't start an attempt just before the deadline. It would probably time out, and that timeout
+    // is less useful to the caller than the failure that the cluster has already reported.
     const spareMs =
       this.#lastFailure !== undefined && !this.#isOutcomeUnknown ? LAST_ATTEMPT_MIN_MS : 0;
     return backoffMs + spareMs < leftMs
@@ -174,6 +184,7 @@ export class Retry {
     if (!this.#hasReachedNode) {
       return new JetonError("UNREACHABLE", `no node can be reached: ${why}`, { retriable: true });
     }
+
     const lastFailure = this.#lastFailure;
     const before =
       lastFailure !== undefined && lastFailure !== why ? `; before it: ${lastFailure}` : "";

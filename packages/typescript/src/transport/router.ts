@@ -47,7 +47,7 @@ export class Router {
   readonly #nodes = new Set<Node>();
   /** The connections that are being made, by their addresses. */
   readonly #opening = new Map<string, Promise<ConnectResult>>();
-  /** When the log last reported each node. */
+  /** For each node address, the time of the last warning about that node. */
   readonly #loggedAt = new Map<string, number>();
   /** The cluster id that a configured endpoint reported last. */
   #cluster = "";
@@ -96,7 +96,8 @@ export class Router {
     if (!this.addresses.allows(address, now())) {
       return undefined;
     }
-    // A timeout here doesn't mean that the leader is down: `#open` records real failures.
+    // Don't mark the leader as unreachable if this wait times out. The connection attempt
+    // continues, and `#open` records its failure.
     const node = (await within(this.#open(address), ms))?.value;
     return node !== undefined && "pipe" in node ? node : undefined;
   }
@@ -109,9 +110,11 @@ export class Router {
       return undefined;
     }
     if (this.addresses.mayConfirm(leader, now())) {
-      // The timer in `within` keeps the process running, which the background status request doesn't.
+      // The status request alone would let the process exit during this call. The timer in `within`
+      // keeps the process running.
       await within(this.discoverMembers(from.connection), ms);
     }
+
     return this.addresses.allows(leader, now()) ? leader : undefined;
   }
 
@@ -187,12 +190,14 @@ export class Router {
     if (broken !== undefined) {
       this.leave(broken, broken.connection.closeReason ?? broken.pipe.closeReason ?? "");
     }
+
     const errors: string[] = [];
     let closed: ConnectResult | undefined;
     for (const origin of this.addresses.candidates(now())) {
       if (this.closed.aborted) {
         break;
       }
+
       const node = await this.#open(origin);
       if ("pipe" in node) {
         return this.#makeCurrent(node);
@@ -203,10 +208,11 @@ export class Router {
         errors.push(`${origin}: ${node.why}`);
       }
     }
+
     return closed ?? { status: "notSent", why: errors.join("; ") };
   }
 
-  /** Makes a node current. Watches that connect from now on begin there, too. */
+  /** Selects the node that receives all calls. New watches also try this node first. */
   #makeCurrent(node: Node): Node {
     this.addresses.putFirst(node.connection.origin);
     return (this.#current = node);
@@ -229,6 +235,7 @@ export class Router {
         connection.close("its stream has ended");
       }
     }
+
     let connection: Connection | undefined;
     try {
       connection = await this.dial(origin);
@@ -272,6 +279,7 @@ export class Router {
         ? undefined
         : await this.leader(leader, DISCOVERY_INTERVAL_MS);
     }
+
     this.#latencies.measure(current.origin);
     const leader = await this.discoverMembers(current);
     const best = this.#latencies.choose(current.origin, preferLeader === false ? "" : leader);
@@ -290,6 +298,7 @@ export class Router {
     if (members.length === 0 || (!isConfigured && hex(clusterId) !== this.#cluster)) {
       return "";
     }
+
     this.#cluster = hex(clusterId);
     const origins = members.map(({ clientAddress }) => this.#originOf(clientAddress));
     this.addresses.setMembers(origins.filter((origin) => origin !== ""));

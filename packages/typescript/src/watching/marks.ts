@@ -16,16 +16,22 @@ interface RevocationEntry {
   readonly atMs: number;
   /** The time by which all affected access tokens have expired. */
   readonly untilMs: number;
-  /** The change. Resumptions are retained, too, so that an older event can't restore the suspension. */
+  /**
+   * The revocation, suspension or resumption. A resumption stays in the index, so that an older
+   * event can't restore the suspension.
+   */
   readonly change: Change;
 }
 
-/** The criteria of a cutoff, in the order of their mask bits. */
+/**
+ * The fields by which a cutoff can select tokens. In a bit mask of criteria, bit `n` stands for the
+ * field at index `n`.
+ */
 const CUTOFF_CRITERIA = ["subject", "client", "device", "session"] as const;
 
 /**
- * The allowed difference between clocks: a token with only an issue time counts as older than a cutoff if it was
- * issued up to this long after it.
+ * The tolerated clock skew between a token's issuer and the cluster. A cutoff also revokes a token
+ * without a position if the token's issue time is up to this long after the cutoff.
  */
 export const SKEW_MS = 5_000;
 
@@ -34,8 +40,11 @@ const ACTIVE: Access = { verdict: "active" };
 /** The revocations that a view holds. */
 export class RevocationMarks {
   readonly #marks = new Map<string, RevocationEntry>();
-  /** The combinations of criteria that cutoffs use. Few of the 16 combinations occur in practice. */
-  readonly #masks = new Set<number>();
+  /**
+   * The combinations of criteria that the received cutoffs use, as bit masks over
+   * `CUTOFF_CRITERIA`. A token check looks up only these combinations, instead of all 16.
+   */
+  readonly #criteriaMasks = new Set<number>();
   #isComplete = true;
 
   constructor(snapshot: readonly RevocationEvent[]) {
@@ -44,7 +53,10 @@ export class RevocationMarks {
     }
   }
 
-  /** `false` after a revocation of an unknown type, which could match any token. */
+  /**
+   * Whether the index holds every revocation that it has received. It is `false` after a revocation
+   * of an unknown type, which could match any token.
+   */
   get isComplete(): boolean {
     return this.#isComplete;
   }
@@ -64,12 +76,13 @@ export class RevocationMarks {
         this.#isComplete = false;
         continue;
       }
+
       const [key, cause] = this.#keyAndCause(change);
       // Keep a suspension in the index until it is lifted. The exception is a suspended family: it gets no new access
       // tokens, so its entry can expire with the existing tokens.
-      const lasts =
+      const neverExpires =
         change.change === "suspended" && !key.startsWith(suspensionKey({ familyId: "" }));
-      const untilMs = lasts ? Infinity : endsMs;
+      const untilMs = neverExpires ? Infinity : endsMs;
       const known = this.#marks.get(key);
       if (known === undefined || known.position <= position) {
         this.#marks.set(key, { cause, position, atMs, untilMs, change });
@@ -97,18 +110,22 @@ export class RevocationMarks {
   evaluate(claims: AccessClaims): Access {
     const { jti, client, subject, session, familyId, position } = validated(claims, "claims");
     for (const field of ["jti", "subject", "client", "device", "session"] as const) {
-      // The cluster refuses such a claim, and no revocation could name it.
+      // Reject an invalid name, as the cluster does. No revocation can contain such a name, so the
+      // claim would never match.
       if (!isName(claims[field] ?? "")) {
         throw invalid({ field, problem: "has an invalid character, or more than 256 bytes" });
       }
     }
+
     if (jti && !client) {
       throw invalid({ field: "client", problem: "is missing: a jti is revoked for its client" });
     }
+
     const denial = jti && client && this.#find(keyOf("jti", jti, client));
     if (denial) {
       return denied("JTI", denial);
     }
+
     const suspension = earliest([
       subject ? this.#find(suspensionKey({ subject })) : undefined,
       client ? this.#find(suspensionKey({ client })) : undefined,
@@ -117,10 +134,12 @@ export class RevocationMarks {
     if (suspension !== undefined) {
       return denied("SUSPENSION", suspension);
     }
+
     const ended = session && this.#find(keyOf("session", session));
     if (ended) {
       return denied("SESSION", ended);
     }
+
     const id = familyId && hex(familyBytes(familyId));
     const familyMark =
       id && (this.#find(keyOf("family", id)) ?? this.#find(suspensionKey({ familyId: id })));
@@ -128,13 +147,14 @@ export class RevocationMarks {
       return denied("FAMILY", familyMark);
     }
     if (!isMissing(position)) {
-      const cut = this.#firstCutoff(claims, (mark) => position < mark.position);
-      return cut === undefined ? ACTIVE : denied("POSITION", cut);
+      const cutoff = this.#firstCutoff(claims, (mark) => position < mark.position);
+      return cutoff === undefined ? ACTIVE : denied("POSITION", cutoff);
     }
+
     // A token without an issue time may be older than any revocation.
     const issuedMs = claims.issuedAt?.getTime() ?? 0;
-    const cut = this.#firstCutoff(claims, (mark) => issuedMs <= mark.atMs + SKEW_MS);
-    return cut === undefined ? ACTIVE : denied("IAT", cut);
+    const cutoff = this.#firstCutoff(claims, (mark) => issuedMs <= mark.atMs + SKEW_MS);
+    return cutoff === undefined ? ACTIVE : denied("IAT", cutoff);
   }
 
   /** Returns the earliest cutoff that matches the claims and satisfies `hits`. */
@@ -146,7 +166,8 @@ export class RevocationMarks {
     if (claims.subject) {
       found.push(this.#find(keyOf("reauthentication", claims.subject)));
     }
-    for (const mask of this.#masks) {
+
+    for (const mask of this.#criteriaMasks) {
       const named = CUTOFF_CRITERIA.filter((_, bit) => mask & (1 << bit));
       if (named.every((name) => claims[name])) {
         const names = CUTOFF_CRITERIA.map((name) =>
@@ -155,6 +176,7 @@ export class RevocationMarks {
         found.push(this.#find(keyOf("cutoff", ...names)));
       }
     }
+
     return earliest(
       found.filter((mark) => mark !== undefined && hits(mark) && !isExempt(mark, claims)),
     );
@@ -174,7 +196,9 @@ export class RevocationMarks {
         return [keyOf("session", change.session), "SESSION"];
       case "cutoff": {
         const names = CUTOFF_CRITERIA.map((name) => change[name] ?? "");
-        this.#masks.add(names.reduce((mask, name, bit) => (name ? mask | (1 << bit) : mask), 0));
+        this.#criteriaMasks.add(
+          names.reduce((mask, name, bit) => (name ? mask | (1 << bit) : mask), 0),
+        );
         return [keyOf("cutoff", ...names), "CUTOFF"];
       }
       case "reauthenticationRequired":

@@ -47,8 +47,8 @@ export interface RevocationNotice {
   /** The revocations, suspensions and resumptions. */
   readonly changes: readonly Change[];
   /**
-   * A cursor for resuming after this notice, valid in any process for 24 hours. The cursor of an incomplete
-   * snapshot restarts the snapshot.
+   * A cursor for resuming after this notice, valid in any process for 24 hours. Resuming from a
+   * notice in the middle of a snapshot delivers a whole snapshot again.
    */
   readonly place: string;
   /**
@@ -84,6 +84,7 @@ export async function* notices(
   const stop = (): void => {
     end.abort();
   };
+
   for (const ends of [router.closed, signal]) {
     removeListenerLimit(ends);
     // `end.signal` removes the listener when the iteration ends.
@@ -92,6 +93,7 @@ export async function* notices(
       stop();
     }
   }
+
   const times = { probeEveryMs: 500, silenceMaxMs: 2_000, signal: end.signal, background: false };
   try {
     for await (const update of watchRevocations(router, { tenant, from: start, ...times })) {
@@ -130,6 +132,7 @@ function parseCursor(text: string): FeedPosition | typeof RESTART_SNAPSHOT_CURSO
   if (text === RESTART_SNAPSHOT_CURSOR) {
     return RESTART_SNAPSHOT_CURSOR;
   }
+
   try {
     const place = FeedPosition.decode(Buffer.from(text, "base64url"));
     if (place.clusterId.length === 16) {
@@ -138,6 +141,7 @@ function parseCursor(text: string): FeedPosition | typeof RESTART_SNAPSHOT_CURSO
   } catch {
     // The error for an invalid cursor is thrown below.
   }
+
   throw invalid({ field: "from.place", problem: "is not the place of a notice" });
 }
 

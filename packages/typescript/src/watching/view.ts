@@ -2,10 +2,13 @@
 /**
  * A resource server's local copy of the revocations: `check` makes no call and doesn't wait.
  *
- * The view sends heartbeat probes. Its age is the monotonic time since it sent the latest probe that a node has
- * confirmed. Beyond `maxStalenessMs`, it reports no token as active, unless `onStale` allows that. The view is also
- * stale while a revocation of a kind that this release doesn't know is in force. It never accepts a token before it
- * has loaded, or a token that predates the feed's revocation history.
+ * The view sends heartbeats to a node. Its age is the monotonic time since it sent the latest
+ * heartbeat that a node has confirmed. A view that is older than `maxStalenessMs` is stale, and
+ * reports no token as active, unless `onStale` allows that. The view is also stale while a
+ * revocation of a kind that this release doesn't know is in force.
+ *
+ * The view accepts no token until it has loaded. It also never accepts a token that is older than
+ * the revocation history that the cluster retains.
  */
 
 import { isMissing, validated } from "../arguments.js";
@@ -41,7 +44,10 @@ export interface ViewOptions {
    * accepts tokens that were revoked since. A view that has never loaded accepts no token.
    */
   readonly onStale?: "deny" | "allow" | undefined;
-  /** The interval between the heartbeat probes that confirm that the view is up to date. Default 200 ms. */
+  /**
+   * The interval between heartbeats. The node's response to a heartbeat confirms that the view is
+   * up to date. Default 200 ms.
+   */
   readonly probeEveryMs?: number | undefined;
   /** How long a node may be silent before the view fails over. Default 1 s. */
   readonly silenceMaxMs?: number | undefined;
@@ -64,12 +70,15 @@ export class RevocationView implements Disposable {
   readonly #waiting: (() => void)[] = [];
   #revocations = new RevocationMarks([]);
   /**
-   * The send time of the latest probe that a node has confirmed. The view contains every revocation that was
-   * acknowledged before this time.
+   * The send time of the latest heartbeat that a node has confirmed. The view contains every
+   * revocation that was acknowledged before this time.
    */
   #confirmedAt: number | undefined;
-  /** The latest response to a heartbeat probe. Unset until the view has loaded. */
-  #lastProbeResponse: WatchEcho | undefined;
+  /**
+   * The latest heartbeat response, which reports how far back the revocation history reaches. Unset
+   * until the view has loaded.
+   */
+  #lastHeartbeatResponse: WatchEcho | undefined;
   #hasWarnedOfOldToken = false;
   #position = 0n;
   #failure: Error | undefined;
@@ -91,6 +100,7 @@ export class RevocationView implements Disposable {
     if (router.closed.aborted) {
       this.close();
     }
+
     void this.#maintain(router, tenant);
   }
 
@@ -105,7 +115,8 @@ export class RevocationView implements Disposable {
     if (access.verdict === "denied") {
       return access;
     }
-    const canDecide = this.#covers(claims) && (this.#options.onStale === "allow" || this.#isFresh);
+    const canDecide =
+      this.#hasHistoryFor(claims) && (this.#options.onStale === "allow" || this.#isFresh);
     return canDecide ? access : { verdict: "stale", ageMs: this.stalenessMs };
   }
 
@@ -150,17 +161,20 @@ export class RevocationView implements Disposable {
       if (this.#isFresh && this.#position >= position) {
         return;
       }
+
       const changed = new Promise<void>((resolve) => this.#waiting.push(resolve));
       if ((await within(changed, endsAt - now())) === undefined) {
         const sweep = "the cluster is still writing the events of a revocation";
         const why =
-          this.#failoverCause ?? (this.#lastProbeResponse?.incomplete === true ? sweep : undefined);
+          this.#failoverCause ??
+          (this.#lastHeartbeatResponse?.incomplete === true ? sweep : undefined);
         const message = this.#revocations.isComplete
           ? `the view did not become fresh in time${why === undefined ? "" : `: ${why}`}`
           : "the view has received a revocation of a kind that this release doesn't know";
         throw new JetonError("DEADLINE_EXCEEDED", message, { retriable: true });
       }
     }
+
     throw this.#failure;
   }
 
@@ -183,14 +197,20 @@ export class RevocationView implements Disposable {
     );
   }
 
-  /** Whether the view has loaded, and a token is young enough for the feed to have all its revocations. */
-  #covers({ issuedAt, position }: AccessClaims): boolean {
-    if (this.#lastProbeResponse === undefined) {
+  /**
+   * Returns whether the view has loaded, and the token was issued within the retained revocation
+   * history. The view could miss the revocation of an older token.
+   */
+  #hasHistoryFor({ issuedAt, position }: AccessClaims): boolean {
+    if (this.#lastHeartbeatResponse === undefined) {
       return false;
     }
-    const { horizonUnixMs, horizonPosition, formedUnixMs } = this.#lastProbeResponse;
+
+    const { horizonUnixMs, horizonPosition, formedUnixMs } = this.#lastHeartbeatResponse;
     const hasPosition = !isMissing(position);
-    // If the token was issued before this cluster was formed, its position belongs to another cluster.
+    // The horizon is the start of the retained revocation history. A token's position is also
+    // unusable if the token was issued before this cluster was formed, because the position then
+    // refers to another cluster's log.
     const predatesHistory = isMissing(issuedAt)
       ? hasPosition && position < horizonPosition
       : issuedAt.getTime() < horizonUnixMs || (hasPosition && issuedAt.getTime() < formedUnixMs);
@@ -198,6 +218,7 @@ export class RevocationView implements Disposable {
       this.#hasWarnedOfOldToken = true;
       this.#router.log(OLD_TOKEN_WARNING);
     }
+
     return !predatesHistory;
   }
 
@@ -213,6 +234,7 @@ export class RevocationView implements Disposable {
         if (!(error instanceof JetonError) || error.reason === "INVALID_REQUEST") {
           return;
         }
+
         // Keep retrying, because an operator may still create the tenant or authorize the API key.
         const backoffMs =
           REJECTION_BACKOFF_MIN_MS +
@@ -233,6 +255,7 @@ export class RevocationView implements Disposable {
     };
     const beganAt = now();
     let prunedAt = beganAt;
+
     for await (const update of watchRevocations(router, {
       tenant,
       from: "snapshot",
@@ -242,22 +265,24 @@ export class RevocationView implements Disposable {
       if (signal.aborted) {
         return;
       }
+
       this.#failure = undefined;
       this.#failoverCause = undefined;
       if (update.kind === "snapshot") {
         this.#revocations = new RevocationMarks(update.events);
         if (
-          this.#lastProbeResponse?.at &&
-          Buffer.compare(this.#lastProbeResponse.at.clusterId, update.at.clusterId) !== 0
+          this.#lastHeartbeatResponse?.at &&
+          Buffer.compare(this.#lastHeartbeatResponse.at.clusterId, update.at.clusterId) !== 0
         ) {
-          // The previous cluster's probe response doesn't describe this cluster's revocation history, so discard it.
-          this.#lastProbeResponse = undefined;
+          // The snapshot comes from a different cluster. Discard the last heartbeat response, which
+          // describes the previous cluster's revocation history.
+          this.#lastHeartbeatResponse = undefined;
           this.#confirmedAt = undefined;
         }
       } else if (update.kind === "event") {
         this.#revocations.take(update.event);
       } else {
-        this.#lastProbeResponse = update.echo;
+        this.#lastHeartbeatResponse = update.echo;
         if (this.#revocations.isComplete && !update.echo.incomplete) {
           this.#confirmedAt = Math.max(this.#confirmedAt ?? 0, update.sentAt);
         }
@@ -266,12 +291,14 @@ export class RevocationView implements Disposable {
           this.#revocations.forget(Number(update.at.atUnixMs));
         }
       }
+
       if (this.#revocations.isComplete) {
         const isIncomplete = update.kind === "echo" && update.echo.incomplete;
         this.#position = isIncomplete ? this.#position : update.at.position;
       } else if (now() > beganAt + RESNAPSHOT_INTERVAL_MS) {
         return;
       }
+
       this.#notify();
     }
   }

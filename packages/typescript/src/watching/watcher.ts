@@ -36,8 +36,8 @@ const BACKOFF_FIRST_MS = 50;
 const BACKOFF_MAX_MS = 5_000;
 /** How long a whole snapshot may take. */
 const SNAPSHOT_TIMEOUT_MS = 60_000;
-/** The maximum number of outstanding probes. */
-const PROBES_MAX = 32;
+/** The maximum number of heartbeats that may be waiting for a response. */
+const PENDING_HEARTBEATS_MAX = 32;
 /**
  * The interval at which a watcher refreshes the member list. A client that only watches would otherwise never discover
  * members.
@@ -69,7 +69,7 @@ export interface WatcherOptions {
   readonly tenant: string;
   /** Where to begin: with a snapshot, with new revocations, or after a position. */
   readonly from: "snapshot" | "now" | FeedPosition;
-  /** The interval between probes. */
+  /** The interval between the heartbeats that the watcher sends to the node. */
   readonly probeEveryMs: number;
   /** How long a node may be silent before the watcher fails over. */
   readonly silenceMaxMs: number;
@@ -94,6 +94,7 @@ export async function* watchRevocations(
   let cursor = typeof options.from === "string" ? undefined : options.from;
   let needsSnapshot = options.from === "snapshot";
   let failures = 0;
+
   while (!signal.aborted) {
     const [origin = ""] = router.addresses.candidates(now());
     let connection: Connection | undefined;
@@ -106,6 +107,7 @@ export async function* watchRevocations(
         needsSnapshot = false;
         yield snapshot;
       }
+
       for await (const update of updatesOf(connection, cursor, options)) {
         if (router.settings.reach === "members" && now() > discoveredAt + DISCOVERY_INTERVAL_MS) {
           discoveredAt = now();
@@ -121,6 +123,7 @@ export async function* watchRevocations(
       if (options.signal.aborted) {
         return;
       }
+
       const { reason: reportedReason = "", retryAfterMs = 0 } = failureIn(error) ?? {};
       // For a watch, `NOT_FOUND` can only refer to the tenant.
       const reason = reportedReason === "NOT_FOUND" ? "TENANT_UNKNOWN" : reportedReason;
@@ -132,6 +135,7 @@ export async function* watchRevocations(
       } else {
         router.recordFailover(connection, describeError(error));
       }
+
       options.onLeave?.(describeError(error));
       needsSnapshot ||= reason === "COMPACTED" || reason === "WRONG_CLUSTER";
       // Add jitter, so that the watchers of a failed node don't reconnect at the same time.
@@ -165,44 +169,52 @@ async function* updatesOf(
   // Messages are read as they arrive, so that a slow consumer doesn't make the node look silent.
   const queue = new Readable({ objectMode: true, signal, read: () => undefined });
   const enqueue = (update: StreamUpdate | StreamEnd): boolean => queue.push(update);
-  /** The send time of each outstanding probe, by nonce. */
-  const probes = new Map<bigint, number>();
+  /** The send time of each heartbeat that is waiting for a response, by the heartbeat's nonce. */
+  const pendingHeartbeats = new Map<bigint, number>();
   let nonce = 0n;
   let receivedAt = now();
+
   const message = (bytes: Buffer): void => {
     receivedAt = now();
     // Copy the bytes, so that retained events don't pin the receive buffer.
     const { response } = WatchResponse.decode(Uint8Array.from(bytes));
     if (response?.$case === "started") {
       enqueue({ kind: "started", at: response.value });
-      // Probe immediately, because the staleness is unknown until the first probe response.
-      probe();
+      // Send the first heartbeat immediately, because the staleness is unknown until the node
+      // responds to a heartbeat.
+      sendHeartbeat();
     } else if (response?.$case === "event" && response.value.at !== undefined) {
       enqueue({ kind: "event", event: response.value, at: response.value.at });
     } else if (response?.$case === "echo" && response.value.at !== undefined) {
-      const { nonce: echoed, at } = response.value;
-      const sentAt = probes.get(echoed);
+      const { nonce: confirmedNonce, at } = response.value;
+      const sentAt = pendingHeartbeats.get(confirmedNonce);
       if (sentAt !== undefined) {
-        probes.forEach((_, earlier) => earlier <= echoed && probes.delete(earlier));
+        // A response also confirms all earlier heartbeats.
+        pendingHeartbeats.forEach(
+          (_, earlier) => earlier <= confirmedNonce && pendingHeartbeats.delete(earlier),
+        );
         enqueue({ kind: "echo", echo: response.value, sentAt, at });
       }
     } else {
-      // An unknown message could be a revocation, so later probe responses must not confirm freshness.
+      // The unknown message could be a revocation. End the stream, so that no later heartbeat
+      // response can confirm that the watcher is up to date.
       throw new Error("the node sent a message that this release doesn't know");
     }
   };
+
   const stream = connection.stream(WATCH, { message, end: enqueue });
   const send = (request: WatchRequest["request"]): void => {
     stream.send(encodeFrame(WatchRequest.encode({ request }).finish()));
   };
-  const probe = (): void => {
-    if (probes.size < PROBES_MAX) {
-      probes.set(++nonce, now());
+  const sendHeartbeat = (): void => {
+    if (pendingHeartbeats.size < PENDING_HEARTBEATS_MAX) {
+      pendingHeartbeats.set(++nonce, now());
       send({ $case: "probe", value: { nonce } });
     }
   };
+
   const timer = setInterval(() => {
-    probe();
+    sendHeartbeat();
     // After a stall of the event loop, timers fire before pending I/O. Process the I/O first.
     setImmediate(() => {
       if (now() > receivedAt + silenceMaxMs) {
@@ -214,6 +226,7 @@ async function* updatesOf(
   if (background) {
     timer.unref();
   }
+
   try {
     send({ $case: "start", value: { tenant, from } });
     for await (const update of queue as AsyncIterable<StreamUpdate | StreamEnd>) {

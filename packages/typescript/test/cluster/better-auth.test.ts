@@ -43,10 +43,12 @@ test("a value is readable until it is deleted, replaced or expired", async () =>
   assert.equal(await server(1).get("k"), "one");
   await server(1).set("k", "two");
   assert.equal(await server(0).get("k"), "two");
+
   await server(2).delete("k");
   assert.equal(await server(0).get("k"), null);
   await server(0).set("k", "three", 60);
   assert.equal(await server(1).get("k"), "three");
+
   await server(0).set("k", "over", 0);
   assert.equal(await server(1).get("k"), null);
   assert.equal(await server(1).get("nothing"), null);
@@ -103,6 +105,7 @@ test("a sign-in and a sign-out apply on all servers", async () => {
       secondaryStorage,
     }),
   );
+
   const [one, two, three] = auths;
   assert(one !== undefined && two !== undefined && three !== undefined);
   const body = { email: "alice@example.com", password: "correct horse", name: "Alice" };
@@ -115,6 +118,7 @@ test("a sign-in and a sign-out apply on all servers", async () => {
   assert.equal((await two.api.getSession({ headers }))?.user.email, body.email);
   assert.equal((await three.api.listSessions({ headers })).length, 1);
   assert.deepEqual(database["session"], []);
+
   await two.api.signOut({ headers });
   assert.equal(await three.api.getSession({ headers }), null);
 });

@@ -40,6 +40,7 @@ test("a lock has one holder, its queue is served in order, and fences grow", asy
   const first = await expectLease(one.locks.acquire("l", { holder: "one" }));
   const refused = await two.locks.acquire("l");
   assert(refused.outcome === "held" && refused.holder === "one");
+
   const order: string[] = [];
   const wait = async (tenant: Tenant, holder: string): Promise<bigint> => {
     const lease = await expectLease(tenant.locks.acquire("l", { holder, waitMs: 30_000 }));
@@ -48,6 +49,7 @@ test("a lock has one holder, its queue is served in order, and fences grow", asy
     assert.equal(await lease.release(), true);
     return fence;
   };
+
   const waiters = async (): Promise<number> => accepted(await one.locks.get("l")).waiters;
   const second = wait(two, "two");
   await until("two waits", async () => (await waiters()) === 1);
@@ -56,6 +58,7 @@ test("a lock has one holder, its queue is served in order, and fences grow", asy
   assert.equal(first.isHeld, true);
   assert.equal(await first.release(), true);
   assert.equal(first.isHeld, false);
+
   const fences = [first.fence, await second, await third];
   assert.deepEqual(order, ["two", "three"]);
   assert(
@@ -72,6 +75,7 @@ test("a waiter gets a full lease even after waiting longer than the TTL", async 
   const began = performance.now();
   await until("its time is over twice", () => performance.now() - began > 900);
   assert.equal(await first.release(), true);
+
   const second = await waiting;
   assert(second.isHeld && !second.signal.aborted && second.leftMs > 200);
   const grantedAt = performance.now();
@@ -90,9 +94,11 @@ test("a lease is renewed beyond its TTL and across a leader failure", async () =
   await until("its time is over twice", () => lost || performance.now() - began > 4_500);
   assert.equal(lost, false);
   assert.equal(lease.isHeld, true);
+
   const other = await two.locks.acquire("l");
   assert(other.outcome === "held" && other.holder === "one");
   assert.equal(await lease.release(), true);
+
   await cluster.revive();
 });
 
@@ -109,6 +115,7 @@ test("a single flight runs once, and all callers get its result", async () => {
       });
       return "the new one";
     });
+
   const landed = await Promise.all(Array.from({ length: 40 }, (_, n) => fly(all[n % 4] ?? all[0])));
   assert.equal(flights, 1);
   assert.equal(landed.filter(({ shared }) => !shared).length, 1);
@@ -116,7 +123,7 @@ test("a single flight runs once, and all callers get its result", async () => {
 
   const [first] = landed;
   assert(first);
-  // A caller with a stale result requests a later flight.
+  // With `after`, the caller rejects the cached result, so the work runs again.
   const later = await all[0].locks.singleFlight("refresh", { ...options, after: first.fence }, () =>
     Promise.resolve("newer"),
   );
@@ -126,6 +133,7 @@ test("a single flight runs once, and all callers get its result", async () => {
     Promise.reject(new Error("upstream says no")),
   );
   await assert.rejects(failing, /upstream says no/u);
+
   const next = await all[1].locks.singleFlight("other", options, () => Promise.resolve("yes"));
   assert.equal(next.shared, false, "the lock was given back");
 });
@@ -141,11 +149,12 @@ class Upstream {
     refreshToken: string;
     expiresAt: Date;
   }> {
-    // A concurrent caller would find the token spent.
+    // Any token other than the newest counts as reuse, and revokes the grant permanently.
     this.dead ||= refreshToken !== this.#refreshToken;
     if (this.dead) {
       throw new Error("invalid_grant");
     }
+
     this.refreshes++;
     this.#refreshToken = `r${String(this.refreshes)}`;
     const response = {
@@ -153,6 +162,7 @@ class Upstream {
       refreshToken: this.#refreshToken,
       expiresAt: new Date(Date.now() + 3_600_000),
     };
+
     await new Promise((resolve) => setImmediate(resolve));
     return response;
   }
@@ -165,6 +175,7 @@ test("many callers share one upstream token, and one of them refreshes it", asyn
   const vaults = all.map((tenant) => tenant.vault({ secret }));
   const [first, second] = vaults;
   assert(first && second);
+
   const expired = { accessToken: "a0", refreshToken: "r0", expiresAt: new Date(0) };
   await first.put("github/alice", expired);
   const refresh = async (current: { refreshToken?: string | undefined } | undefined) =>
@@ -207,6 +218,7 @@ test("all callers that wait for a failed refresh get its error", async () => {
       return Promise.reject(Object.assign(new Error(message), { error: "invalid_grant" }));
     });
   });
+
   for (const outcome of await Promise.allSettled(requests)) {
     assert(outcome.status === "rejected");
     const { reason, message } = outcome.reason as { reason: string; message: string };
@@ -215,5 +227,6 @@ test("all callers that wait for a failed refresh get its error", async () => {
     assert.match(message, /invalid_grant/u);
     assert.doesNotMatch(message, /secret/u);
   }
+
   assert.equal(refreshes, 1);
 });

@@ -26,6 +26,7 @@ test("concurrent callers share one rotation and one upstream refresh", async () 
       secret: randomBytes(32).toString("hex"),
       refreshToken: issued.token.expose(),
     };
+
     const program = new URL("../support/crowd-process.js", import.meta.url);
     const processes = Array.from({ length: 4 }, () => fork(program, [JSON.stringify(settings)]));
     const ready = processes.map(async (process) => {
@@ -42,6 +43,7 @@ test("concurrent callers share one rotation and one upstream refresh", async () 
               resolve(message);
               return;
             }
+
             refreshCount++;
             // The upstream server responds only after the leader was killed.
             void cluster
@@ -53,12 +55,14 @@ test("concurrent callers share one rotation and one upstream refresh", async () 
           });
         }),
     );
+
     processes.forEach((process) => process.send("all want them now"));
     const all = await Promise.all(received);
     const successors = all.flatMap(({ successors }) => successors);
     const upstream = all.flatMap(({ upstream }) => upstream);
     assert.deepEqual([successors.length, upstream.length, refreshCount], [100, 100, 1]);
     assert.deepEqual([new Set(successors).size, new Set(upstream).size], [1, 1]);
+
     const { family } = accepted(await tenant.families.get(issued.familyId));
     assert.equal(family.generation, 1n);
   } finally {

@@ -14,12 +14,14 @@ test("refresh chains survive leader failures", async () => {
     const clients = [await cluster.client(), await cluster.client(), await cluster.client()];
     let refreshed = 0;
     let stop = false;
+
     const chains = Array.from({ length: 30 }, async (_, chain) => {
       const { tokens, families } = (clients[chain % 3] ?? assert.fail()).tenant(name);
       // Without grace, a retry that counted as a second use would revoke the family.
       const family = { subject: `user ${String(chain)}`, client: "web", graceMs: 0 };
       let { token, familyId } = accepted(await tokens.issue(family));
       let length = 0n;
+
       while (!stop) {
         const response = accepted(await tokens.refresh(token, { client: "web" }));
         assert.equal(response.outcome, "rotated");
@@ -28,9 +30,11 @@ test("refresh chains survive leader failures", async () => {
         refreshed++;
         assert.equal(response.generation, length);
       }
+
       const { family: stored } = accepted(await families.get(familyId));
       assert.deepEqual([stored.generation, stored.dead], [length, undefined]);
     });
+
     const more = async (count: number): Promise<void> => {
       const before = refreshed;
       await until("refreshes go on", () => refreshed >= before + count);
@@ -41,6 +45,7 @@ test("refresh chains survive leader failures", async () => {
       await more(300);
       await cluster.revive();
     }
+
     stop = true;
     await Promise.all(chains);
   } finally {

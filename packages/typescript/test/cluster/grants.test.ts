@@ -38,10 +38,12 @@ test("revoking a grant ends its records, its families and derived records", asyn
   const created = { kind: "at", key, value: "v", lifetimeMs: 60_000 };
   accepted(await records.put({ ...created, madeFrom: code }));
   assert.equal(accepted(await records.get("at", key)).record.roots.grant, grant);
+
   const listed = [];
   for await (const family of families.list({ grant })) {
     listed.push(family.familyId);
   }
+
   assert.deepEqual(listed, [familyId]);
 
   accepted(await revocations.revoke({ where: { grant } }));
@@ -71,6 +73,7 @@ test("records support partial updates, newest-by-index reads and keepValue", asy
   accepted(await records.update("login", key, { version, value: "two" }));
   const stale = await records.update("login", key, { version, value: "three" });
   assert(stale.outcome === "refused" && stale.refusal.code === "VERSION_MISMATCH");
+
   accepted(await records.put({ ...put, key: randomUUID(), value: "newer" }));
   assert.equal(text(accepted(await records.newest("login", user)).record.value), "newer");
   const { record } = accepted(await records.get("login", key));
@@ -99,6 +102,7 @@ test("a session stores its sign-in details and clients", async () => {
   const before = accepted(await sessions.get(session)).session.signIn;
   assert.deepEqual([before?.methods, before?.context], [["pwd"], "low"]);
   assert(before?.at instanceof Date);
+
   const change = { client: "web", signIn: { methods: ["pwd", "otp"], context: "high" } };
   accepted(await sessions.touch(session, { change }));
   assert.equal(accepted(await sessions.get(session)).session.signIn?.context, "high");

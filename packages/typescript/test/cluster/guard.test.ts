@@ -118,6 +118,7 @@ test("a cookie token is admitted, except with a conflicting header or a cross-si
     const { status: nobody, challenge } = await send(server, {});
     assert.deepEqual([nobody, challenge], [401, "Bearer"]);
     assert.match((await send(server, bearer("x"))).challenge, /error="invalid_token"/u);
+
     const different = { ...bearer(token), cookie: `access=${signToken({})}` };
     assert.equal(await status(different), 401);
 
@@ -141,12 +142,14 @@ test("an expired token is refreshed once for all concurrent requests", async () 
         : undefined;
     },
   });
+
   const old = { cookie: `access=${signToken({}, -60)}; refresh=${first.expose()}` };
   const answers = await Promise.all(
     Array.from({ length: 100 }, async (_, n) => await send(n % 2 === 0 ? express : fastify, old)),
   );
   assert(answers.every(({ status, text }) => status === 200 && text === "alice"));
   assert.equal(refreshes, 1);
+
   const cookies = new Set(answers.map(({ cookies }) => cookies.join("\n")));
   assert.equal(cookies.size, 1);
   const [next = ""] = cookies;
@@ -163,6 +166,7 @@ test("refreshed cookies have the configured attributes and preserve the refresh 
     ...{ secure: false, cookieDomain: "example.com", cookieMaxAgeMs: 86_400_000 },
     refresh: async () => await Promise.resolve(answers.shift() as TokenResponse),
   });
+
   const attributes = "Path=/; Domain=example.com; Max-Age=86400; HttpOnly; SameSite=Lax";
   for (const [old, status, next] of [
     ["short", 200, "short"],
@@ -182,6 +186,7 @@ test("a refused or failed refresh is not cached", async () => {
     () => assert.fail("busy"),
     () => ({ access_token: signToken({}) }),
   ];
+
   const { express, fastify } = await startServers({
     ...{ cookie: "access", refreshCookie: "refresh" },
     refresh: async () => await Promise.resolve(answers.shift()?.()),
@@ -191,5 +196,6 @@ test("a refused or failed refresh is not cached", async () => {
   for (const server of [express, fastify, express]) {
     statuses.push((await send(server, { cookie })).status);
   }
+
   assert.deepEqual(statuses, [401, 503, 200]);
 });

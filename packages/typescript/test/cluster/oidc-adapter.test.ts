@@ -40,9 +40,11 @@ test("a payload is replaced as a whole, visible to all replicas, and removable",
   const id = randomUUID();
   await one("Grant").upsert(id, { jti: id, a: 1, list: ["ü", null] }, 60);
   assert.deepEqual(await two("Grant").find(id), { jti: id, a: 1, list: ["ü", null] });
+
   await two("Grant").upsert(id, { jti: id, b: 2 }, 60);
   assert.deepEqual(await one("Grant").find(id), { jti: id, b: 2 });
   assert.equal(await one("Session").find(id), undefined);
+
   await one("Grant").destroy(id);
   await one("Grant").destroy(id);
   assert.equal(await two("Grant").find(id), undefined);
@@ -51,6 +53,7 @@ test("a payload is replaced as a whole, visible to all replicas, and removable",
   await until("it has ended", async () => (await two("Grant").find(id)) === undefined);
   await one("Client").upsert("web", { client_id: "web", client_secret: "s" });
   assert.deepEqual(await two("Client").find("web"), { client_id: "web", client_secret: "s" });
+
   const long = { text: "x".repeat(200_000) };
   await one("Client").upsert("long", long);
   assert.deepEqual(await two("Client").find("long"), long);
@@ -65,6 +68,7 @@ test("a session is found by uid, and a device code by user code", async () => {
   await two("Session").upsert(second, { uid, n: 2 }, 60);
   assert.deepEqual(await one("Session").findByUid(uid), { uid, n: 2 });
   assert.equal(await one("Session").findByUid(first), undefined);
+
   const device = { userCode: "WDJBMJHT" };
   await one("DeviceCode").upsert(randomUUID(), device, 60);
   assert.deepEqual(await two("DeviceCode").findByUserCode("WDJBMJHT"), device);
@@ -81,12 +85,14 @@ test("one caller consumes a code, and the others get an OAuth error", async () =
     entry.status === "rejected" ? [entry.reason as unknown] : [],
   );
   assert.equal(errors.length, 63);
+
   for (const error of errors) {
     assert(error instanceof ProtocolError);
     const { message, error_description, statusCode, expose } = error;
     assert.deepEqual([message, statusCode, expose], ["invalid_grant", 400, true]);
     assert.match(error_description, /already used/u);
   }
+
   const found = await two("AuthorizationCode").find(id);
   assert.equal(found?.["scope"], "openid");
   assert(typeof found["consumed"] === "number" && found["consumed"] > 1_700_000_000);
@@ -112,6 +118,7 @@ test("revoking a grant ends its tokens of all models, including tokens being cre
   for (const model of [...stored, ...ended]) {
     await one(model).upsert(grantId, { grantId }, 60);
   }
+
   await two("RefreshToken").consume(grantId);
   await one("AuthorizationCode").upsert("code", { grantId }, 60);
 
@@ -125,12 +132,15 @@ test("revoking a grant ends its tokens of all models, including tokens being cre
   await one("AccessToken").upsert("of another grant", { grantId: "other" }, 60);
   assert.equal(await two("AccessToken").find("made meanwhile"), undefined);
   assert.deepEqual(await two("AccessToken").find("of another grant"), { grantId: "other" });
+
   for (const model of ended) {
     assert.equal(await two(model).find(grantId), undefined, model);
   }
+
   for (const model of stored) {
     assert.deepEqual(await two(model).find(grantId), { grantId }, model);
   }
+
   await one("AccessToken").revokeByGrantId(grantId);
   await one("AccessToken").upsert("made later", { grantId }, 60);
   assert.deepEqual(await two("AccessToken").find("made later"), { grantId });
@@ -175,57 +185,69 @@ test("data stays readable during a secret rotation, and a wrong secret is report
   const old = randomBytes(32);
   const fresh = randomBytes(32);
   const wrong = randomBytes(32);
-  const [before, knows, replaces, after] = [[old], [old, fresh], [fresh, old], [fresh]].map(
-    storage,
-  );
-  assert(before && knows && replaces && after);
+  const [before, oldSecretFirst, newSecretFirst, after] = [
+    [old],
+    [old, fresh],
+    [fresh, old],
+    [fresh],
+  ].map(storage);
+  assert(before && oldSecretFirst && newSecretFirst && after);
+
   const token = randomUUID();
   const session = randomUUID();
   await before("RefreshToken").upsert(token, { grantId: "g" }, 60);
   await before("Client").upsert("web", { client_id: "web" });
   await before("Client").upsert("unused", { client_id: "unused" });
   await before("Session").upsert(session, { uid: "u", n: 1 }, 60);
-  await knows("Session").upsert(session, { uid: "u", n: 2 }, 60);
+  await oldSecretFirst("Session").upsert(session, { uid: "u", n: 2 }, 60);
+
   // Only some processes have switched to the new order of secrets.
-  await replaces("Session").upsert(session, { uid: "u", n: 3 }, 60);
-  assert.deepEqual(await knows("Session").findByUid("u"), { uid: "u", n: 3 });
-  await knows("Session").upsert(session, { uid: "u", n: 4 }, 60);
-  assert.deepEqual(await replaces("Session").find(session), { uid: "u", n: 4 });
-  await replaces("Session").upsert(session, { uid: "u", n: 5 }, 60);
+  await newSecretFirst("Session").upsert(session, { uid: "u", n: 3 }, 60);
+  assert.deepEqual(await oldSecretFirst("Session").findByUid("u"), { uid: "u", n: 3 });
+  await oldSecretFirst("Session").upsert(session, { uid: "u", n: 4 }, 60);
+  assert.deepEqual(await newSecretFirst("Session").find(session), { uid: "u", n: 4 });
+
+  await newSecretFirst("Session").upsert(session, { uid: "u", n: 5 }, 60);
 
   const consumed = await Promise.allSettled(
-    [replaces, knows, replaces, knows].map((one) => one("RefreshToken").consume(token)),
+    [newSecretFirst, oldSecretFirst, newSecretFirst, oldSecretFirst].map((one) =>
+      one("RefreshToken").consume(token),
+    ),
   );
   assert.equal(consumed.filter(({ status }) => status === "fulfilled").length, 1);
-  await replaces("AccessToken").upsert("a", { grantId: "g" }, 60);
-  await replaces("AccessToken").revokeByGrantId("g");
-  assert.equal(await knows("RefreshToken").find(token), undefined);
-  assert.equal(await replaces("AccessToken").find("a"), undefined);
+
+  await newSecretFirst("AccessToken").upsert("a", { grantId: "g" }, 60);
+  await newSecretFirst("AccessToken").revokeByGrantId("g");
+  assert.equal(await oldSecretFirst("RefreshToken").find(token), undefined);
+  assert.equal(await newSecretFirst("AccessToken").find("a"), undefined);
 
   assert.deepEqual(await after("Session").find(session), { uid: "u", n: 5 });
   // Clients don't expire, so reading a client reseals it with the new secret.
-  assert.deepEqual(await replaces("Client").find("web"), { client_id: "web" });
+  assert.deepEqual(await newSecretFirst("Client").find("web"), { client_id: "web" });
   assert.deepEqual(await after("Client").find("web"), { client_id: "web" });
   assert.equal(await after("Client").find("unused"), undefined);
-  const stranger = storage([wrong]);
+
+  const withWrongSecret = storage([wrong]);
   const unreadable = { reason: "SEAL_UNREADABLE", message: /another secret/u };
-  await assert.rejects(stranger("Session").find(session), unreadable);
-  await assert.rejects(stranger("Session").upsert(session, {}, 60), unreadable);
+  await assert.rejects(withWrongSecret("Session").find(session), unreadable);
+  await assert.rejects(withWrongSecret("Session").upsert(session, {}, 60), unreadable);
+
   for (const none of ["short", undefined, []]) {
     assert.throws(() => jetonAdapter(tenant, { secret: none }), JetonError);
   }
-  const nowhere = jetonAdapter((await cluster.client()).tenant("nobody's"), { secret });
-  await assert.rejects(nowhere("Session").find(session), { reason: "TENANT_UNKNOWN" });
+
+  const withUnknownTenant = jetonAdapter((await cluster.client()).tenant("nobody's"), { secret });
+  await assert.rejects(withUnknownTenant("Session").find(session), { reason: "TENANT_UNKNOWN" });
 });
 
 test("a client in use survives a secret rotation, even with an idle timeout", async () => {
   const old = randomBytes(32);
   const fresh = randomBytes(32);
-  const [before, replaces, after] = [[old], [fresh, old], [fresh]].map((secrets) =>
+  const [before, newSecretFirst, after] = [[old], [fresh, old], [fresh]].map((secrets) =>
     jetonAdapter(tenant, { secret: secrets, prefix: "idle:", unusedClientsEndAfterMs: 60_000 }),
   );
   await before?.("Client").upsert("web", { client_id: "web" });
-  assert.deepEqual(await replaces?.("Client").find("web"), { client_id: "web" });
+  assert.deepEqual(await newSecretFirst?.("Client").find("web"), { client_id: "web" });
   assert.deepEqual(await after?.("Client").find("web"), { client_id: "web" });
 });
 
@@ -242,6 +264,7 @@ test("users of the previous storage stay signed in", async () => {
       return Promise.resolve();
     },
   });
+
   const moving = jetonAdapter(tenant, { secret, prefix: "moving:", previous });
   const exp = Math.floor(Date.now() / 1_000) + 60;
   stored.set("Session s", { jti: "s", uid: "u", exp });
@@ -253,12 +276,15 @@ test("users of the previous storage stay signed in", async () => {
   assert.deepEqual(await moving("Session").findByUid("u"), { jti: "s", uid: "u", exp });
   assert.deepEqual(await moving("RefreshToken").find("r"), { jti: "r", grantId: "g", exp });
   assert.equal((await moving("RefreshToken").find("used"))?.["consumed"], 1);
+
   const tokens = moving("RefreshToken");
   const consumed = await Promise.allSettled([tokens.consume("r"), tokens.consume("r")]);
   assert.deepEqual(consumed.map(({ status }) => status).sort(), ["fulfilled", "rejected"]);
+
   await moving("AccessToken").revokeByGrantId("g");
   assert.equal(await moving("AccessToken").find("a"), undefined);
   assert.equal(await moving("RefreshToken").find("r"), undefined);
+
   await moving("Session").destroy("s");
   assert.equal(await moving("Session").find("s"), undefined);
 });

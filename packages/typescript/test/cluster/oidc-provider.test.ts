@@ -35,6 +35,7 @@ before(async () => {
     grant_types: ["authorization_code", "refresh_token", DEVICE_GRANT_TYPE],
     response_types: ["code"],
   } satisfies Partial<ClientMetadata>;
+
   providers = await Providers.start(2, {
     endpoints: cluster.endpoints,
     tenant: await cluster.tenant("op"),
@@ -65,6 +66,7 @@ function startRollingKills(): { stop: () => Promise<number> } {
       await cluster.revive();
     }
   })();
+
   return {
     stop: async () => {
       stopped = true;
@@ -133,6 +135,7 @@ test("provider flows succeed while nodes are killed in turn", async (t) => {
       grant_type: DEVICE_GRANT_TYPE,
       device_code: String(device["device_code"]),
     };
+
     const send = async (): Promise<JsonResponse> => await post(`${providers.issuer}/token`, poll);
     assert.equal(outcomeOf(await send()), "authorization_pending");
     const browser = new Browser();
@@ -143,6 +146,7 @@ test("provider flows succeed while nodes are killed in turn", async (t) => {
     const agreed = { ...typed, xsrf, confirm: "yes" };
     const done = await browser.open(`${providers.issuer}/device`, undefined, agreed);
     assert.equal(done.status, 200, done.page);
+
     const { status, body } = await send();
     assert.equal(status, 200, JSON.stringify(body));
     assert.equal(outcomeOf(await refresh(body["refresh_token"])), "tokens");
@@ -161,6 +165,7 @@ test("provider flows succeed while nodes are killed in turn", async (t) => {
     const code = back.searchParams.get("code") ?? assert.fail(page);
     const form = { code, code_verifier: verifier, redirect_uri: REDIRECT };
     assert.equal(outcomeOf(await redeem(form)), "tokens");
+
     const again = await new Browser().open(url, REDIRECT);
     assert.equal(again.url.searchParams.get("code"), null);
   });
@@ -175,9 +180,11 @@ test("provider flows succeed while nodes are killed in turn", async (t) => {
       });
       const client = (await created.json()) as Record<string, string>;
       assert.equal(created.status, 201, JSON.stringify(client));
+
       const id = client["client_id"] ?? "";
       const code = await codeOf(undefined, { client_id: id, scope: "openid" });
       assert.equal(outcomeOf(await redeem(code, id)), "tokens");
+
       const authorization = `Bearer ${client["registration_access_token"] ?? ""}`;
       const manage = async (method: string): Promise<number> =>
         (
@@ -197,11 +204,13 @@ test("provider flows succeed while nodes are killed in turn", async (t) => {
     const { body } = await redeem(await codeOf(browser));
     const online = (await redeem(await codeOf(browser, { scope: "openid", prompt: "" }))).body;
     assert(await isActive(online["access_token"]));
+
     const { page } = await browser.open(`${providers.issuer}/session/end`);
     const xsrf = /name="xsrf" value="([^"]+)"/u.exec(page)?.[1] ?? assert.fail(page);
     const form = { xsrf, logout: "yes" };
     await browser.open(`${providers.issuer}/session/end/confirm`, undefined, form);
     assert(!(await isActive(online["access_token"])));
+
     // Offline access must outlast the user's session.
     assert.equal(outcomeOf(await refresh(body["refresh_token"])), "tokens");
     const silent = await browser.open(
@@ -212,7 +221,7 @@ test("provider flows succeed while nodes are killed in turn", async (t) => {
   });
 
   for (let round = 1; round <= 10; round++) {
-    await t.test(`of 64 at once one wins: round ${String(round)}`, async () => {
+    await t.test(`only one of 64 concurrent uses succeeds: round ${String(round)}`, async () => {
       const code = await codeOf();
       const codes = await sendConcurrently(async () => await redeem(code));
       assert.deepEqual(countOutcomes(codes), { tokens: 1, invalid_grant: 63 });
@@ -274,6 +283,7 @@ test("the nodes' files contain no tokens or user names", async () => {
       .filter((file) => file.isFile())
       .map(async (file) => await readFile(join(file.parentPath, file.name))),
   );
+
   const size = contents.reduce((sum, { length }) => sum + length, 0);
   assert(size > 10_000);
   for (const secret of secrets) {

@@ -24,8 +24,8 @@ let provider: Provider;
 let issuer: string;
 let roundTrips: RoundTripCounter;
 /**
- * The adapter of another provider process. It runs without the middleware, so it stores grants without a token index
- * key, as release 0.2.0 did.
+ * The adapter of another provider process. It runs without `refreshGrace`, so the grants that it
+ * stores can't be prefetched by their token. Release 0.2.0 stored grants in the same way.
  */
 let other: ReturnType<typeof jetonAdapter>;
 let grantId: string;
@@ -40,6 +40,7 @@ before(async () => {
   roundTrips = new RoundTripCounter(counted);
   await once(server.listen(0, "127.0.0.1"), "listening");
   issuer = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
+
   provider = new Provider(issuer, {
     adapter: jetonAdapter(counted, options),
     clients: [
@@ -56,11 +57,13 @@ before(async () => {
     },
     findAccount: (_, id) => ({ accountId: id, claims: () => ({ sub: id }) }),
   });
+
   provider.use(refreshGrace());
   const result = provider.callback();
   server.on("request", (request, response) => {
     void (request.url?.startsWith("/interaction/") ? interact : result)(request, response);
   });
+
   // Warm up with one login, because an adapter's first call needs extra round trips to verify its secret.
   await codeFrom(issuer);
 });
@@ -164,6 +167,7 @@ test("a failed pipelined write causes a server error, and ends no login", async 
     assert.equal(outcomeOf(await refresh(first, more)), "500 server_error");
     assert.equal(outcomeOf(await refresh(first, more)), "tokens");
   }
+
   // The ninth call of a login stores its code.
   void roundTrips.before(8, outage);
   const responses: ServerResponse[] = [];

@@ -59,6 +59,7 @@ test("a family can be created, read, updated and revoked", async () => {
       binding: { jkt: "a-thumbprint" },
     }),
   );
+
   const unproved = await tokens.refresh(issued.token, { client: "web" });
   assert(unproved.outcome === "refused" && unproved.refusal.code === "BINDING_MISMATCH");
   const proved = { client: "web", binding: { jkt: "a-thumbprint" } };
@@ -95,6 +96,7 @@ test("a family can be created, read, updated and revoked", async () => {
   assert.equal(revoked.outcome, "revoked");
   assert.equal(accepted(await families.revoke(issued.familyId)).outcome, "already");
   assert.equal(accepted(await families.revoke("00".repeat(16))).outcome, "unknown");
+
   const dead = await tokens.refresh(second.token, proved);
   assert(dead.outcome === "refused" && dead.refusal.code === "REVOKED");
   assert.deepEqual(
@@ -127,6 +129,7 @@ test("calls for one token within one process share one request", async () => {
     ),
   );
   assert.equal(answers.filter(({ outcome }) => outcome === "rotated").length, 1);
+
   const texts = new Set(answers.map((response) => "token" in response && response.token.expose()));
   assert.equal(texts.size, 1);
   // Identical objects prove that the calls shared one response.
@@ -146,6 +149,7 @@ test("a lone surrogate is rejected in names, but accepted in a logout reason", a
   await assert.rejects(acme.sessions.create({ session: "s", subject: half }), invalid);
   await assert.rejects(acme.vault({ secret: Buffer.alloc(16) }).delete(half), invalid);
   assert.equal((await acme.tokens.validate(token)).outcome, "active");
+
   await acme.logOut(other, { reason: half });
   assert.equal((await acme.tokens.validate(token)).outcome, "refused");
 });
@@ -159,10 +163,12 @@ test("a lone surrogate is rejected in keys and opaque tokens", async () => {
   await assert.rejects(acme.records.get("code", half), invalid);
   assert.throws(() => Pepper.of(text).digest(half), invalid);
   assert.throws(() => new Opener(half), invalid);
+
   accepted(await acme.records.put({ kind: "code", key: `${half}\ude00`, value: half }));
   const family = { subject: "bob", client: "web" };
   accepted(await acme.tokens.issueOpaque(family, OpaqueToken.parse(other) as OpaqueToken));
   assert.equal((await acme.tokens.validate(half)).outcome, "refused");
+
   const bad = OpaqueToken.parse(half) as OpaqueToken;
   await assert.rejects(acme.tokens.issueOpaque(family, bad), invalid);
   const good = OpaqueToken.parse(other) as OpaqueToken;
@@ -178,14 +184,17 @@ test("getters are read in attributes, preconditions and suspensions", async () =
       return this.#name;
     }
   }
+
   const attributes = new User() as { subject: string };
   const family = { subject: "bob", client: "web", attributes };
   const { token } = accepted(await acme.tokens.issue(family));
   assert.equal(accepted(await acme.tokens.validate(token)).family.attributes["subject"], "bob");
   assert.equal(accepted(await acme.revocations.count({ where: { attributes } })).families, 1);
+
   const code = { kind: "code", key: "a code" };
   accepted(await acme.records.put({ ...code, value: "", preconditions: attributes }));
   assert.equal((await acme.records.consume(code)).outcome, "refused");
+
   const both = Object.assign(new User(), { client: "web" });
   await assert.rejects(acme.revocations.suspend(both), { reason: "INVALID_REQUEST" });
   accepted(await acme.revocations.suspend(new User()));
@@ -207,6 +216,7 @@ test("an option that doesn't apply to a call is rejected by a strict tenant, and
   const adopting = { client: "web", adopt: true };
   const vault = { secret: Buffer.alloc(16) };
   const { token } = accepted(await acme.tokens.issue({ subject: "bob", client: "web" }));
+
   const calls: ((target: typeof acme) => Promise<unknown>)[] = [
     (target) => target.records.put(code, roots),
     (target) => target.records.put(code, version),
@@ -226,6 +236,7 @@ test("an option that doesn't apply to a call is rejected by a strict tenant, and
     (target) => target.vault(vault).get("n", () => Promise.resolve({ accessToken: "a" }), roots),
     (target) => target.vault(vault).delete("n", version),
   ];
+
   for (const call of calls) {
     await assert.rejects(call(acme.strict()), /has no effect/u, String(call));
     await call(acme);
@@ -261,6 +272,7 @@ test("a suspended vault entry is not replaced, and is still revoked with its use
   await acme.revocations.suspend(user);
   const replace = () => Promise.resolve({ accessToken: "new" });
   await assert.rejects(vault.get("n", replace), { reason: "REFRESH_FAILED" });
+
   await acme.revocations.resume(user);
   assert.equal((await vault.get("n", replace)).expose(), "stored");
   await acme.logOut(user.subject);
@@ -275,10 +287,12 @@ test("opaque tokens rotate, are replayed, and adopted", async () => {
   const third = newOpaqueToken();
   const issued = accepted(await tokens.issueOpaque({ subject: "alice", client: "web" }, first));
   assert(issued.token.equals(first));
+
   const rotated = accepted(await tokens.refreshOpaque(first, second, { client: "web" }));
   assert(rotated.outcome === "rotated" && rotated.token.equals(second));
   const replayed = accepted(await tokens.refreshOpaque(first, third, { client: "web" }));
   assert(replayed.outcome === "replayed" && replayed.token.equals(second));
+
   const adopting = { client: "web", adopt: true };
   const adopted = accepted(await tokens.refreshOpaque(first, third, adopting));
   assert(adopted.outcome === "adopted" && adopted.token.equals(third));
@@ -292,11 +306,13 @@ test("families are listed and counted across pages", async () => {
       accepted(await tokens.issue({ subject: "alice", client: "web" })),
     ),
   );
+
   const listed = await collect(families.list({ subject: "alice" }));
   assert.deepEqual(
     listed.map(({ familyId }) => familyId).sort(),
     created.map(({ familyId }) => familyId).sort(),
   );
+
   const page = accepted(await families.page({ client: "web" }, { pageSize: 10 }));
   assert(page.items.length <= 10 && page.nextPageToken !== undefined);
   const counted = accepted(await families.count({ subject: "alice" }));
@@ -315,6 +331,7 @@ test("a cap evicts the oldest family", async () => {
   for (let family_ = 0; family_ < 3; family_++) {
     issued.push(accepted(await tokens.issue(family)));
   }
+
   assert.deepEqual(issued[2]?.evictedFamilyIds, [issued[0]?.familyId]);
   const refused = await tokens.issue({ ...family, cap: { ...cap, beyond: "refuse" } });
   assert(refused.outcome === "refused" && refused.refusal.code === "CAP_REACHED");
@@ -326,11 +343,13 @@ test("ending a session revokes its families and returns the clients to notify", 
   const made = { session: "sid-1", subject: "alice", attributes: { ip: "10.0.0.7" } };
   const created = accepted(await sessions.create(made));
   assert(created.expiresAt > created.idleExpiresAt);
+
   const family = { subject: "alice", session: "sid-1" };
   const web = accepted(await tokens.issue({ ...family, client: "web" }));
   accepted(await tokens.issue({ ...family, client: "app" }));
   const { session } = accepted(await sessions.get("sid-1"));
   assert.deepEqual([session.subject, session.clients, session.dead], ["alice", 2, undefined]);
+
   const touched = accepted(
     await sessions.touch("sid-1", {
       change: { version: session.version, payload: Buffer.from("x") },
@@ -338,13 +357,16 @@ test("ending a session revokes its families and returns the clients to notify", 
   );
   assert(touched.version > session.version);
   assert.deepEqual((await collect(sessions.clients("sid-1"))).sort(), ["app", "web"]);
+
   const ended = accepted(await sessions.end("sid-1", { reason: "logout" }));
   assert.equal(ended.outcome, "revoked");
   assert.deepEqual([...ended.clients].sort(), ["app", "web"]);
+
   const dead = await tokens.refresh(web.token, { client: "web" });
   assert(dead.outcome === "refused" && dead.refusal.code === "REVOKED");
   assert.equal(dead.refusal.by?.cause, "SESSION");
   assert.deepEqual(await collect(sessions.list("alice")), []);
+
   const [listed] = await collect(sessions.list("alice", { includeEnded: true }));
   assert.equal(listed?.dead?.code, "REVOKED");
 });
@@ -356,26 +378,33 @@ test("records are put, found, changed, consumed and deleted", async () => {
   const put = accepted(await records.put({ ...record, when: "absent" }));
   const again = await records.put({ ...record, when: "absent" });
   assert(again.outcome === "refused" && again.refusal.code === "ALREADY_EXISTS");
+
   accepted(await records.put({ ...record, value: "no", when: put.version }));
   const { record: found } = accepted(await records.get("consent", digest("alice/web")));
   assert.equal(Buffer.from(found.value).toString(), "no");
   assert(found.key.equals(digest("alice/web")) && found.expiresAt === undefined);
   assert.equal((await collect(records.find("consent", "of alice"))).length, 1);
+
   accepted(await records.deleteAll("consent", "of alice"));
   const gone = await records.get("consent", "alice/web");
   assert(gone.outcome === "refused" && gone.refusal.code === "NOT_FOUND");
   assert.equal(accepted(await records.delete("consent", "alice/web")).existed, false);
-  const anns = accepted(await records.put({ ...record, when: "absent" })).position;
-  accepted(await records.delete("consent", "alice/web", { created: anns }));
-  const bens = accepted(await records.put({ ...record, when: "absent" })).position;
-  const tooLate = await records.delete("consent", "alice/web", { created: anns });
+
+  // Ann and then Ben create a record with the same key. Ann's creation position must not delete
+  // Ben's record.
+  const annsPosition = accepted(await records.put({ ...record, when: "absent" })).position;
+  accepted(await records.delete("consent", "alice/web", { created: annsPosition }));
+  const bensPosition = accepted(await records.put({ ...record, when: "absent" })).position;
+  const tooLate = await records.delete("consent", "alice/web", { created: annsPosition });
   assert.equal(tooLate.outcome, "refused");
-  accepted(await records.delete("consent", "alice/web", { created: bens }));
+
+  accepted(await records.delete("consent", "alice/web", { created: bensPosition }));
 
   const code = { kind: "code", key: "the code", preconditions: { client: "web" } };
   accepted(await records.put({ ...code, value: "grant", lifetimeMs: 60_000 }));
   const first = accepted(await records.consume(code));
   assert.equal(Buffer.from(first.value).toString(), "grant");
+
   const second = await records.consume(code);
   assert(second.outcome === "refused" && second.refusal.code === "ALREADY");
   assert(second.refusal.at !== undefined);
@@ -383,6 +412,7 @@ test("records are put, found, changed, consumed and deleted", async () => {
   const expiresAt = new Date(Date.now() + 60_000);
   const proof = { kind: "dpop", issuer: "web", id: "7f3c", expiresAt };
   assert.equal((await records.seenOnce(proof)).outcome, "fresh");
+
   const replay = await records.seenOnce(proof);
   assert(replay.outcome === "refused" && replay.refusal.code === "REPLAY");
   const collected = accepted(await records.collectExpired("consent", new Date()));
@@ -401,6 +431,7 @@ test("a sealed value opens with any key of its record", async () => {
     const opened = records.open("device", key, record.value, opener);
     assert.equal(Buffer.from(opened ?? []).toString(), "grant");
   }
+
   assert.equal(records.open("device", key, record.value, new Opener("WDJB-MJHT")), undefined);
 });
 
@@ -411,6 +442,7 @@ test("matching families can be revoked atomically, or suspended and resumed", as
   const alice = accepted(await issue("alice", "eu"));
   const stored = accepted(await issue("alice", "eu"));
   const bob = accepted(await issue("bob", "us"));
+
   const state = async (): Promise<string[]> =>
     await Promise.all(
       [alice, stored, bob].map(async ({ token }) => {
@@ -418,6 +450,7 @@ test("matching families can be revoked atomically, or suspended and resumed", as
         return response.outcome === "active" ? "active" : response.refusal.code;
       }),
     );
+
   const suspended = accepted(await revocations.suspend({ subject: "alice" }, { reason: "fraud" }));
   assert.equal(suspended.already, false);
   assert.deepEqual(await state(), ["REVOKED", "REVOKED", "active"]);
@@ -429,11 +462,13 @@ test("matching families can be revoked atomically, or suspended and resumed", as
     exceptFamilyIds: [stored.familyId],
     reason: "breach",
   };
+
   const counted = accepted(await revocations.count({ where: { subject: "alice" } }));
   assert.deepEqual([counted.families, counted.exact], [2, true]);
   const revoked = accepted(await revocations.revoke(what));
   assert.deepEqual([revoked.keptFamilyIds, revoked.predicate], [[stored.familyId], false]);
   assert.deepEqual(await state(), ["REVOKED", "active", "active"]);
+
   const { revocation } = accepted(await revocations.get(revoked.position));
   assert.deepEqual([revocation.where, revocation.reason], [{ subject: "alice" }, "breach"]);
   const { pending, safeAfterMs } = await revocations.waitForAll(revoked.position, 5_000);
@@ -442,14 +477,17 @@ test("matching families can be revoked atomically, or suspended and resumed", as
   const us = accepted(await revocations.revoke({ where: { region: "us" } }));
   assert.equal(us.predicate, true);
   assert.deepEqual(await state(), ["REVOKED", "active", "REVOKED"]);
-  // An unset variable must not widen a revocation.
+
+  // An `undefined` subject must be rejected. Ignoring it would revoke all users of the client.
   const unset = { subject: undefined as unknown as string, client: "web" };
   await assert.rejects(revocations.revoke({ where: unset }), { reason: "INVALID_REQUEST" });
   await assert.rejects(revocations.revoke({ where: {} }), { reason: "INVALID_REQUEST" });
+
   const misspelt = { client: "web", user: "bob" };
   await assert.rejects(revocations.revoke({ where: misspelt }), {
     message: /where.user .*subject/u,
   });
+
   const spared = { where: { subject: "bob" }, exceptFamilies: [bob.familyId] };
   await assert.rejects(revocations.count(spared), { message: /exceptFamilies .*exceptFamilyIds/u });
   accepted(await revocations.requireReauthentication("alice"));
@@ -469,10 +507,12 @@ test("access tokens are checked by their claims", async () => {
     );
   };
   assert.deepEqual(await verdicts(), ["active", "active"]);
+
   const expiresAt = new Date(Date.now() + 60_000);
   const revoked = await access.revoke({ jti: "1", client: "web", expiresAt });
   assert.equal(revoked.outcome, "revoked");
   assert.deepEqual(await verdicts(), ["JTI", "active"]);
+
   accepted(await families.revoke(familyId));
   assert.deepEqual(await verdicts(), ["JTI", "FAMILY"]);
 });
@@ -483,6 +523,7 @@ test("a transaction takes effect as a whole, or not at all", async () => {
   accepted(
     await records.put({ kind: "code", key: "the code", value: "grant", lifetimeMs: 60_000 }),
   );
+
   const exchange = async () =>
     await acme.transact({
       when: [when.recordAbsent("consent", "alice/web")],
@@ -493,6 +534,7 @@ test("a transaction takes effect as a whole, or not at all", async () => {
       ],
       otherwise: [step.consume({ kind: "code", key: "the code" })],
     });
+
   const done = await exchange();
   assert(done.outcome === "done");
   const [code, family, consent] = done.answers;
@@ -511,6 +553,7 @@ test("a transaction takes effect as a whole, or not at all", async () => {
   });
   assert(rotated.outcome === "done");
   assert.equal(rotated.answers[0].token.generation, 1n);
+
   await tokens.refresh(rotated.answers[0].token, { client: "web" });
   const behind = await acme.transact({ steps: [step.refresh(family.token, { client: "web" })] });
   assert.throws(() => accepted(behind), { reason: "SUPERSEDED" });
@@ -523,6 +566,7 @@ test("a transaction takes effect as a whole, or not at all", async () => {
   } as const;
   assert.equal((await acme.transact(guarded)).outcome, "done");
   assert.equal(await acquired.lease.release(), true);
+
   const late = await acme.transact(guarded);
   assert(late.outcome === "otherwise" && late.unmet === 0);
   assert.deepEqual(late.answers, []);
@@ -535,11 +579,13 @@ test("a write with a requestId is idempotent", async () => {
   const record = { kind: "k", key: "k", value: "v", when: "absent" } as const;
   const first = accepted(await records.put(record, { requestId }));
   assert.deepEqual(await records.put(record, { requestId }), first);
+
   const other = await records.put({ ...record, value: "w" }, { requestId });
   assert(other.outcome === "refused" && other.refusal.code === "NAME_REUSED");
   await assert.rejects(records.put(record, { requestId: randomBytes(15) }), {
     reason: "INVALID_REQUEST",
   });
+
   // `issue` generates a new token on each call, so a second call with the same request id creates another family.
   const family = { subject: "alice", client: "web" };
   const lost = accepted(await tokens.issue(family, { requestId }));
@@ -551,16 +597,19 @@ test("a write with a requestId is idempotent", async () => {
   const text = newOpaqueToken();
   const created = accepted(await tokens.issueOpaque(family, text, once));
   assert.deepEqual(await tokens.issueOpaque(family, text, once), created);
+
   const steps = [
     step.issue(family),
     step.issueOpaque(family, newOpaqueToken()),
     step.refresh(issued.token, { client: "web" }),
     step.refreshOpaque(text, newOpaqueToken(), { client: "web" }),
   ] as const;
+
   const named = { requestId: randomBytes(16) };
   const done = await acme.transact({ steps }, named);
   assert.equal(done.outcome, "done");
   assert.deepEqual(await acme.transact({ steps }, named), done);
+
   // With another request id, the same step creates another family.
   assert.equal((await acme.transact({ steps: [steps[0]] })).outcome, "done");
 });

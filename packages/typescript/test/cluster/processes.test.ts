@@ -28,6 +28,7 @@ test("responses that arrive during an event loop stall are accepted", async () =
   const { locks, access } = client.tenant("default");
   const view = client.tenant("default").view({ silenceMaxMs: 100, probeEveryMs: 20 });
   await view.fresh();
+
   for (let round = 0; round < 5; round++) {
     // The call's deadline passes long before the process can read the response.
     const call = locks.get("l", { timeoutMs: 100 });
@@ -36,11 +37,13 @@ test("responses that arrive during an event loop stall are accepted", async () =
     blockEventLoop(300);
     assert.equal((await call).outcome, "found");
   }
+
   // The stall still counts towards the view's staleness.
   blockEventLoop(3_100);
   assert.equal(view.check({ subject: "alice", client: "web" }).verdict, "stale");
   await view.fresh();
   assert.equal(accepted(await access.check([{ subject: "alice" }])).answers.length, 1);
+
   client.close();
 });
 
@@ -64,6 +67,7 @@ test("closing the client ends its watches and views", async () => {
     }
     ended = true;
   })();
+
   client.close();
   await watching;
   await until("the watch has ended", () => ended);

@@ -32,7 +32,7 @@ async function jeton(...args: string[]): Promise<string> {
   return stdout.trim();
 }
 
-/** The files of a certificate's owner. */
+/** Returns the paths of the CA certificate, certificate and private key in the folder `name`. */
 function files(name: string): { caFile: string; certFile: string; keyFile: string } {
   const file = (file: string): string => join(dir, name, file);
   return { caFile: file("ca.pem"), certFile: file("cert.pem"), keyFile: file("key.pem") };
@@ -47,6 +47,7 @@ before(async () => {
   const pki = async (...args: string[]): Promise<unknown> =>
     await promisify(execFile)(binary(), ["pki", ...args], { cwd: dir });
   await pki("authority");
+
   // All three nodes share one certificate. Peer TLS needs distinct certificates, so it is off.
   await pki("node", "node.example.com", "127.0.0.1", "--to", "node");
   await pki("client", "admin.example.com", "--to", "admin");
@@ -62,6 +63,7 @@ before(async () => {
       () => false,
     );
   });
+
   await jeton("access", "grant", "web", "auth-server", "--tenant", "acme");
   await jeton("access", "key", "add", "web", "--to", "web.key");
 });
@@ -72,7 +74,7 @@ after(async () => {
 });
 
 /** Exercises pipelined calls, separate streams, and routing between nodes. */
-async function works(client: Client): Promise<void> {
+async function assertCallsAndStreamsWork(client: Client): Promise<void> {
   const acme = client.tenant("acme");
   const view = acme.view();
   try {
@@ -93,11 +95,14 @@ async function works(client: Client): Promise<void> {
 
 test("an API key authenticates calls and streams", async () => {
   const tls = { ca: await readFile(files("admin").caFile) };
-  await works(await client({ tls, apiKeyFile: join(dir, "web.key") }));
-  await works(await client({ tls, apiKey: await readFile(join(dir, "web.key"), "utf8") }));
-  // The address is not in the certificate, so `serverName` supplies the certified name.
+  await assertCallsAndStreamsWork(await client({ tls, apiKeyFile: join(dir, "web.key") }));
+  await assertCallsAndStreamsWork(
+    await client({ tls, apiKey: await readFile(join(dir, "web.key"), "utf8") }),
+  );
+  // With `serverName`, the client verifies the certificate against this name instead of the
+  // endpoint's address.
   const named = { ...tls, serverName: "node.example.com" };
-  await works(await client({ tls: named, apiKeyFile: join(dir, "web.key") }));
+  await assertCallsAndStreamsWork(await client({ tls: named, apiKeyFile: join(dir, "web.key") }));
 });
 
 test("a registered client certificate authenticates calls and streams", async () => {
@@ -105,7 +110,7 @@ test("a registered client certificate authenticates calls and streams", async ()
   await assert.rejects(client({ tls }), { reason: "UNAUTHENTICATED", retriable: false });
   const role = ["web", "auth-server", "--tenant", "acme"];
   await jeton("access", "grant", ...role, "--certificate", "web.example.com");
-  await works(await client({ tls }));
+  await assertCallsAndStreamsWork(await client({ tls }));
 });
 
 test("an unknown client, or one without the role, gets the reason", async () => {
@@ -115,10 +120,12 @@ test("an unknown client, or one without the role, gets the reason", async () => 
   await assert.rejects(client({ tls, apiKey: "jkey_nobodys" }), { reason: "UNAUTHENTICATED" });
   await assert.rejects(client({}), /speaks TLS only/u);
   await assert.rejects(client({ tls: {} }), { reason: "UNREACHABLE" });
+
   const elsewhere = { ...own, tls: { ...tls, serverName: "node.example.org" } };
   await assert.rejects(client(elsewhere), { reason: "UNREACHABLE" });
   const known = await client(own);
   await assert.rejects(known.tenant("other").locks.get("l"), { reason: "PERMISSION_DENIED" });
+
   known.close();
 });
 
@@ -131,6 +138,7 @@ test("the client switches to the new key in its file when the old key is rejecte
   const send = async (client: Client): Promise<string> =>
     (await client.tenant("acme").locks.get("l")).outcome;
   assert.deepEqual([await send(renewed), await send(old)], ["found", "found"]);
+
   await jeton("access", "key", "add", "web", "--others-end-in", "1ms", "--to", "second.key");
   await writeFile(file, await readFile(join(dir, "second.key")));
   await until("the old key has ended", async () => {
@@ -139,6 +147,7 @@ test("the client switches to the new key in its file when the old key is rejecte
       (error: unknown) => error instanceof JetonError && error.reason === "UNAUTHENTICATED",
     );
   });
+
   const answers = await Promise.all(Array.from({ length: 20 }, async () => await send(renewed)));
   assert(answers.every((response) => response === "found"));
   renewed.close();

@@ -45,6 +45,7 @@ test("every revocation arrives once and in order across a node failure", async (
       ({ place: index } = notice);
     }
   })();
+
   const expected: string[] = [];
   for (let round = 0; round < 3; round++) {
     for (let subject = 0; subject < 5; subject++) {
@@ -57,6 +58,7 @@ test("every revocation arrives once and in order across a node failure", async (
       await cluster.revive();
     }
   }
+
   await until("all has arrived", () => received.length >= expected.length);
   controller.abort();
   await listening;
@@ -70,6 +72,7 @@ test("every revocation arrives once and in order across a node failure", async (
     assert.deepEqual(notice.changes, [{ change: "sessionEnded", session: "s" }]);
     break;
   }
+
   await assert.rejects(client.tenant("nobody").watch().next(), { reason: "TENANT_UNKNOWN" });
 });
 
@@ -79,20 +82,24 @@ test("resuming from within a snapshot restarts the snapshot", async () => {
     assert.deepEqual([snapshot, changes], ["first", []], "nothing is revoked yet");
     break;
   }
+
   for (const subject of ["a", "b", "c"]) {
     accepted(await watching.revocations.revoke({ where: { subject } }));
   }
+
   let index = "";
   for await (const notice of watching.watch({ from: "snapshot" })) {
     ({ place: index } = notice);
     break;
   }
+
   const parts: unknown[] = [];
   for await (const notice of watching.watch({ from: { place: index } })) {
     if (parts.push(notice.snapshot) === 3) {
       break;
     }
   }
+
   assert.deepEqual(parts, ["first", "more", "more"]);
 });
 
@@ -101,11 +108,13 @@ test("a view returns the same verdicts as the cluster", async () => {
   const { tokens, revocations, sessions, access, families } = viewing;
   const view = viewing.view();
   assert.deepEqual(view.check({ subject: "alice" }), { verdict: "stale", ageMs: undefined });
+
   const issue = async (subject: string, clientId: string, session?: string) => {
     const issued = accepted(await tokens.issue({ subject, client: clientId, session }));
     const { familyId, position } = issued;
     return { subject, client: clientId, session, familyId, position, jti: familyId };
   };
+
   accepted(await sessions.create({ session: "s1", subject: "carol" }));
   const claims: AccessClaims[] = [
     await issue("alice", "web"),
@@ -116,6 +125,7 @@ test("a view returns the same verdicts as the cluster", async () => {
     await issue("carol", "web"),
     await issue("dave", "web"),
   ];
+
   const agree = async (position: bigint, expected: string[]): Promise<void> => {
     await view.fresh(position);
     const { answers } = accepted(await access.check(claims));
@@ -125,6 +135,7 @@ test("a view returns the same verdicts as the cluster", async () => {
       expected,
     );
   };
+
   const active = claims.map(() => "active");
   await agree(0n, active);
   const [alice, , bob] = claims;
@@ -138,6 +149,7 @@ test("a view returns the same verdicts as the cluster", async () => {
     [async () => await revocations.requireReauthentication("dave"), [6], "POSITION"],
     [async () => await revocations.suspend({ client: "app" }), [1, 3], "SUSPENSION"],
   ];
+
   for (const [revoke, hit, why] of steps) {
     const { position } = await revoke();
     for (const index of hit) {
@@ -145,15 +157,18 @@ test("a view returns the same verdicts as the cluster", async () => {
     }
     await agree(position, active);
   }
+
   const resumed = accepted(await revocations.resume({ client: "app" }));
   active[1] = "active";
   active[3] = "active";
   await agree(resumed.position, active);
+
   // A token with only an issue time is denied if it was issued up to five seconds after the cutoff.
   const recent = { subject: "carol", client: "web", issuedAt: new Date() };
   assert.equal(basis(view.check(recent)), "IAT");
   const later = { ...recent, issuedAt: new Date(Date.now() + 10_000) };
   assert.equal(basis(view.check(later)), "active");
+
   // A view that starts later returns the same verdicts.
   const second = viewing.view();
   await second.fresh();
@@ -161,6 +176,7 @@ test("a view returns the same verdicts as the cluster", async () => {
     claims.map((claims) => basis(second.check(claims))),
     active,
   );
+
   second.close();
   view.close();
 });
@@ -176,6 +192,7 @@ test("a disconnected view admits no token, and recovers after reconnecting", asy
   await view.fresh(position);
   await trusting.fresh(position);
   assert.deepEqual([basis(view.check(alice)), basis(view.check(bob))], ["active", "POSITION"]);
+
   // Without a majority, no node can confirm that the view is complete.
   const leader = await cluster.leader();
   await cluster.kill(leader);
@@ -185,10 +202,12 @@ test("a disconnected view admits no token, and recovers after reconnecting", asy
   assert.equal(basis(view.check(bob)), "POSITION", "what is known to be revoked stays denied");
   assert.equal(basis(trusting.check(alice)), "active");
   await assert.rejects(view.checkOrAsk(alice, { timeoutMs: 300 }));
+
   await cluster.revive();
   await view.fresh(position, { timeoutMs: 30_000 });
   assert.equal(basis(view.check(alice)), "active");
   assert.equal(basis(await view.checkOrAsk(alice)), "active");
+
   view.close();
   trusting.close();
   await assert.rejects(view.fresh(), { reason: "CLOSED" });

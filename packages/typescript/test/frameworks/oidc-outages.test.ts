@@ -31,6 +31,7 @@ before(async () => {
   tenant = client.tenant(await cluster.tenant("op")).strict();
   await once(server.listen(0, "127.0.0.1"), "listening");
   issuer = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
+
   provider = new Provider(issuer, {
     adapter: jetonAdapter(tenant, { secret: randomBytes(32), namesSubjects: true }),
     clients: [
@@ -44,6 +45,7 @@ before(async () => {
     features: { devInteractions: { enabled: false }, revocation: { enabled: true } },
     findAccount: (_, id) => ({ accountId: id, claims: () => ({ sub: id }) }),
   });
+
   provider.use(refreshGrace({ graceMs: GRACE_MS }));
   const result = provider.callback();
   server.on("request", (request, response) => {
@@ -95,9 +97,11 @@ test("after a failed refresh, the grace period starts only when a retry delivers
   };
   t.mock.method(tenant, "transact", loseResponse, { times: 1 });
   assert.equal((await refresh(login)).status, 500);
+
   await outlastGrace();
   const retry = await refresh(login);
   assert.equal(retry.status, 200);
+
   await until("the old token counts as stolen", async () => (await refresh(login)).status === 400);
   assert.equal((await refresh(retry)).status, 400);
 });
@@ -131,6 +135,7 @@ test("a logout of all users ends sessions and tokens, and keeps registered clien
     prefix: "other:",
     unusedClientsEndAfterMs: 600_000,
   })("Client");
+
   await clients.upsert("registered", { client_id: "registered" });
   const login = await logIn();
   await tenant.logOutAllUsers();

@@ -60,7 +60,10 @@ async function postWithRetries(url: string, client: Client, form: Form): Promise
   }
 }
 
-/** Presents one token concurrently, drops some responses, and optionally kills the leader. */
+/**
+ * Sends many concurrent refreshes of one token while the balancer drops every fifth response, and
+ * optionally kills the leader. Asserts that all callers get the same successor, and returns it.
+ */
 async function refreshConcurrently(
   endpoint: { balancer: { dropEveryNth: number } },
   present: () => Promise<JsonResponse>,
@@ -71,10 +74,12 @@ async function refreshConcurrently(
   if (killsLeader) {
     await cluster.kill(await cluster.leader());
   }
+
   const answers = await Promise.all(requests);
   await cluster.revive();
   endpoint.balancer.dropEveryNth = 0;
   assert.deepEqual([...new Set(answers.map(({ status }) => status))], [200], describe(answers));
+
   const successors = new Set(answers.map(({ body }) => body["refresh_token"]));
   assert.equal(successors.size, 1, describe(answers));
   return String([...successors][0]);
@@ -97,6 +102,7 @@ function providers(graceMs: number, tenant: string): Promise<Providers> {
     grant_types: ["authorization_code", "refresh_token"],
     response_types: ["code"],
   } satisfies Partial<ClientMetadata>;
+
   const jwks = { keys: [publicKey.export({ format: "jwk" })] };
   return Providers.start(2, {
     endpoints: cluster.endpoints,
@@ -116,6 +122,7 @@ test("two oidc-provider processes exchange each refresh token once", async (t) =
   const key = generateKeyPairSync("ec", { namedCurve: "P-256" });
   const web: Client = () => ({ form: { client_id: "web" } });
   const phone: Client = (url) => ({ form: { client_id: "web" }, headers: proof(url, key) });
+
   const backend: Client = () => {
     const now = Math.floor(Date.now() / 1_000);
     const claims = { iss: "backend", sub: "backend", aud: provider.issuer, jti: randomUUID() };
@@ -123,6 +130,7 @@ test("two oidc-provider processes exchange each refresh token once", async (t) =
     const form = { client_id: "backend", client_assertion: assertion };
     return { form: { ...form, client_assertion_type: ASSERTION_TYPE } };
   };
+
   const logIn = async (client: Client): Promise<string> => {
     const { form } = client(url);
     const more = { client_id: form["client_id"] ?? "" };
@@ -134,25 +142,29 @@ test("two oidc-provider processes exchange each refresh token once", async (t) =
     assert(typeof body["refresh_token"] === "string", JSON.stringify(body));
     return body["refresh_token"];
   };
+
   const refresh = async (client: Client, token: string): Promise<JsonResponse> =>
     await postWithRetries(url, client, { grant_type: "refresh_token", refresh_token: token });
 
   for (const [name, client] of Object.entries({ web, phone, backend })) {
-    await t.test(`${String(CONCURRENCY)} at once get one successor: ${name}`, async () => {
-      const kills = LONG || client === web;
-      for (let round = 0; round < rounds(1, 1); round++) {
-        const old = await logIn(client);
-        const next = await refreshConcurrently(
-          provider,
-          async () => await refresh(client, old),
-          kills,
-        );
-        assert.notEqual(next, old);
-        const { status, body } = await refresh(client, old);
-        assert.deepEqual([status, body["refresh_token"]], [200, next], "also later");
-        assert.equal((await refresh(client, next)).status, 200);
-      }
-    });
+    await t.test(
+      `${String(CONCURRENCY)} concurrent refreshes share a successor: ${name}`,
+      async () => {
+        const kills = LONG || client === web;
+        for (let round = 0; round < rounds(1, 1); round++) {
+          const old = await logIn(client);
+          const next = await refreshConcurrently(
+            provider,
+            async () => await refresh(client, old),
+            kills,
+          );
+          assert.notEqual(next, old);
+          const { status, body } = await refresh(client, old);
+          assert.deepEqual([status, body["refresh_token"]], [200, next], "also later");
+          assert.equal((await refresh(client, next)).status, 200);
+        }
+      },
+    );
   }
 
   await t.test("a wrong client, key or secret is refused, and the login survives", async () => {
@@ -165,11 +177,13 @@ test("two oidc-provider processes exchange each refresh token once", async (t) =
       (url) => ({ form: { client_id: "web" }, headers: proof(url, stranger) }),
       () => ({ form: { ...backend(url).form, client_assertion: "x.y.z" } }),
     ];
+
     for (const other of others) {
       const { status, body } = await refresh(other, old);
       assert(status === 400 || status === 401, JSON.stringify(body));
       assert.equal(body["refresh_token"] ?? body["access_token"], undefined);
     }
+
     assert.equal((await refresh(phone, old)).status, 200);
   });
 });
@@ -196,6 +210,7 @@ for (const [framework, make] of Object.entries(FRAMEWORKS)) {
       );
       assert.deepEqual([logins.rotations, logins.isEnded, next], [round, false, logins.current]);
     }
+
     const other: Client = () => ({
       form: { client_id: "other", client_secret: "secret of other" },
     });
@@ -211,11 +226,13 @@ for (const [framework, make] of Object.entries(FRAMEWORKS)) {
       ...elsewhere,
       ...keys.map((headers) => () => ({ ...client(url), headers })),
     ];
+
     for (const stranger of others) {
       const { status, body } = await refresh(stranger, old);
       assert(status === 400 || status === 401, JSON.stringify(body));
       assert.equal(body["refresh_token"], undefined);
     }
+
     assert.equal(logins.isEnded, false);
   });
 }
@@ -260,12 +277,14 @@ test("Fastify skips the route if the client disconnects while a hook responds", 
       void finished(reply.raw, () => void Promise.resolve().then(fulfilled));
     done();
   });
+
   app.addHook("onSend", async (request) => {
     if (leaves) {
       request.socket.destroy();
       await once(events, "never");
     }
   });
+
   const route = (): object => ({ access_token: String(++runs) });
   const observed =
     (hook: forFastify.RefreshHooks["preHandler"]): typeof hook =>
@@ -274,10 +293,12 @@ test("Fastify skips the route if the client disconnects while a hook responds", 
       // If Fastify runs the route at all, it does so before the next iteration of the event loop.
       setImmediate(() => events.emit("decided"));
     };
+
   app.post("/guarded", { preHandler: observed(guard) }, route);
   app.post("/token", { ...refresh, preHandler: observed(refresh.preHandler) }, route);
   const url = await app.listen({ host: "127.0.0.1", port: 0 });
   const body = JSON.stringify({ grant_type: "refresh_token", refresh_token: randomUUID() });
+
   const send = async (path: string): Promise<number | "left"> => {
     const headers = { "content-type": "application/json", connection: "close" };
     const requests = fetch(url + path, { method: "POST", headers, body }).then(
@@ -287,6 +308,7 @@ test("Fastify skips the route if the client disconnects while a hook responds", 
     return (await Promise.all([requests, once(events, "decided")]))[0];
   };
   assert.deepEqual([await send("/token"), runs], [200, 1]);
+
   leaves = true;
   assert.deepEqual([await send("/token"), runs], ["left", 1], "a repeated refresh");
   assert.deepEqual([await send("/guarded"), runs], ["left", 1], "a request without a token");

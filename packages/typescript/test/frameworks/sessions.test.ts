@@ -74,7 +74,10 @@ function tenant(index: number): Tenant {
 /** Pauses and resumes slow requests. */
 const gate = new EventEmitter();
 
-/** Applications with the same routes: /in, /slow, which changes the session late, /out and /me. */
+/**
+ * The same application for each framework. `/in` logs in, `/out` logs out, and `/me` returns the
+ * user. `/slow` waits for `gate`, and then changes the session.
+ */
 const APPLICATIONS: Readonly<Record<string, (store: JetonStore) => Promise<RequestListener>>> = {
   "express-session": (store) => {
     const app = express();
@@ -90,6 +93,7 @@ const APPLICATIONS: Readonly<Record<string, (store: JetonStore) => Promise<Reque
       request.session.seen = Date.now();
       response.send("slow");
     });
+
     app.get("/out", (request, response, next) => {
       request.session.destroy((error) => {
         if (error) {
@@ -99,6 +103,7 @@ const APPLICATIONS: Readonly<Record<string, (store: JetonStore) => Promise<Reque
         }
       });
     });
+
     app.get("/me", (request, response) => {
       response.send(request.session.user ?? "nobody");
     });
@@ -119,6 +124,7 @@ const APPLICATIONS: Readonly<Record<string, (store: JetonStore) => Promise<Reque
       request.session.seen = Date.now();
       return "slow";
     });
+
     app.get("/out", async (request) => {
       await request.session.destroy();
       return "out";
@@ -148,12 +154,14 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
         return await serve(await make(new JetonStore(tenant, { secret: SECRET, kind: name })));
       }),
     );
+
     t.after(() => {
       servers.forEach(({ server }) => {
         server.close();
         server.closeAllConnections();
       });
     });
+
     const [one = "", two = ""] = servers.map(({ url }) => url);
     const get = async (url: string, cookie = ""): Promise<Response> =>
       await fetch(url, { headers: { cookie } });
@@ -163,10 +171,12 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
       assert.equal(await signedIn.text(), "in");
       const cookie = signedIn.headers.getSetCookie()[0]?.split(";")[0] ?? "";
       assert.equal(await (await get(`${two}/me`, cookie)).text(), "alice");
+
       const waiting = once(gate, "waiting");
       const slow = get(`${one}/slow`, cookie);
       await waiting;
       assert.equal(await (await get(`${two}/out`, cookie)).text(), "out");
+
       gate.emit("go");
       assert.equal(await (await slow).text(), "slow");
       for (const url of [one, two]) {
@@ -187,6 +197,7 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
       await response.text();
       return response.headers.getSetCookie()[0]?.split(";")[0] ?? "";
     };
+
     const visit = async (path: string, cookie: string): Promise<string> =>
       await (await fetch(url + path, { headers: { cookie } })).text();
     const ended = await logIn();
@@ -245,10 +256,12 @@ for (const [name, end] of Object.entries(TENANT_WIDE_REVOCATIONS)) {
       [await load(name), await storage.get(name)].map((found) => found !== null);
     await write(id);
     assert.deepEqual(await read(id), [true, true]);
+
     await end(own);
     assert.deepEqual(await read(id), [false, false]);
     await write(id);
     assert.deepEqual(await read(id), [false, false]);
+
     const later = randomBytes(16).toString("hex");
     await write(later);
     assert.deepEqual(await read(later), [true, true]);
@@ -270,6 +283,7 @@ test("better-auth: a new process logs users out during a suspension", async () =
     }),
   );
   assert(first !== undefined && second !== undefined);
+
   const storage = jetonStorage(tenant(0), { secret: SECRET });
   const one = await first.createSession("alice");
   const stored = await first.createSession("alice");
@@ -281,6 +295,7 @@ test("better-auth: a new process logs users out during a suspension", async () =
   } finally {
     await tenant(1).revocations.resume("whole tenant");
   }
+
   const left = await Promise.all([one, stored, all].map(({ token }) => storage.get(token)));
   assert.deepEqual(left.map(Boolean), [false, true, false]);
 });
@@ -296,12 +311,14 @@ test("better-auth: logouts during a suspension end sessions in the previous stor
     getAndDelete: failIfCalled,
     increment: failIfCalled,
   };
+
   const database = memoryAdapter({ user: [], account: [], session: [], verification: [] });
   const options = { baseURL: "http://127.0.0.1:3000", secret: SECRET, database };
   const secondaryStorage = jetonStorage(tenant(0), { secret: SECRET, previous });
   const { internalAdapter: former } = await betterAuth({ ...options, secondaryStorage: previous })
     .$context;
   const { internalAdapter: current } = await betterAuth({ ...options, secondaryStorage }).$context;
+
   const sessionOf = async (userId: string): Promise<string> => {
     const { token, ...session } = await former.createSession(userId);
     const createdAt = new Date(Date.now() - 1_000);
@@ -311,12 +328,15 @@ test("better-auth: logouts during a suspension end sessions in the previous stor
     );
     return token;
   };
+
   const single = await sessionOf("carol");
   const remaining = await sessionOf("carol");
   const unlisted = await sessionOf("dave");
   values.delete("active-sessions-dave");
   const listed = await sessionOf("dave");
-  // The time of an earlier logout in Jeton must not hide the new time in the previous storage.
+
+  // Store an old logout time in Jeton. The logout below writes its time to the previous storage,
+  // and that later time must take precedence.
   await secondaryStorage.set("revoked-sessions-before-dave", "1", 60);
   assert(await current.findSession(unlisted));
   await tenant(1).revocations.suspend("whole tenant");
@@ -326,6 +346,7 @@ test("better-auth: logouts during a suspension end sessions in the previous stor
   } finally {
     await tenant(1).revocations.resume("whole tenant");
   }
+
   const sessions = await Promise.all(
     [single, remaining, unlisted, listed].map((token) => current.findSession(token)),
   );
@@ -339,6 +360,7 @@ test("Auth.js: a slow request doesn't undo a logout", async () => {
     email: "alice@example.com",
     emailVerified: null,
   };
+
   let isSlow = false;
   const users: Adapter = {
     ...{ createUser: failIfCalled, updateUser: failIfCalled, linkAccount: failIfCalled },
@@ -351,6 +373,7 @@ test("Auth.js: a slow request doesn't undo a logout", async () => {
       return alice;
     },
   };
+
   const adapter = jetonSessions(tenant(0), { secret: SECRET, users, namesSubjects: true });
   const config: AuthConfig = {
     ...{ adapter, secret: SECRET, trustHost: true, providers: [], basePath: "/auth" },
@@ -362,17 +385,20 @@ test("Auth.js: a slow request doesn't undo a logout", async () => {
       },
     },
   };
+
   const sessionToken = async (): Promise<string> => {
     const token = randomBytes(32).toString("hex");
     const expires = new Date(Date.now() + 60_000);
     await adapter.createSession?.({ sessionToken: token, userId: alice.id, expires });
     return token;
   };
+
   const send = async (token: string): Promise<unknown> => {
     const headers = { cookie: `authjs.session-token=${token}` };
     const response = await Auth(new Request("http://localhost/auth/session", { headers }), config);
     return ((await response.json()) as { user?: { email: string } } | null)?.user?.email;
   };
+
   for (let round = 0; round < rounds(200, 5); round++) {
     const token = await sessionToken();
     assert.equal(await send(token), alice.email);
@@ -382,10 +408,12 @@ test("Auth.js: a slow request doesn't undo a logout", async () => {
     await waiting;
     isSlow = false;
     assert.equal((await adapter.deleteSession?.(token))?.userId, alice.id, "for the event signOut");
+
     gate.emit("go");
     await slow;
     assert.equal(await send(token), undefined);
   }
+
   const token = await sessionToken();
   await tenant(1).logOut("1");
   assert.equal(await send(token), undefined, "logged out everywhere");
@@ -414,6 +442,7 @@ test("Auth.js: a database session migrates to Jeton when it is extended, and can
       assert(stored.delete(sessionToken), "there is no such session");
     },
   };
+
   const adapter = jetonSessions(tenant(0), { secret: SECRET, users, namesSubjects: true });
   const read = async (token: string): Promise<unknown> =>
     (await adapter.getSessionAndUser?.(token))?.session ?? null;
@@ -423,6 +452,7 @@ test("Auth.js: a database session migrates to Jeton when it is extended, and can
     await adapter.updateSession?.({ sessionToken: "one", expires: later });
   await Promise.all([extend(), extend(), extend()]);
   assert.deepEqual([[...stored.keys()], await read("one")], [["two"], extended]);
+
   await tenant(1).revocations.revoke({ where: { subject: alice.id } });
   assert.equal(await read("one"), null);
   await adapter.deleteSession?.("two");
@@ -438,6 +468,7 @@ test("better-auth: four concurrent sign-ins are all listed and revoked together"
     verify: ({ hash, password }: { hash: string; password: string }) =>
       Promise.resolve(hash === password),
   };
+
   const auths = tenants.map((tenant) =>
     betterAuth({
       ...{ baseURL, secret: SECRET, database: memoryAdapter(database) },
@@ -446,12 +477,14 @@ test("better-auth: four concurrent sign-ins are all listed and revoked together"
       secondaryStorage: jetonStorage(tenant, { secret: SECRET }),
     }),
   );
+
   const [one, two] = auths;
   assert(one !== undefined && two !== undefined);
   const headersOf = (answered: Headers): Headers => {
     const cookies = answered.getSetCookie().map((set) => set.split(";")[0]);
     return new Headers({ cookie: cookies.join("; "), origin: baseURL });
   };
+
   for (let round = 0; round < rounds(200, 5); round++) {
     const body = { email: `${String(round)}@example.com`, password: "correct horse" };
     await one.api.signUpEmail({ body: { ...body, name: "Alice" } });
@@ -461,9 +494,11 @@ test("better-auth: four concurrent sign-ins are all listed and revoked together"
         return headersOf(headers);
       }),
     );
+
     const [first, ...others] = signIns;
     assert(first !== undefined);
     assert.equal((await two.api.listSessions({ headers: first })).length, 5, "none is missing");
+
     await two.api.revokeOtherSessions({ headers: first });
     const left: readonly unknown[] = await Promise.all(
       others.map((headers) => one.api.getSession({ headers })),
@@ -483,10 +518,12 @@ test("values in use survive a secret rotation", async () => {
         resolve(session?.user);
       });
     });
+
   const cookie = new session.Cookie();
   for (const user of ["alice", "bob"]) {
     await new Promise((resolve) => stores[0]?.set(user, { cookie, user, seen: 0 }, resolve));
   }
+
   assert.equal(await read(stores[1], "alice"), "alice");
   assert.deepEqual(
     [await read(stores[2], "alice"), await read(stores[2], "bob")],
@@ -520,6 +557,7 @@ test("a value is found while it moves back and forth between two secrets", async
       await records.put("id", "alice");
     }
   };
+
   await Promise.all([one, other, one, other, one, other].map(use));
   assert.equal(await other.find("another id"), undefined);
 });
@@ -538,6 +576,7 @@ test(
       ended: (id) => records.end(id),
       consumedAndDeleted: (id) => records.consume(id).then(() => records.delete(id)),
     };
+
     for (const [id, end] of Object.entries(ends)) {
       const writeOptions = { roots: { subject: id }, lifetimeMs: 600_000 };
       assert.equal((await records.put(id, "a value", writeOptions)).outcome, "put");
@@ -551,7 +590,8 @@ test(
 test("a lookup fails if its value moves to another secret during every attempt", async (t) => {
   const acme = (await cluster.client(LONG_TIMEOUT)).tenant(tenant(0).name).strict();
   const secrets = new StorageSecrets(acme, "restless", [randomBytes(32), SECRET]);
-  // The transaction that should confirm a miss finds the value each time.
+  // After finding nothing, a lookup uses a transaction to confirm that the value is absent. Make
+  // that transaction always report that the value exists.
   t.mock.method(acme, "transact", () => Promise.resolve({ outcome: "otherwise" }));
   const lookup = new SealedRecords(acme, "restless", secrets).find("id");
   await assert.rejects(lookup, { reason: "OVERLOADED", retriable: true });
@@ -564,6 +604,7 @@ test("an index key finds the newest value, whichever secret each process stores 
     [fresh, SECRET],
   ].map((secret) => jetonAdapter(tenant(0), { secret, prefix: "indexed:" })("Session"));
   assert(one !== undefined && other !== undefined);
+
   await one.upsert("first id", { uid: "u", n: 1 }, 600);
   await other.destroy("first id");
   await other.upsert("second id", { uid: "u", n: 2 }, 600);
@@ -573,6 +614,7 @@ test("an index key finds the newest value, whichever secret each process stores 
       await sessions.upsert("second id", { uid: "u", n: 2 }, 600);
     }
   };
+
   await Promise.all([one, other, one, other].map(use));
   assert.equal(await one.findByUid("another uid"), undefined);
 });
@@ -583,6 +625,7 @@ test("a logout during a suspension ends the session", async () => {
   const adapter = jetonSessions(tenant(0), { secret: SECRET, users, namesSubjects: true });
   const expires = new Date(Date.now() + 600_000);
   await adapter.createSession?.({ sessionToken: "stays", userId: alice.id, expires });
+
   for (const what of [{ subject: alice.id }, "whole tenant"] as const) {
     const sessionToken = JSON.stringify(what);
     await adapter.createSession?.({ sessionToken, userId: alice.id, expires });
@@ -594,6 +637,7 @@ test("a logout during a suspension ends the session", async () => {
     await adapter.createSession?.({ sessionToken, userId: alice.id, expires });
     assert.equal(await adapter.getSessionAndUser?.(sessionToken), null, sessionToken);
   }
+
   assert.equal((await adapter.getSessionAndUser?.("stays"))?.user, alice);
 });
 
@@ -651,6 +695,7 @@ const MIGRATION_CASES: Readonly<
       getSessionAndUser: async () => (await former.read({ session, user })) ?? null,
       deleteSession: () => former.remove(),
     };
+
     const adapter = jetonSessions(tenant, { secret: SECRET, users });
     return {
       load: async () => await adapter.getSessionAndUser?.(former.id),
@@ -687,6 +732,7 @@ for (const [index, [name, make]] of Object.entries(MIGRATION_CASES).entries()) {
       await other.save();
     };
     assert(await slow.load(), "it is found although it has just moved");
+
     await own.revocations.revoke({ where: "whole tenant" });
     await slow.save();
     assert.equal((await other.load()) ?? null, null);

@@ -52,6 +52,7 @@ async function upstream(onRequest: () => void): Promise<{
       }, 150);
     });
   });
+
   server.listen(0, "127.0.0.1");
   await once(server, "listening");
   const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
@@ -87,10 +88,12 @@ for (const [how, { end, code, signal }] of Object.entries(EXIT_CASES)) {
       processes.push(ending);
       assert.deepEqual(await once(ending, "exit"), [code, signal]);
 
-      // The next process must need no refresh, or find the valid refresh token.
+      // The exiting process must have saved the new tokens, so another vault reads them without a
+      // refresh.
       const next = client.tenant("default").vault({ secret });
       const token = await next.get(name, () => Promise.reject(new Error("it was lost")));
       assert.deepEqual([token.expose(), server.refreshes()], ["a1", 1]);
+
       server.stop();
     }
   });
@@ -102,6 +105,7 @@ test("the vault's secret can be rotated while processes refresh tokens", async (
   const tenant = client.tenant("default");
   const vaults = (...lists: Uint8Array[][]): Vault[] =>
     lists.map((secret) => tenant.vault({ secret, failureMs: 1 }));
+
   for (let round = 0; round < rounds(50, 5); round++) {
     const name = `replaced ${String(round)}`;
     const roots = { grant: name };
@@ -112,10 +116,12 @@ test("the vault's secret can be rotated while processes refresh tokens", async (
       await pause(5);
       return { accessToken: "a", refreshToken: `r${String(count)}`, expiresAt: new Date() };
     };
+
     const expired = { accessToken: "a", refreshToken: "r0", expiresAt: new Date(0) };
     for (const vault of vaults([old])) {
       await vault.put(name, expired, { roots });
     }
+
     for (const together of [
       vaults([old], [old, fresh]),
       vaults([old, fresh], [fresh, old]),
@@ -124,6 +130,7 @@ test("the vault's secret can be rotated while processes refresh tokens", async (
     ]) {
       await Promise.all(together.map(async (vault) => await vault.get(name, refresh)));
     }
+
     await tenant.revocations.revoke({ where: roots });
     for (const vault of vaults([fresh, old])) {
       const ended = vault.get(name, refresh);

@@ -33,6 +33,7 @@ export class Redis implements AsyncDisposable {
     args.push("--appendonly", "yes", "--appendfsync", "always");
     const server = spawn(binary, args, { stdio: "ignore" });
     let socket = new net.Socket();
+
     await until("Redis serves", async () => {
       socket = net.connect({ host: "127.0.0.1", port, noDelay: true });
       return await once(socket, "connect").then(
@@ -40,6 +41,7 @@ export class Redis implements AsyncDisposable {
         () => false,
       );
     });
+
     return new Redis(server, dir, socket);
   }
 
@@ -67,12 +69,14 @@ export class Redis implements AsyncDisposable {
       if (end < 0) {
         return;
       }
+
       const head = this.#unparsedInput.slice(0, end);
       const length = head.startsWith("$") ? Number(head.slice(1)) : undefined;
       const next = end + 2 + (length === undefined ? 0 : length + 2);
       if (this.#unparsedInput.length < next) {
         return;
       }
+
       this.#waiting.shift()?.(
         length === undefined ? head : this.#unparsedInput.slice(end + 2, next - 2),
       );

@@ -54,6 +54,7 @@ async function measureCalls(cost: Cost, call: Call, inFlight: number): Promise<v
       cost.times.push(performance.now() - began);
     }
   };
+
   await Promise.all(Array.from({ length: inFlight }, caller));
   const { user, system } = process.cpuUsage(before);
   cost.cpu += user + system;
@@ -73,6 +74,7 @@ for (const [name, theirs, ours] of calls) {
         await measureCalls(cost, cost.call, inFlight);
       }
     }
+
     const [one = NaN, other = NaN] = costs.map(({ times }) => median(times));
     const p50s = [one.toFixed(2), other.toFixed(2), (other / one).toFixed(1)];
     const cpu = costs.map(({ cpu, times }) => (cpu / times.length).toFixed(0));

@@ -47,6 +47,7 @@ test("the guard doesn't crash if other middleware responds during the token chec
       next();
       response.status(503).send("too slow");
     });
+
     app.use(
       guard({
         ...options,
@@ -56,12 +57,14 @@ test("the guard doesn't crash if other middleware responds during the token chec
         },
       }),
     );
+
     app.use(((error, _request, _response, next) => {
       errors.push(error);
       next();
     }) satisfies express.ErrorRequestHandler);
     const server = app.listen(0, "127.0.0.1");
     await once(server, "listening");
+
     try {
       const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
       const result = await fetch(url, { headers: { authorization: `Bearer ${TOKEN}` } });
@@ -82,14 +85,16 @@ test("a large clock tolerance doesn't admit expired tokens, or future tokens wit
     const keys = { keys: [{ ...publicKey.export({ format: "jwk" }) }] };
     const tolerant = new Guard({ ...options, keys, clockToleranceMs: 120_000 });
     const now = Math.floor(Date.now() / 1_000);
+
     const statusOf = async (claims: object): Promise<number> => {
       const token = signed(
         { iss: options.issuer, aud: "api", exp: now + 600, ...claims },
         privateKey,
       );
-      const judged = await tolerant.evaluate({ headers: { authorization: `Bearer ${token}` } });
-      return "denied" in judged ? judged.denied.status : 200;
+      const decision = await tolerant.evaluate({ headers: { authorization: `Bearer ${token}` } });
+      return "denied" in decision ? decision.denied.status : 200;
     };
+
     await until("its view is fresh", async () => (await statusOf({})) === 200);
     assert.equal(await statusOf({ exp: now - 6 }), 401);
     assert.equal(await statusOf({ iat: now + 60 }), 401);
@@ -125,13 +130,15 @@ test("options that are getters are applied", async () => {
         return this.#names.family;
       }
     }
+
     const created = new Guard(new Options());
     const statusOf = async (claims: object): Promise<number> => {
       const exp = Math.floor(Date.now() / 1_000) + 600;
       const token = signed({ iss: issuer, aud: audience, exp, ...claims }, privateKey);
-      const judged = await created.evaluate({ headers: { authorization: `Bearer ${token}` } });
-      return "denied" in judged ? judged.denied.status : 200;
+      const decision = await created.evaluate({ headers: { authorization: `Bearer ${token}` } });
+      return "denied" in decision ? decision.denied.status : 200;
     };
+
     await until("its view is fresh", async () => (await statusOf({})) === 200);
     assert.equal(await statusOf({ iss: "https://other.example.com" }), 401);
     assert.equal(await statusOf({ family: "no id" }), 401);
@@ -149,6 +156,7 @@ test("an invalid option fails when the guard is created", async () => {
         message: /keys is not a key set: .*new URL/u,
       });
     }
+
     const misspelt = { ...options, keys: { keys: [] }, familyclaim: "family" };
     assert.throws(() => guard(misspelt), { message: /familyclaim is unknown/u });
     return Promise.resolve();

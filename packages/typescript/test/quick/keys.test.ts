@@ -22,12 +22,14 @@ test("a withdrawn key is rejected after the cache expires, but an outage keeps c
     }
     return await Promise.resolve({ keys: published });
   });
+
   const token = signed({}, privateKey, { kid: "one" });
   assert.deepEqual(await keys.verify(token, {}), VALID);
   published = [];
   for (minutes of [1, 6]) {
     assert.deepEqual(await keys.verify(token, {}), VALID, `after ${String(minutes)} minutes`);
   }
+
   minutes = 12;
   assert.notDeepEqual(await keys.verify(token, {}), VALID);
 });
@@ -67,6 +69,7 @@ test("a token that is signed with Ed448 is checked like any other", async () => 
   const demands = { issuer: "us" };
   assert.deepEqual(await keys.verify(token(claims), demands), { claims });
   assert.equal(await keys.verify(token({ ...claims, exp: 1 }), demands), "ended");
+
   const [head = "", body = ""] = token(claims).split(".");
   for (const wrong of [
     token({ iss: "them" }),

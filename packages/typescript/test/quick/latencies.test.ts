@@ -20,21 +20,22 @@ async function simulateMeasurements(
   times: Record<string, number>,
 ): Promise<EndpointLatencies> {
   let clock = 0;
-  let decision = Promise.resolve();
+  let connectionQueue = Promise.resolve();
   t.mock.method(performance, "now", () => clock);
   t.mock.method(Connection, "open", async (origin: string) => {
     const send = (): Promise<object[]> => {
       clock += times[origin] ?? 0;
       return Promise.resolve([{ ready: true }]);
     };
-    decision = decision.then(() => setTimeout(1));
-    await (times[origin] === Infinity ? new Promise(() => undefined) : decision);
+    connectionQueue = connectionQueue.then(() => setTimeout(1));
+    await (times[origin] === Infinity ? new Promise(() => undefined) : connectionQueue);
     return { request: send, close: () => undefined };
   });
+
   const settings = resolveSettings({ endpoints: Object.keys(times) });
   const latencies = new EndpointLatencies(settings, new AbortController().signal);
   latencies.measure(A);
-  await decision;
+  await connectionQueue;
   await setTimeout(1);
   return latencies;
 }
@@ -61,7 +62,8 @@ test("a client that is connected to its only endpoint doesn't measure latency", 
 });
 
 test("measuring an unresponsive node's latency doesn't prevent the process from exiting", async (t) => {
-  // While this process blocks on the child, its node accepts connections but never responds.
+  // The fake node runs in this process. While `spawnSync` blocks the process, the child can connect
+  // to the node, but gets no response.
   const silent = await FakeNode.start(() => "silence");
   t.after(async () => {
     await silent.stop();
@@ -72,6 +74,7 @@ test("measuring an unresponsive node's latency doesn't prevent the process from 
     import { EndpointLatencies } from "${source("transport/latencies.js")}";
     const settings = resolveSettings({ endpoints: "${silent.address}", connectTimeoutMs: 60_000 });
     new EndpointLatencies(settings, new AbortController().signal).measure("elsewhere");`;
+
   const flags = ["--input-type=module", "--eval", program];
   assert.equal(spawnSync(process.execPath, flags, { timeout: 20_000 }).status, 0);
 });

@@ -18,10 +18,12 @@ const RENEWAL_RESPONSE: Answer = {
 /** Grants a lock after a delay longer than its TTL, and accepts every renewal. */
 async function respondWithDelay({ request }: Operation): Promise<Answer> {
   if (request?.$case !== "acquire") {
-    // Simulate a round trip, during which an outdated deadline would expire.
+    // Delay the renewal. If the client counted the lease from its original request, the lease would
+    // be reported as lost during this delay.
     await setTimeout(20);
     return RENEWAL_RESPONSE;
   }
+
   await setTimeout(250);
   const granted = { fence: 1n, ttlMs: request.value.ttlMs, waited: true };
   return {
@@ -54,16 +56,19 @@ test("a lease is lost if the machine is suspended for longer than the TTL", asyn
     const acquired = await locks.acquire("l", { ttlMs: 60_000 });
     const another = await locks.acquire("m", { ttlMs: 60_000 });
     assert(acquired.outcome === "granted" && another.outcome === "granted");
+
     const { lease } = acquired;
     // While the machine is suspended, only the wall clock advances.
     const wall = Date.now.bind(Date);
     const { mock } = t.mock.method(Date, "now", () => wall() + 30_000);
     assert(lease.isHeld && lease.leftMs < 30_000);
+
     mock.mockImplementation(() => wall() + 65_000);
     assert(!lease.isHeld);
     const work = t.mock.fn(() => Promise.resolve());
     await assert.rejects(another.lease.whileHeld(work), { reason: "LEASE_LOST" });
     assert.equal(work.mock.callCount(), 0);
+
     await until("its holder is notified", () => lease.signal.aborted, 3_000);
   } finally {
     client.close();
@@ -85,22 +90,25 @@ test("work that outlasts its lease is published, and its tokens reach their call
   const refresh = (): Promise<typeof tokens> => new Promise((done) => waiting.push(done));
   const cookies = { cookie: "at", refreshCookie: "rt", refresh };
   const guard = new Guard({ tenant, keys: { keys: [] }, issuer: "i", audience: "a", ...cookies });
-  const judged = guard.evaluate({ headers: { cookie: "rt=old" } });
+  const guardDecision = guard.evaluate({ headers: { cookie: "rt=old" } });
   const once = refreshOnce(tenant, { refreshToken: "old", client: "web" }, refresh);
   await until("both exchanges have begun", () => waiting.length === 2);
   const work = async (): Promise<string> => (await refresh()).access_token;
-  const bare = tenant.locks.singleFlight("l", { secret: new Uint8Array(16) }, work);
+  const plainFlight = tenant.locks.singleFlight("l", { secret: new Uint8Array(16) }, work);
   await until("the work has begun", () => waiting.length === 3);
   const wall = Date.now.bind(Date);
+
+  // Advance the clock, so that all three leases expire while their work is still running.
   t.mock.method(Date, "now", () => wall() + 200_000);
-  await assert.rejects(bare, { reason: "LEASE_LOST" });
+  await assert.rejects(plainFlight, { reason: "LEASE_LOST" });
 
   const closed = client[Symbol.asyncDispose]();
   for (const done of waiting.reverse()) {
     done(tokens);
   }
+
   await closed;
   assert.equal(fake.operations.filter(({ request }) => request?.$case === "publish").length, 3);
-  assert.match((await judged).cookies.join(), /rt=new/u);
+  assert.match((await guardDecision).cookies.join(), /rt=new/u);
   assert.equal(await once, tokens);
 });

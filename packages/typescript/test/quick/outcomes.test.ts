@@ -17,6 +17,7 @@ test("a response without an outcome is malformed", async (t) => {
         }
       : { $case: "revokeWhere", value: RevokeWhereResponse.decode(NO_BYTES) },
   );
+
   const client = await connect({ endpoints: [node.address] });
   t.after(async () => {
     client.close();

@@ -19,6 +19,7 @@ test("tokens and secrets are redacted when printed", () => {
     VaultToken: new VaultToken(secret, undefined),
     UnsavedTokens: new UnsavedTokens({ accessToken: secret }),
   };
+
   for (const [name, value] of Object.entries(presented)) {
     const hidden = `${name}(…)`;
     assert.equal(String(value), hidden);
@@ -27,6 +28,7 @@ test("tokens and secrets are redacted when printed", () => {
     assert.equal(format("%s %o %j", value, value, value).includes(hidden), true);
     assert.deepEqual(Object.keys(value), name === "VaultToken" ? ["expiresAt"] : []);
   }
+
   const all = inspect(presented, { showHidden: true, depth: 9 }) + JSON.stringify(presented);
   assert(!all.includes("nobody") && !all.includes(text.slice(4, 12)), all);
 });

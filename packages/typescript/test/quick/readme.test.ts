@@ -17,6 +17,7 @@ test("installing from the repository's URL yields this package", (t) => {
     t.skip("the repository has no package.json");
     return;
   }
+
   for (const field of ["name", "version", "license", "engines", "dependencies"]) {
     assert.deepEqual(read(root)[field], read(own)[field], field);
   }

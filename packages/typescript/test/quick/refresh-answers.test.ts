@@ -18,10 +18,12 @@ test("stored refresh responses match the conformance vectors", () => {
   const { tenant = "", refreshToken = "", client = "", key, lock = "", text, fence = "" } = vector;
   assert.equal(lockOf(refreshToken), lock);
   assert.equal(textOf({ client, key }, vector.answer), text);
-  const index = flightSealParams(tenant, lock, BigInt(fence), Buffer.from(refreshToken));
-  const opened = open(index, bytes(vector["sealed"] ?? "")) ?? assert.fail("it doesn't open");
+
+  const sealParams = flightSealParams(tenant, lock, BigInt(fence), Buffer.from(refreshToken));
+  const opened = open(sealParams, bytes(vector["sealed"] ?? "")) ?? assert.fail("it doesn't open");
   assert.equal(opened.toString(), text);
   assert.deepEqual(responseFor({ client, key }, opened), vector.answer);
+
   for (const other of [{ client: "other", key }, { client, key: "another" }, { client }]) {
     assert.equal(responseFor(other, opened), undefined);
   }
@@ -46,24 +48,29 @@ test("an invalid grace fails before the token is spent", async (t) => {
   const refresh = t.mock.fn(() => Promise.resolve({ access_token: "a" }));
   const authenticate = (): undefined => undefined;
   const provider = {} as Parameters<typeof mcp>[0];
+
   for (const graceMs of ["60000", NaN, -1, 7_200_000] as number[]) {
     const wrong = { reason: "INVALID_REQUEST", message: /graceMs is / };
     const presented = { refreshToken: "r", client: "web" };
     await assert.rejects(refreshOnce(tenant, presented, refresh, { graceMs }), wrong);
+
     const options = { tenant, authenticate, graceMs };
     assert.throws(() => express(options), wrong);
     assert.throws(() => fastify(options), wrong);
     assert.throws(() => koa(options), wrong);
     assert.throws(() => mcp(provider, options), wrong);
     assert.throws(() => refreshGrace(options), wrong);
+
     const flight = { secret: "s", resultTtlMs: graceMs };
     const work = async (): Promise<string> => JSON.stringify(await refresh());
     await assert.rejects(tenant.locks.singleFlight("l", flight, work), /resultTtlMs is /);
   }
+
   // A grace of 0 is valid.
   const none = { graceMs: 0, timeoutMs: 100 };
   const presented = { refreshToken: "r", client: "web" };
   await assert.rejects(refreshOnce(tenant, presented, refresh, none), { reason: "UNREACHABLE" });
+
   express({ tenant, authenticate, graceMs: 0 });
   assert.equal(refresh.mock.callCount(), 0);
   client.close();

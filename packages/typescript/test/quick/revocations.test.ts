@@ -38,6 +38,7 @@ test("tracking an access token also sends claims that are defined as getters", a
     client.close();
     await fake.stop();
   });
+
   class Claims {
     readonly client = "web";
     readonly #user = "alice";
@@ -45,6 +46,7 @@ test("tracking an access token also sends claims that are defined as getters", a
       return this.#user;
     }
   }
+
   await client.tenant("acme").access.track(new Claims());
   assert.equal(subject, "alice");
 });
@@ -54,6 +56,7 @@ test("a misspelt criterion is an error, even as a getter", async (t) => {
   t.after(() => {
     client.close();
   });
+
   class Where {
     readonly client = "web";
     readonly #user = "alice";
@@ -61,6 +64,7 @@ test("a misspelt criterion is an error, even as a getter", async (t) => {
       return this.#user;
     }
   }
+
   const revoked = client.tenant("acme").revocations.revoke({ where: new Where() });
   await assert.rejects(revoked, /where\.subjectId/u);
 });
@@ -77,6 +81,7 @@ test("logOutAllUsers on an older node advises an upgrade instead of whole_tenant
       metadata: new Map<string, string>(),
     },
   }));
+
   const client = await connect({ endpoints: [fake.address] });
   t.after(async () => {
     client.close();

@@ -20,6 +20,7 @@ test("a session with a browser-session cookie gets the default idle timeout", as
       store.set("id", { cookie } as session.SessionData, resolve);
     });
     assert.equal(error, null);
+
     const { request } = fake.operations.at(-1) ?? assert.fail();
     assert(request?.$case === "putRecord");
     assert.equal(request.value.idleMs, 86_400_000n);

@@ -59,6 +59,7 @@ test("options accept strings from environment variables", () => {
   for (const host of ["10.0.0.300", "<host>", "[fe80::1%1]"]) {
     assert.deepEqual(invalidFields({ endpoints: ["a:1", `${host}:7401`] }), ["endpoints[1]"], host);
   }
+
   const unset = undefined as unknown as string;
   assert.deepEqual(invalidFields({ endpoints: ["a:1", unset] }), ["endpoints[1]"]);
   assert.deepEqual(invalidFields({ endpoints: ["a:1"], apiKeyFile: "" }), [
@@ -66,6 +67,7 @@ test("options accept strings from environment variables", () => {
     "apiKeyFile",
   ]);
   assert.deepEqual(resolveSettings({ endpoints: " https://a:1" }).tls, {});
+
   const given = { tls: false, attemptTimeoutMs: "2000" } as unknown as Partial<ConnectOptions>;
   const { endpoints, tls, attemptTimeoutMs } = resolveSettings({ endpoints: "a:1", ...given });
   assert.deepEqual([endpoints, tls, attemptTimeoutMs], [["http://a:1"], undefined, 2_000]);

@@ -12,6 +12,7 @@ test("TLS verifies the node's name, and carries the client certificate and API k
     ...{ cert: server.cert, key: server.key, ca: client.cert },
     ...{ requestCert: true, rejectUnauthorized: true },
   });
+
   const call = async (options: Partial<ConnectOptions>): Promise<string> => {
     const connected = await connect({ endpoints: [fake.address], ...options });
     try {
@@ -20,12 +21,14 @@ test("TLS verifies the node's name, and carries the client certificate and API k
       connected.close();
     }
   };
+
   try {
     const own = { cert: client.cert, key: client.key };
     const tls = { ca: server.cert, serverName: "node-1", ...own };
     assert.equal(await call({ tls, apiKey: "a-key" }), "found");
     assert(fake.headers.length > 0);
     assert(fake.headers.every(({ authorization }) => authorization === "Bearer a-key"));
+
     const refused = { reason: "UNREACHABLE" };
     // Verification stays on even if the environment disables it for the process.
     process.env["NODE_TLS_REJECT_UNAUTHORIZED"] = "0";

@@ -54,6 +54,7 @@ async function client(
     log: () => undefined,
     ...options,
   });
+
   stops.push(() => {
     connected.close();
   });
@@ -97,6 +98,7 @@ test("calls propagate the caller's trace context", async () => {
     enable: () => manager,
     disable: () => manager,
   };
+
   context.setGlobalContextManager(manager);
   after(() => {
     context.disable();
@@ -121,6 +123,7 @@ test("calls from one turn of the event loop share one message", async () => {
   const { locks } = (await client([fake])).tenant("acme");
   await Promise.all(Array.from({ length: 100 }, async (_, n) => await locks.get(String(n))));
   assert.equal(fake.messages.length, 1);
+
   // Callers that resume together share the next batch, however many microtasks they take.
   await Promise.all(
     Array.from({ length: 10 }, async (_, n) => {
@@ -161,6 +164,7 @@ test("a missing name is an error, and never sent as the user undefined", async (
     assert.deepEqual([error.reason, error.outcomeKnown], ["INVALID_REQUEST", true]);
     assert.match(error.message, /subject.* a text/);
   }
+
   const none = undefined as unknown as string;
   const refreshed = await tokens.refresh(none, { client: "web" });
   assert.deepEqual([refreshed.outcome, await tokens.validate(none)], ["refused", refreshed]);
@@ -205,6 +209,7 @@ test("arguments of the wrong type fail before anything is sent", async () => {
     [(input) => acme.locks.acquire("l", input), { waitMs: NaN }],
     [(input) => acme.watch(input).next(), { from: "start" }],
   ];
+
   for (const [call, wrong] of calls) {
     assert.equal(
       (await expectError(call(wrong as never))).reason,
@@ -212,6 +217,7 @@ test("arguments of the wrong type fail before anything is sent", async () => {
       inspect(wrong),
     );
   }
+
   assert.equal(fake.messages.length, 0);
 });
 
@@ -225,16 +231,19 @@ test("a strict tenant rejects a revocation with faulty criteria, and other tenan
       return this.#subject;
     }
   }
+
   const calls: ((input: typeof acme) => Promise<unknown>)[] = [
     (input) => input.revocations.revoke({ where: new Where() }),
     (input) => input.revocations.revoke({ where: { createdBefore: new Date(1_900_000_000) } }),
     (input) => input.revocations.suspend({ subject: "alice" }, { client: "web" } as never),
     (input) => input.families.revoke("07".repeat(16), { version: 1n } as never),
   ];
+
   for (const call of calls) {
     assert.equal((await expectError(call(acme.strict()))).reason, "INVALID_REQUEST");
     await expectError(call(acme));
   }
+
   await expectError(acme.logOut("alice", { client: "web" } as never));
   assert.equal(fake.operations.length, calls.length);
 });
@@ -246,6 +255,7 @@ test("a revocation sends the reason from its options, and drops an expiry in the
   for (const ms of [978_307_199_999, 978_307_200_000]) {
     await expectError(acme.access.revoke({ jti: "j", client: "web", expiresAt: new Date(ms) }));
   }
+
   const sent = fake.operations.map(({ request }) => {
     const { reason, expiresAtUnixMs } = request?.value as {
       reason?: string;
@@ -275,15 +285,18 @@ test("after a broken connection, a call is retried on another node with its requ
     while (performance.now() < until);
     return answers.length <= 2 ? "break" : done;
   };
+
   const nodes = [await node(response), await node(response)];
   const { families } = (await client(nodes)).tenant("acme");
   assert.deepEqual(await families.revoke(FAMILY), { outcome: "revoked", position: 9n });
+
   const [first, second, third] = answers.map(requestIdAndAge);
   assert(first && second && third);
   assert.equal(first.id, second.id);
   assert.equal(first.id, third.id);
   assert(second.ageMs > first.ageMs);
   assert(third.ageMs > second.ageMs);
+
   const other = await families.revoke(FAMILY);
   assert.equal(other.outcome, "revoked");
   assert.notEqual(requestIdAndAge(answers[3] ?? assert.fail()).id, first.id);
@@ -336,6 +349,7 @@ test("a connection closes if it goes silent after a response while a ping is pen
     relay.holds = false;
     return freeLock();
   });
+
   const relay = await Relay.start(first.address);
   stops.push(() => {
     relay.stop();
@@ -369,6 +383,7 @@ test("a call can be aborted", async () => {
   const error = await call;
   assert.deepEqual([error.reason, error.outcomeKnown], ["ABORTED", false]);
   assert.equal((error.cause as Error).message, "enough");
+
   const before = await expectError(families.revoke(FAMILY, { signal: controller.signal }));
   assert.deepEqual([before.reason, before.outcomeKnown], ["ABORTED", true]);
   assert.equal(silent.operations.length, 1, "what was aborted before is not sent");
@@ -379,11 +394,13 @@ test("a refresh that was aborted before it began exchanges no token", async () =
   const { tokens } = (await client([silent])).tenant("acme");
   const [family, secret, mac] = [16, 32, 16].map((bytes) => new Uint8Array(bytes));
   assert(family && secret && mac);
+
   const token = RefreshToken.of({ tenant: "acme", kid: 1, family, generation: 0n, secret, mac });
   const signal = AbortSignal.abort(new Error("enough"));
   const error = await expectError(tokens.refresh(token, { client: "web" }, { signal }));
   assert.deepEqual([error.reason, error.outcomeKnown], ["ABORTED", true]);
   assert.equal((error.cause as Error).message, "enough");
+
   await setTimeout(20);
   assert.equal(silent.operations.length, 0);
 });
@@ -440,6 +457,7 @@ test("an error lists the invalid fields", async () => {
       violations: [{ field: "reason", description: "has 300 bytes: the limit is 256" }],
     }),
   );
+
   const { families } = (await client([strict])).tenant("acme");
   const error = await expectError(families.revoke(FAMILY));
   assert.deepEqual([error.reason, error.retriable], ["INVALID_REQUEST", false]);
@@ -488,6 +506,7 @@ test("an unreachable leader address is skipped in favour of another node", async
   for (let call = 0; call < 3; call++) {
     assert.equal((await families.revoke(FAMILY, { timeoutMs: 2_000 })).outcome, "revoked");
   }
+
   assert.equal(first.operations.length, 1, "the others went where it was answered");
 });
 
@@ -515,16 +534,19 @@ test("with preferLeader, the client uses even a distant leader, and follows lead
   const members = [first.address, second.address];
   second.latencyMs = 50;
   const { families } = (await client([first, second], { preferLeader: true })).tenant("acme");
+
   for (const leader of [second, first]) {
     for (const each of [first, second]) {
       each.members = members;
       each.leader = leader.address;
     }
+
     await until("the leader is asked", async () => {
       const before = leader.operations.length;
       await families.revoke(FAMILY);
       return leader.operations.length > before;
     });
+
     const others = leader === first ? second : first;
     const before = others.operations.length;
     await families.revoke(FAMILY);
@@ -544,6 +566,7 @@ test("calls and new views go to the nearest node that is ready, and not to a far
     each.leader = far.address;
     each.feed = new FakeFeed();
   }
+
   const lines: string[] = [];
   const acme = (await client([...nodes], { log: (line) => lines.push(line) })).tenant("acme");
   await until("the near node is asked", async () => {
@@ -551,6 +574,7 @@ test("calls and new views go to the nearest node that is ready, and not to a far
     return near.operations.length > 0;
   });
   assert.deepEqual([near.connections, starting.pipelines, lines], [1, 0, []]);
+
   using view = acme.view();
   await view.fresh();
   assert.equal(near.feed?.snapshots.length, 1);
@@ -604,24 +628,29 @@ test("a closed client leaves no connection behind, also to addresses that it has
   const closing = await client([first]);
   const { families } = closing.tenant("acme");
   await families.revoke(FAMILY);
+
   // The client fetches the members at most once a second.
   await setTimeout(1_050);
-  // The second node reports other members, so the client forgets it when it selects the next node.
+  // The second node's member list contains only the third node, so the client forgets the second
+  // node's address while it is still connected to it.
   await families.revoke(FAMILY);
   await families.revoke(FAMILY);
   assert(second.isUsed && third.isUsed);
+
   closing.close();
   await until("all are left", () => [first, second, third].every((node) => !node.isUsed), 2_000);
 });
 
 test("delayed responses reach their callers", async () => {
-  // Each of a thousand interleaved operations must get its own response.
+  // The node returns each lock's numeric name as the number of waiters, so that each caller can
+  // recognize its own response.
   const fake = await node(({ request }) => {
     assert(request?.$case === "getLock");
     const waiters = Number(request.value.lock);
     const outcome = { $case: "lock", value: { held: undefined, waiters } } as const;
     return { $case: "getLock", value: { read: undefined, outcome } };
   });
+
   const { locks } = (await client([fake])).tenant("acme");
   const requests = Array.from({ length: 2_000 }, async (_, n) => {
     await (n % 3 === 0 ? setImmediate() : Promise.resolve());

@@ -37,7 +37,7 @@ async function setUpSharedVault(
   }
 }
 
-const nobody = (): Promise<never> => Promise.reject(new Error("nobody needs to"));
+const unexpectedRefresh = (): Promise<never> => Promise.reject(new Error("nobody needs to"));
 
 interface VaultVector {
   readonly secret: string;
@@ -60,9 +60,11 @@ test("the vault's storage format matches the conformance vectors", () => {
   for (const purpose of ["names", "records", "flights"] as const) {
     assert.equal(hex(deriveSecret(secret, purpose)), vector[purpose]);
   }
+
   const key = new Pepper(bytes(vector.names)).digest(vector.name).expose();
   assert.equal(hex(key), vector.key);
   assert.equal(`${vector.kind}/${hex(key)}`, vector.lock);
+
   const context = recordContext(vector.tenant, vector.kind, key);
   const opened = valueOpener(context, new Opener(bytes(vector.records)))(bytes(vector.sealed));
   assert.equal(opened?.toString(), vector.text);
@@ -79,8 +81,13 @@ test("the vault's storage format matches the conformance vectors", () => {
   assert.equal(textOf(entry), vector.text, "nothing of it is lost");
 
   const { text, fence, sealed } = vector.failure;
-  const index = flightSealParams(vector.tenant, vector.lock, BigInt(fence), bytes(vector.flights));
-  const published = open(index, bytes(sealed));
+  const sealParams = flightSealParams(
+    vector.tenant,
+    vector.lock,
+    BigInt(fence),
+    bytes(vector.flights),
+  );
+  const published = open(sealParams, bytes(sealed));
   assert.equal(published?.toString(), text);
   assert.equal(entryOf(published), "Error invalid_grant");
 });
@@ -107,13 +114,15 @@ test("a hanging refresh times out, and its late response is still saved", async 
     await assert.rejects(waiting, { reason: "DEADLINE_EXCEEDED" });
     assert(performance.now() - began < 550, "its caller waits no longer than it wanted to");
     assert(store.isLocked && !isStopped(), "the refresh goes on");
+
     const failed = { reason: "REFRESH_FAILED", message: /TimeoutError/u };
-    await assert.rejects(vault().get("t", nobody, { timeoutMs: 5_000 }), failed);
+    await assert.rejects(vault().get("t", unexpectedRefresh, { timeoutMs: 5_000 }), failed);
     assert(isStopped() && !store.isLocked);
+
     response?.({ accessToken: "late" });
     await until("the answer is kept", async () => {
       const token = await vault({ failureMs: 1 })
-        .get("t", nobody)
+        .get("t", unexpectedRefresh)
         .catch(() => undefined);
       return token?.expose() === "late";
     });
@@ -122,28 +131,30 @@ test("a hanging refresh times out, and its late response is still saved", async 
 
 test("a token's expiry may be a number, a string or missing", async () => {
   await setUpSharedVault(async (_, vault) => {
-    const unnamed = [new Date(NaN), null] as unknown as Date[];
-    for (const [index, expiresAt] of unnamed.entries()) {
-      const put = `put ${String(index)}`;
-      const received = `got ${String(index)}`;
+    const missingExpiries = [new Date(NaN), null] as unknown as Date[];
+    for (const [sealParams, expiresAt] of missingExpiries.entries()) {
+      const put = `put ${String(sealParams)}`;
+      const received = `got ${String(sealParams)}`;
       const stored = vault();
       await stored.put(put, { accessToken: "a", expiresAt });
       await stored.get(received, () => Promise.resolve({ accessToken: "a", expiresAt }));
       for (const each of [stored, vault()]) {
         for (const name of [put, received]) {
-          const token = await each.get(name, nobody);
+          const token = await each.get(name, unexpectedRefresh);
           assert.deepEqual([token.expose(), token.expiresAt], ["a", undefined]);
         }
       }
     }
+
     const expiresAt = new Date(Date.now() + 3_600_000);
     expiresAt.setMilliseconds(0);
     const forms = [expiresAt.getTime(), expiresAt.getTime() / 1_000, expiresAt.toISOString()];
     for (const named of forms as unknown as Date[]) {
       const name = String(named);
       await vault().get(name, () => Promise.resolve({ accessToken: "a", expiresAt: named }));
-      assert.deepEqual((await vault().get(name, nobody)).expiresAt, expiresAt);
+      assert.deepEqual((await vault().get(name, unexpectedRefresh)).expiresAt, expiresAt);
     }
+
     const refreshToken = null as unknown as string;
     await vault().put("t", { accessToken: "a", refreshToken, expiresAt: new Date(0) });
     await vault().get("t", (current) => {
@@ -158,13 +169,15 @@ test("a token without an expiry is read again after a minute", async (t) => {
     const one = vault();
     const two = vault();
     await one.put("t", { accessToken: "alice's" });
-    const read = async (): Promise<string> => (await two.get("t", nobody)).expose();
+    const read = async (): Promise<string> => (await two.get("t", unexpectedRefresh)).expose();
     assert.equal(await read(), "alice's");
+
     await one.put("t", { accessToken: "bob's" });
     assert.equal(await read(), "alice's");
     const wall = Date.now.bind(Date);
     const { mock } = t.mock.method(Date, "now", () => wall() + 61_000);
     assert.equal(await read(), "bob's");
+
     // The cached token stays usable during an outage.
     store.isSilent = true;
     mock.mockImplementation(() => wall() + 122_000);
@@ -191,8 +204,8 @@ async function expectUnsavedError(call: Promise<unknown>): Promise<UnsavedError>
   const error: unknown = await call.catch((error: unknown) => error);
   assert(error instanceof UnsavedError, inspect(error));
   assert.equal(error.unsaved.expose().refreshToken, "the only one");
-  const presented = inspect(error, { showHidden: true, depth: 9 }) + JSON.stringify(error);
-  assert(!presented.includes("only one"), presented);
+  const printed = inspect(error, { showHidden: true, depth: 9 }) + JSON.stringify(error);
+  assert(!printed.includes("only one"), printed);
   return error;
 }
 
@@ -204,7 +217,7 @@ test("a new refresh token is saved after a failover that outlasts the caller's t
     const stored = vault();
     const error = await expectUnsavedError(stored.get("t", singleUseRefresh()));
     assert.equal(error.reason, "DEADLINE_EXCEEDED");
-    const token = await vault().get("t", nobody, { timeoutMs: 5_000 });
+    const token = await vault().get("t", unexpectedRefresh, { timeoutMs: 5_000 });
     assert.equal(token.expose(), "a1");
   }, 300);
 });
@@ -220,7 +233,7 @@ test("unsaved tokens are saved before the next refresh", async () => {
     await setTimeout(10);
     store.beforePut = undefined;
     assert.equal((await stored.get("t", refresh)).expose(), "a1");
-    assert.equal((await vault().get("t", nobody)).expose(), "a1");
+    assert.equal((await vault().get("t", unexpectedRefresh)).expose(), "a1");
   });
 });
 

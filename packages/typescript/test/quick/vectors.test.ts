@@ -56,7 +56,7 @@ interface Tokens {
   not_opaque: { wrong: string; text: string }[];
 }
 
-interface Place {
+interface SealVector {
   name: string;
   context: string;
   key: string;
@@ -74,7 +74,7 @@ interface Seals {
   hchacha20: { key: string; nonce: string; subkey: string }[];
   xchacha20poly1305: { key: string; nonce: string; aad: string; plain: string; sealed: string }[];
   native: Sealed<
-    Place & {
+    SealVector & {
       tenant: string;
       client: string;
       family_id: string;
@@ -83,9 +83,11 @@ interface Seals {
       successor_secret: string;
     }
   >;
-  opaque: Sealed<Place & { tenant: string; client: string; presented: string; successor: string }>;
+  opaque: Sealed<
+    SealVector & { tenant: string; client: string; presented: string; successor: string }
+  >;
   flight: Sealed<
-    Place & { tenant: string; lock: string; fence: string; secret: string; result: string }
+    SealVector & { tenant: string; lock: string; fence: string; secret: string; result: string }
   >;
   record: {
     vectors: {
@@ -127,11 +129,13 @@ test("native tokens are parsed and serialized", () => {
     assert.equal(token.familyId, vector.family_id);
     assert.equal(token.generation, BigInt(vector.generation));
     assert.equal(hex(token.secret), vector.secret);
+
     const { kid: presented, secretDigest, mac } = token.presented();
     assert.deepEqual(
       [presented, hex(secretDigest), hex(mac)],
       [kid, vector.secret_digest, vector.mac],
     );
+
     const created = RefreshToken.of({
       tenant,
       kid,
@@ -149,11 +153,13 @@ test("malformed tokens are classified by their fault", () => {
   for (const { wrong, what, text } of tokens.malformed) {
     assert.equal(RefreshToken.parse(text), wrong, what);
   }
+
   for (const { text, digest: expected } of tokens.opaque) {
     const token = OpaqueToken.parse(text);
     assert(token instanceof OpaqueToken);
     assert.equal(hex(token.digest()), expected);
   }
+
   for (const { wrong, text } of tokens.not_opaque) {
     assert.equal(OpaqueToken.parse(text), wrong);
   }
@@ -172,6 +178,7 @@ test("XChaCha20-Poly1305 matches the draft's test vector", () => {
     );
     assert.equal(hex(new Uint8Array(created.buffer)), subkey);
   }
+
   for (const vector of seals.xchacha20poly1305) {
     const key = bytes(vector.key);
     const nonce = bytes(vector.nonce);
@@ -183,7 +190,7 @@ test("XChaCha20-Poly1305 matches the draft's test vector", () => {
   }
 });
 
-function assertSealVectors<V extends Place>(
+function assertSealVectors<V extends SealVector>(
   { vectors, must_not_open }: Sealed<V>,
   sealParams: (vector: V) => SealParams,
   content: (vector: V) => Buffer,
@@ -191,13 +198,18 @@ function assertSealVectors<V extends Place>(
   const [first] = vectors;
   assert(first !== undefined);
   for (const vector of vectors) {
-    const at = sealParams(vector);
-    assert.equal(hex(at.context), vector.context, vector.name);
-    assert.equal(hex(at.aad), vector.aad, vector.name);
-    assert.equal(hex(derive(at.secret, at.context, at.purpose)), vector.key, vector.name);
-    assert.equal(hex(seal(at, content(vector), bytes(vector.nonce))), vector.seal, vector.name);
-    assert.deepEqual(open(at, bytes(vector.seal)), content(vector), vector.name);
+    const params = sealParams(vector);
+    assert.equal(hex(params.context), vector.context, vector.name);
+    assert.equal(hex(params.aad), vector.aad, vector.name);
+    assert.equal(
+      hex(derive(params.secret, params.context, params.purpose)),
+      vector.key,
+      vector.name,
+    );
+    assert.equal(hex(seal(params, content(vector), bytes(vector.nonce))), vector.seal, vector.name);
+    assert.deepEqual(open(params, bytes(vector.seal)), content(vector), vector.name);
   }
+
   for (const { why, seal } of must_not_open) {
     assert.equal(open(sealParams(first), bytes(seal)), undefined, why);
   }
@@ -244,6 +256,7 @@ test("values of records are sealed byte for byte", () => {
     }
     return new Opener(raw === undefined ? text : bytes(raw));
   };
+
   for (const vector of vectors) {
     const context = recordContext(vector.tenant, vector.kind, bytes(vector.key));
     assert.equal(hex(context), vector.context);
@@ -253,15 +266,19 @@ test("values of records are sealed byte for byte", () => {
       random = random.subarray(count);
       return drawn;
     };
+
     const openers = vector.openers.map(opener);
     const sealed = sealValue(context, bytes(vector.value), openers, draw);
     assert.equal(hex(sealed), vector.sealed, vector.name);
     assert.equal(random.length, 0, "all randomness is used");
+
     for (const opener of openers) {
       assert.equal(hex(valueOpener(context, opener)(sealed) ?? bytes("")), vector.value);
     }
+
     assert.equal(valueOpener(context, new Opener("another"))(sealed), undefined);
   }
+
   const [first] = vectors;
   assert(first?.openers[0] !== undefined);
   const context = recordContext(first.tenant, first.kind, bytes(first.key));
@@ -322,11 +339,12 @@ function normalizeFieldOrder(operation: string, request: Uint8Array): Uint8Array
 
 /** Builds the request of a test vector, with the vector's request id. */
 function buildVectorRequest(operation: string, call: Call): Uint8Array {
-  const named = (request: object): never =>
+  const withRequestId = (request: object): never =>
     Object.assign(request, {
       tenant: call.tenant,
       request: { id: bytes(call.request_id), ageMs: BigInt(call.age_ms) },
     }) as never;
+
   const { tenant, client } = call;
   switch (operation) {
     case "rotate": {
@@ -335,7 +353,7 @@ function buildVectorRequest(operation: string, call: Call): Uint8Array {
       const drawn = { secret: bytes(call.successor_secret), nonce: bytes(call.nonce) };
       const context = { client, binding: call.binding, ...call.origin };
       return RotateRequest.encode(
-        named(refresh(token, context, drawn).plan(tenant).request),
+        withRequestId(refresh(token, context, drawn).plan(tenant).request),
       ).finish();
     }
     case "rotate_opaque": {
@@ -344,7 +362,7 @@ function buildVectorRequest(operation: string, call: Call): Uint8Array {
       assert(token instanceof OpaqueToken && successor instanceof OpaqueToken);
       const context = { client, adopt: call.adopt };
       const step = refreshOpaque(token, successor, context, bytes(call.nonce));
-      return RotateRequest.encode(named(step.plan(tenant).request)).finish();
+      return RotateRequest.encode(withRequestId(step.plan(tenant).request)).finish();
     }
     case "create_family": {
       const { subject, device, binding, ip, attributes, payload, session, authenticated_at } = call;
@@ -362,8 +380,9 @@ function buildVectorRequest(operation: string, call: Call): Uint8Array {
           beyond: "evict oldest" as const,
         },
       };
+
       const { request } = issue(family, bytes(call.secret)).plan(tenant);
-      return CreateFamilyRequest.encode(named(request)).finish();
+      return CreateFamilyRequest.encode(withRequestId(request)).finish();
     }
     case "consume": {
       const step = consume({
@@ -373,7 +392,7 @@ function buildVectorRequest(operation: string, call: Call): Uint8Array {
         revokeOnReplay: call.revoke_on_replay,
         familyId: call.family_id,
       });
-      return ConsumeRequest.encode(named(step.plan(tenant).request)).finish();
+      return ConsumeRequest.encode(withRequestId(step.plan(tenant).request)).finish();
     }
     default:
       return assert.fail(`no such operation: ${operation}`);
@@ -389,6 +408,7 @@ test("encoded requests match the conformance vectors", () => {
       name,
     );
   }
+
   const [first] = cases;
   assert(first !== undefined);
   const { tenant, family_id, at_least_position } = pipeline.get_family;
@@ -400,6 +420,7 @@ test("encoded requests match the conformance vectors", () => {
     consistency: consistency(atLeast),
     token: undefined,
   };
+
   const message = PipelineRequest.encode({
     operations: [
       { tag: 1n, deadlineMs: 5_000n, traceparent: "", request: { $case: "rotate", value: rotate } },

@@ -55,18 +55,20 @@ for (const [description, change] of Object.entries({ kind: UNKNOWN_CHANGE, root:
       const open = view();
       await open.fresh();
       assert.equal(open.check(ALICE).verdict, "active");
+
       const { position } = open;
       const created = feed.send(change);
       await until("it is stale", () => open.check(ALICE).verdict === "stale", 1_000);
       const later = feed.send(SESSION_ENDED_CHANGE);
       await until("it goes on denying", () => open.check(ALICE).verdict === "denied", 1_000);
       assert(open.position === position && position < created && created < later);
+
       await untilReported(open, "doesn't know");
 
       feed.inForce = [change];
-      const began = view();
-      await untilReported(began, "doesn't know");
-      assert.equal(began.check(ALICE).verdict, "stale");
+      const laterView = view();
+      await untilReported(laterView, "doesn't know");
+      assert.equal(laterView.check(ALICE).verdict, "stale");
     });
   });
 }
@@ -122,6 +124,7 @@ test("claims that are getters or inherited are checked like others", async () =>
         await assert.rejects(acme.access.check([claims]), error);
       }
     }
+
     assert.equal(open.check(Object.create(ALICE) as typeof ALICE).verdict, "active");
   });
 });
@@ -135,7 +138,7 @@ const UNREADABLE_MESSAGES: Record<string, WatchResponse["response"]> = {
 };
 
 for (const [description, response] of Object.entries(UNREADABLE_MESSAGES)) {
-  test(`a view stays stale after ${description}, despite later probe responses`, async () => {
+  test(`a view stays stale after ${description}, despite later heartbeat responses`, async () => {
     await setUpFakeFeed(async (feed, view) => {
       feed.afterStart = { response };
       const open = view();
@@ -187,6 +190,7 @@ test("a watch reconnects with backoff, and honours the node's retry delay", asyn
     await setTimeout(1_000);
     const snapshotCount = feed.snapshots.length;
     assert(snapshotCount >= 2 && snapshotCount <= 6, `it was asked ${String(snapshotCount)} times`);
+
     waiting.close();
 
     random.mock.mockImplementation(() => 0);
@@ -230,7 +234,7 @@ test("a view loads once its tenant is created", async (t) => {
   });
 });
 
-test("after the machine resumes, a view is stale until the next probe response", async (t) => {
+test("after the machine resumes, a view is stale until the next heartbeat response", async (t) => {
   await setUpFakeFeed(async (_, view) => {
     const open = view();
     await open.fresh();

@@ -15,11 +15,12 @@ export class Balancer implements AsyncDisposable {
   private constructor(server: Server) {
     this.#server = server;
     server.on("request", (request, response) => {
-      const decision = this.#requests++;
-      const port = this.ports[decision % this.ports.length];
-      const isLost = this.dropEveryNth > 0 && decision % this.dropEveryNth === 0;
+      const requestIndex = this.#requests++;
+      const port = this.ports[requestIndex % this.ports.length];
+      const isLost = this.dropEveryNth > 0 && requestIndex % this.dropEveryNth === 0;
       const { method, url: path, headers } = request;
       const host = "127.0.0.1";
+
       const forwarded = ask({ host, port, method, path, headers }, (result) => {
         if (isLost) {
           result.resume().on("end", () => response.destroy());
@@ -28,6 +29,7 @@ export class Balancer implements AsyncDisposable {
         response.writeHead(result.statusCode ?? 502, result.headers);
         result.pipe(response);
       });
+
       forwarded.on("error", () => response.destroy());
       request.pipe(forwarded);
     });

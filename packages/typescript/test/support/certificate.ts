@@ -27,7 +27,10 @@ const CONSTRAINTS = der(OID, [0x55, 0x1d, 0x13]);
 /** Creates a self-signed certificate for a name. */
 export function certificate(name: string): { cert: string; key: string } {
   const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
-  const called = der(SEQUENCE, der(SET, der(SEQUENCE, COMMON_NAME, der(TEXT, Buffer.from(name)))));
+  const distinguishedName = der(
+    SEQUENCE,
+    der(SET, der(SEQUENCE, COMMON_NAME, der(TEXT, Buffer.from(name)))),
+  );
   const time = (fromNowMs: number): Buffer => {
     const text = new Date(Date.now() + fromNowMs).toISOString().replace(/[-:T]|\.\d+/gu, "");
     return der(TIME, Buffer.from(text.slice(2)));
@@ -37,17 +40,19 @@ export function certificate(name: string): { cert: string; key: string } {
     der(SEQUENCE, ALT_NAME, der(BYTES, der(SEQUENCE, der(0x82, Buffer.from(name))))),
     der(SEQUENCE, CONSTRAINTS, der(BYTES, der(SEQUENCE, der(0x01, [0xff])))),
   );
+
   const body = der(
     SEQUENCE,
     der(0xa0, der(INTEGER, [2])),
     der(INTEGER, [1], randomBytes(8)),
     ECDSA,
-    called,
+    distinguishedName,
     der(SEQUENCE, time(-3_600_000), time(3_600_000)),
-    called,
+    distinguishedName,
     publicKey.export({ type: "spki", format: "der" }),
     der(0xa3, extensions),
   );
+
   const signed = der(SEQUENCE, body, ECDSA, der(BITS, [0], sign("sha256", body, privateKey)));
   const lines = signed.toString("base64").replace(/.{64}/gu, "$&\n");
   return {

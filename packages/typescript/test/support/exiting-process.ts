@@ -1,4 +1,6 @@
-/** A process that refreshes an upstream token when it ends. See `vault-exits.test.ts`. */
+/**
+ * A child process that `vault-exits.test.ts` terminates while it is refreshing an upstream token.
+ */
 
 import { connect } from "../../src/index.js";
 

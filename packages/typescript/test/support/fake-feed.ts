@@ -1,4 +1,4 @@
-/** A feed of revocations, as a fake node's answers to snapshots and watches. */
+/** A scripted revocation feed, which handles a fake node's snapshot and watch requests. */
 
 import { ErrorInfo, RetryInfo, Status } from "../../src/generated/google/rpc/details.js";
 import {
@@ -23,11 +23,11 @@ export class FakeFeed {
   inForce: RevocationChange[] = [];
   /** The changes in the snapshot's second event. */
   secondSnapshotChanges: RevocationChange[] | undefined;
-  /** Sent to each watcher after its start. */
+  /** An extra message that each watcher receives right after the `started` message. */
   afterStart: WatchResponse | undefined;
   /** If set, every request fails with this reason and gRPC code. */
   failure: { code: number; reason: string; retryAfterMs?: number } | undefined;
-  /** The fields of each response to a heartbeat probe. */
+  /** The fields that the feed includes in each heartbeat response. */
   readonly echo = { horizonUnixMs: 0n, horizonPosition: 0n, formedUnixMs: 0n, incomplete: false };
   /** The times of the snapshot requests. */
   readonly snapshots: number[] = [];
@@ -64,6 +64,7 @@ export class FakeFeed {
       reply.end();
       return;
     }
+
     const { request } = WatchRequest.decode(message);
     const response: WatchResponse["response"] =
       request?.$case === "probe"
@@ -72,6 +73,7 @@ export class FakeFeed {
             value: { nonce: request.value.nonce, at: this.#feedPosition(), ...this.echo },
           }
         : { $case: "started", value: this.#feedPosition() };
+
     this.#watchers.add(reply);
     reply.say(WatchResponse.encode({ response }).finish());
     if (response.$case === "started" && this.afterStart !== undefined) {
@@ -98,6 +100,7 @@ function trailersOf(failure: NonNullable<FakeFeed["failure"]>): Record<string, s
     const value = RetryInfo.encode({ retryDelay }).finish();
     details.push({ typeUrl: "type.googleapis.com/google.rpc.RetryInfo", value });
   }
+
   const status = Status.encode({ code, message: reason, details }).finish();
   return {
     "grpc-status": String(code),

@@ -54,6 +54,7 @@ export class FakeNode {
       socket.on("close", () => this.#sockets.delete(socket));
       socket.on("error", () => undefined);
     });
+
     this.#server.on("sessionError", () => undefined);
     this.#server.on("stream", (stream, headers) => {
       this.#handleStream(stream, headers);
@@ -114,6 +115,7 @@ export class FakeNode {
       setTimeout(() => stream.destroyed || stream.end(encodeFrame(statusOf(this))), this.latencyMs);
       return;
     }
+
     const frames = new FrameReader();
     const { feed } = this;
     const path = headers[":path"] ?? "";
@@ -129,13 +131,16 @@ export class FakeNode {
           stream.end();
         },
       };
+
       stream.on("data", (piece: Buffer) => {
         frames.take(piece).forEach((message) => {
           feed.take(path, message, reply);
         });
       });
+
       return;
     }
+
     this.pipelines++;
     stream.on("data", (piece: Buffer) => {
       for (const message of frames.take(piece)) {
@@ -145,6 +150,7 @@ export class FakeNode {
         const send = (results: OperationResult[]): void => {
           stream.write(encodeFrame(PipelineResponse.encode({ results }).finish()));
         };
+
         for (const operation of operations) {
           const response = this.#answer(operation, this);
           if (response instanceof Promise) {
@@ -155,6 +161,7 @@ export class FakeNode {
             });
             continue;
           }
+
           if (response === "break") {
             this.closeConnections();
             return;
@@ -163,6 +170,7 @@ export class FakeNode {
             results.push({ tag: operation.tag, response });
           }
         }
+
         if (results.length > 0) {
           send(results);
         }

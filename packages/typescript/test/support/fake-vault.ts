@@ -34,6 +34,7 @@ export class FakeVault {
     if (this.isSilent) {
       return "silence";
     }
+
     const position = ++this.#position;
     switch (request?.$case) {
       case "getRecord": {
@@ -51,15 +52,17 @@ export class FakeVault {
         if (other !== undefined) {
           return other;
         }
+
         const { when, value } = request.value;
         const key = Buffer.from(request.value.key).toString("hex");
         const known = this.#records.get(key)?.version;
-        const fits =
+        const isConditionMet =
           when === undefined || (when.$case === "absent" ? undefined : when.value) === known;
-        if (fits) {
+        if (isConditionMet) {
           this.#records.set(key, { value: Uint8Array.from(value), version: position });
         }
-        const refused = fits ? undefined : refusal(Code.VERSION_MISMATCH);
+
+        const refused = isConditionMet ? undefined : refusal(Code.VERSION_MISMATCH);
         return { $case: "putRecord", value: { position, version: position, refusal: refused } };
       }
       case "updateRecord": {
@@ -74,6 +77,7 @@ export class FakeVault {
         if (typeof put === "string" || put.$case !== "putRecord") {
           return put;
         }
+
         const deleted = { position, existed: true, refusal: undefined };
         const answers = [
           { answer: { $case: "deleteRecord", value: deleted } } as const,
@@ -94,6 +98,7 @@ export class FakeVault {
           const value = { ...refusal(Code.HELD), held: { holder: "another", remainingMs: 1n } };
           return { $case: "acquire", value: { position, outcome: { $case: "refusal", value } } };
         }
+
         this.#held.set(lock, position);
         const value = { fence: position, ttlMs, waited: false };
         return { $case: "acquire", value: { position, outcome: { $case: "granted", value } } };
@@ -116,12 +121,14 @@ export class FakeVault {
         const until = performance.now() + Number(waitMs);
         const landed = (): Flight | undefined => {
           const flight = this.#flights.get(lock);
-          const counts = flight && flight.fence > afterFence && flight.endsAt > performance.now();
-          return counts ? flight : undefined;
+          const isUsable = flight && flight.fence > afterFence && flight.endsAt > performance.now();
+          return isUsable ? flight : undefined;
         };
+
         while (!landed() && this.#held.has(lock) && performance.now() < until) {
           await sleep(5);
         }
+
         const value = landed();
         const read = { position, ageMs: 0n };
         return value === undefined

@@ -86,6 +86,7 @@ export class Cluster implements AsyncDisposable {
       requestId: Buffer.from(crypto.getRandomValues(new Uint8Array(16))).toString("base64"),
       settings: { rotationBurst: 1_000_000, rotationsPerS: 0, ...settings },
     });
+
     await until(`tenant ${name} is created`, async () => {
       for (const address of this.endpoints) {
         const response = await fetch(`http://${address}/admin/v1/TenantService/CreateTenant`, {
@@ -98,8 +99,10 @@ export class Cluster implements AsyncDisposable {
           return true;
         }
       }
+
       return false;
     });
+
     return name;
   }
 
@@ -145,6 +148,7 @@ async function startDev(count: number): Promise<RunningNodes> {
     }
     return JSON.parse(line.value) as ControlResponse;
   };
+
   const { nodes } = await readResponse();
   return {
     endpoints: nodes.map(({ address }) => address),
@@ -169,6 +173,7 @@ async function startServers(count: number, { args = [] }: ServerOptions): Promis
     flags.push("--bootstrap-expect", String(count), "--join", peers.join(","));
     return spawnJeton("server", ...flags, ...args);
   });
+
   return {
     endpoints,
     dir,

@@ -33,13 +33,13 @@ export interface ProviderSetup {
 const setup = JSON.parse(process.env["SETUP"] ?? "") as ProviderSetup;
 const { endpoints, reach, secret, namesSubjects, timeoutMs = 60_000, lifetimeS = 86_400 } = setup;
 const client = await connect({ endpoints, timeoutMs, ...(reach && { reach }) });
-const stored = jetonAdapter(client.tenant(setup.tenant), { secret, namesSubjects });
+const adapterFor = jetonAdapter(client.tenant(setup.tenant), { secret, namesSubjects });
 /** How often the provider has called its storage. */
 let calls = 0;
 
 const provider = new Provider(setup.issuer, {
   adapter: (model): Adapter =>
-    new Proxy(stored(model), {
+    new Proxy(adapterFor(model), {
       get: (adapter, name) => {
         const member: unknown = Reflect.get(adapter, name);
         return typeof member !== "function"
@@ -82,7 +82,7 @@ provider.on("server_error", (_, error: Error) => {
   console.error(error);
 });
 
-const result = provider.callback();
+const handleRequest = provider.callback();
 const server = createServer((request, response) => {
   const { pathname, searchParams } = new URL(request.url ?? "", setup.issuer);
   if (pathname === "/calls") {
@@ -93,7 +93,7 @@ const server = createServer((request, response) => {
       response.end(String(error));
     });
   } else {
-    void result(request, response);
+    void handleRequest(request, response);
   }
 
   async function interact(accountId: string): Promise<void> {

@@ -31,6 +31,7 @@ export class Providers implements AsyncDisposable {
     const jwks = { keys: [{ ...privateKey.export({ format: "jwk" }), use: "sig" }] };
     const secret = randomBytes(32).toString("base64");
     const whole = JSON.stringify({ ...setup, issuer: providers.issuer, jwks, secret });
+
     for (let n = 0; n < count; n++) {
       const env = { ...process.env, SETUP: whole, NODE_ENV: "test" };
       const provider = fork(PROGRAM, { env, execArgv: ["--enable-source-maps"] });
@@ -38,6 +39,7 @@ export class Providers implements AsyncDisposable {
       const [port] = (await once(provider, "message")) as [number];
       providers.balancer.ports.push(port);
     }
+
     return providers;
   }
 
@@ -84,7 +86,10 @@ export async function post(
 export class Browser {
   readonly #cookies = new Map<string, string>();
 
-  /** Opens an address and follows redirects to a page, or to an address that `stops` names. */
+  /**
+   * Opens a URL, posting `form` if given, and follows redirects. Stops at the first page, or before
+   * it would request a URL that starts with the prefix `stops`.
+   */
   async open(
     url: string,
     stops = "never:",
@@ -96,6 +101,7 @@ export class Browser {
       if (at.startsWith(stops)) {
         return { url: new URL(at), status: 303, page: "" };
       }
+
       const cookie = [...this.#cookies].map(([name, value]) => `${name}=${value}`).join("; ");
       const response = await fetch(at, {
         method: body === undefined ? "GET" : "POST",
@@ -103,6 +109,7 @@ export class Browser {
         body: body ?? null,
         redirect: "manual",
       });
+
       for (const set of response.headers.getSetCookie()) {
         const [, name = "", value = ""] = /^([^=]+)=([^;]*)/u.exec(set) ?? [];
         if (value === "" || /expires=Thu, 01 Jan 1970/iu.test(set)) {
@@ -111,14 +118,17 @@ export class Browser {
           this.#cookies.set(name, value);
         }
       }
+
       const page = await response.text();
       const next = response.headers.get("location");
       if (next === null) {
         return { url: new URL(at), status: response.status, page };
       }
+
       at = new URL(next, at).href;
       body = undefined;
     }
+
     throw new Error(`${url} sends its visitors in circles`);
   }
 }

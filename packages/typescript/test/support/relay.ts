@@ -3,9 +3,11 @@
 import { once } from "node:events";
 import * as net from "node:net";
 
-/** A TCP proxy to a node. Tests can make it withhold responses or close its connections. */
+/**
+ * A TCP proxy to a node. Tests can make it discard the node's responses or close its connections.
+ */
 export class Relay {
-  /** Whether answers are held back. */
+  /** Whether the relay discards the data that the node sends. */
   holds = false;
   readonly #server: net.Server;
   readonly #sockets = new Set<net.Socket>();
@@ -32,9 +34,11 @@ export class Relay {
           other.destroy();
         });
       }
+
       client.on("data", (bytes) => node.write(bytes));
       node.on("data", (bytes) => relay.holds || client.write(bytes));
     });
+
     relay.#server.listen(0, "127.0.0.1");
     await once(relay.#server, "listening");
     return relay;

@@ -1,6 +1,6 @@
 /**
- * Counts a tenant's sequential round trips for records without a clock, and lets tests inject actions between
- * calls.
+ * Counts the sequential round trips of a tenant's calls, independently of timing. Tests can also
+ * inject an action between two calls.
  */
 
 import assert from "node:assert/strict";
@@ -20,7 +20,10 @@ export class RoundTripCounter {
   #withheldResponses: (() => void)[] = [];
   #scheduledAction: { callsLeft: number; run: () => Promise<unknown> } | undefined;
 
-  /** Wraps the calls of this tenant, which must be in its strict form. */
+  /**
+   * Intercepts the tenant's calls. Pass the result of `strict()`, because the adapters make their
+   * calls on that object.
+   */
   constructor(tenant: Tenant) {
     this.#wrap(tenant, ["transact"]);
     this.#wrap(tenant.records, ["get", "newest", "put", "update", "consume", "delete"]);

@@ -78,6 +78,7 @@ export const FRAMEWORKS: Readonly<Record<string, EndpointFactory>> = {
       authenticated(body, headers[PROVED_KEY_HEADER]);
     const once = forExpress.refreshOnce({ tenant, graceMs, authenticate });
     const app = express();
+
     app.post("/token", express.urlencoded(), once, async (request, response) => {
       if (authenticate(request) === undefined) {
         response.status(401).json(INVALID_CLIENT_RESPONSE);
@@ -90,6 +91,7 @@ export const FRAMEWORKS: Readonly<Record<string, EndpointFactory>> = {
       // The error makes Express try to send a second response.
       throw new Error("the endpoint fails after its answer");
     });
+
     return Promise.resolve(app as RequestListener);
   },
   Fastify: async (tenant, logins, graceMs) => {
@@ -103,6 +105,7 @@ export const FRAMEWORKS: Readonly<Record<string, EndpointFactory>> = {
         done(null, Object.fromEntries(new URLSearchParams(body.toString())));
       },
     );
+
     const hooks = forFastify.refreshOnce({ tenant, graceMs, authenticate });
     app.post("/token", hooks, async (request, reply) => {
       if (authenticate(request) === undefined) {
@@ -112,6 +115,7 @@ export const FRAMEWORKS: Readonly<Record<string, EndpointFactory>> = {
       const tokens = await logins.exchange(token);
       return await reply.code(tokens ? 200 : 400).send(tokens ?? INVALID_GRANT_RESPONSE);
     });
+
     await app.ready();
     return (request, response) => {
       app.routing(request, response);
@@ -122,6 +126,7 @@ export const FRAMEWORKS: Readonly<Record<string, EndpointFactory>> = {
     const authenticate = ({ request, headers }: Context): ReturnType<typeof authenticated> =>
       authenticated(request.body, headers[PROVED_KEY_HEADER]);
     const app = new Koa();
+
     app.use(async (context, next) => {
       const parts: Buffer[] = [];
       for await (const part of context.req) {
@@ -131,6 +136,7 @@ export const FRAMEWORKS: Readonly<Record<string, EndpointFactory>> = {
       Object.assign(context.request, { body: Object.fromEntries(form) });
       await next();
     });
+
     app.use(forKoa.refreshOnce<Context>({ tenant, graceMs, authenticate }));
     app.use(async (context) => {
       if (authenticate(context) === undefined) {
@@ -144,6 +150,7 @@ export const FRAMEWORKS: Readonly<Record<string, EndpointFactory>> = {
       context.status = tokens ? 200 : 400;
       context.body = tokens ?? INVALID_GRANT_RESPONSE;
     });
+
     return Promise.resolve(app.callback() as RequestListener);
   },
   "the MCP SDK": (tenant, logins, graceMs) => {
@@ -163,6 +170,7 @@ export const FRAMEWORKS: Readonly<Record<string, EndpointFactory>> = {
         return tokens;
       },
     } as unknown as OAuthServerProvider;
+
     const app = express();
     const once = forMcp.refreshOnce(provider, { tenant, graceMs });
     app.use("/token", tokenHandler({ provider: once, rateLimit: false }));
@@ -196,6 +204,7 @@ export class TokenEndpoint implements AsyncDisposable {
         server.closeAllConnections();
       });
     }
+
     return endpoint;
   }
 
