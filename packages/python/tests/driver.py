@@ -223,9 +223,8 @@ async def run_revocation_operation(tenant: Any, request: DriverRequest) -> Json 
             ok(await tenant.get_revocation(request["position"]))
             return {"outcome": "found"}
         case "wait_for_all":
-            return {
-                "outcome": "applied" if await tenant.wait_for_all(request["position"]) else "lags"
-            }
+            progress = await tenant.wait_for_all(request["position"])
+            return {"outcome": "lags" if progress.pending else "applied"}
         case "position":
             return {"outcome": "found", "position": await tenant.position(**pick())}
         case "check":

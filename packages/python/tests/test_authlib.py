@@ -254,9 +254,8 @@ def test_device_grant_is_pending_until_the_user_decides(server: Server) -> None:
 
     answers = server.together(64, lambda: server.post("/token", APP, **form))
     (winning_response,) = [body for code, body in answers if code == 200]
-    assert server.me(winning_response["access_token"]) == 200 and server.refresh(
-        winning_response["refresh_token"], APP
-    )
+    assert server.me(winning_response["access_token"]) == 200
+    assert server.refresh(winning_response["refresh_token"], APP)[0] == 200
 
     refused = server.expect("/device", APP)
     server.expect(
