@@ -1,5 +1,5 @@
-// Package jeton is the client of Jeton, a replicated store for the refresh tokens, sessions, revocations, one-time codes
-// and locks of OAuth 2.0 and OpenID Connect servers.
+// Package jeton is the client of Jeton, a replicated store for the refresh tokens, sessions, revocations, one-time
+// codes and locks of OAuth 2.0 and OpenID Connect servers.
 //
 // Create one [Client] for the whole process, and call operations on a [Tenant]:
 //
@@ -17,8 +17,8 @@
 //
 // # Deadlines
 //
-// A call ends when its context is done, or after [Config.Timeout] if the context has no deadline. Until then, the
-// client retries on other nodes whenever that is safe.
+// A call ends when its context is done, or after [Config.Timeout] if the context has no deadline. While time remains,
+// the client retries on other nodes whenever that is safe.
 //
 // The manual is docs/clients/go.md of the repository.
 package jeton

@@ -16,6 +16,7 @@ import (
 // RevocationResult is the result of revoking a single token, family or session. The revocation is in force on every
 // node from Position on.
 type RevocationResult struct {
+	// Position is the position of the write in the cluster's log.
 	Position uint64
 	// Result is REVOKED, ALREADY (it was revoked or had ended before) or UNKNOWN (there was nothing to revoke).
 	Result string
@@ -152,22 +153,27 @@ func Because(reason string) Criterion {
 	return uncheckedCriterion(func(request *pb.RevokeWhereRequest) { request.Reason = reason })
 }
 
-// MatchCount counts the objects that a revocation matches. It excludes objects that end only because their session
-// ends.
+// MatchCount counts the objects that match a revocation's criteria. An object that doesn't match, but ends because its
+// session is revoked, is not counted.
 type MatchCount struct {
 	// Position identifies the revocation for [Tenant.GetRevocation]. All matching objects created before this position
 	// are revoked.
 	Position uint64
+	// Families is the number of matching families.
 	Families int
+	// Sessions is the number of matching sessions.
 	Sessions int
 	// Exact reports whether Families and Sessions are exact. If it is false, Families is an estimate and Sessions a
 	// lower bound, or counting timed out.
 	Exact bool
-	// Records and RedisKeys are lower bounds, unless OthersExact is true.
-	Records     int
-	RedisKeys   int
+	// Records and RedisKeys are the numbers of matching records and Redis keys. They are lower bounds, unless OthersExact
+	// is true.
+	Records   int
+	RedisKeys int
+	// OthersExact reports whether the counts Records and RedisKeys are exact.
 	OthersExact bool
-	// KeptFamilies and KeptSessions are the exceptions that stay active.
+	// KeptFamilies and KeptSessions list the families and sessions that stay active because of [ExceptFamilies] and
+	// [ExceptSessions].
 	KeptFamilies []FamilyID
 	KeptSessions []string
 }
@@ -184,7 +190,9 @@ func (t *Tenant) LogOut(ctx context.Context, subject, reason string) (MatchCount
 func (t *Tenant) LogOutAllUsers(ctx context.Context, reason string) (MatchCount, error) {
 	allUsers := uncheckedCriterion(func(request *pb.RevokeWhereRequest) { request.AllUsers = true })
 	count, err := t.Strict().RevokeWhere(ctx, allUsers, Because(reason))
-	// A node that doesn't know all_users advises whole_tenant, which would destroy the records that the caller wants to keep.
+
+	// An older node ignores the field all_users, and its error suggests whole_tenant instead. Replace that advice,
+	// because whole_tenant would destroy the records that the caller wants to keep.
 	advisesWholeTenant := func(violation Violation) bool { return violation.Field == "whole_tenant" }
 	if callErr, ok := errors.AsType[*Error](err); ok && slices.ContainsFunc(callErr.Violations, advisesWholeTenant) {
 		advice := invalidRequest(Violation{"all_users", "needs release 0.4.0: upgrade all nodes first"})
@@ -214,12 +222,15 @@ func (t *Tenant) revokeWhere(ctx context.Context, dryRun bool, criteria []Criter
 			violations = append(violations, mistake)
 		}
 	}
+
 	for _, criterion := range criteria {
 		before := proto.CloneOf(request)
 		if violation := criterion(request); violation != nil {
 			violations = append(violations, *violation)
 		}
-		// A criterion was replaced if writing the earlier values back changes the request. Exceptions and reasons may be repeated.
+
+		// Detect whether this criterion overwrote a value set by an earlier criterion: copy the earlier values back, and see
+		// whether the request changes. Exceptions and reasons may be given repeatedly, so they are not copied back.
 		before.ExceptFamilyIds = nil
 		before.ExceptSessions = nil
 		before.Reason = ""
@@ -227,12 +238,14 @@ func (t *Tenant) revokeWhere(ctx context.Context, dryRun bool, criteria []Criter
 		proto.Merge(restored, before)
 		check(!proto.Equal(restored, request), &warnedOfRepetition, Violation{"criterion", "has two values: make one call for each"})
 	}
+
 	isEarly := request.CreatedBeforeUnixMs != nil && *request.CreatedBeforeUnixMs < plausibleUnixMsMin
 	check(isEarly, &warnedOfTime, Violation{"createdBefore", "is before 2001, and would match nothing: check its unit"})
 	check(slices.Contains(mapSlice(request.ExceptFamilyIds, decodeFamilyID), FamilyID{}), &warnedOfFamily, zeroFamilyViolation)
 	if len(violations) > 0 {
 		return MatchCount{}, invalidRequest(violations...)
 	}
+
 	response, err := call[*pb.RevokeWhereResponse](ctx, t, request)
 	return MatchCount{
 		Position:     response.GetPosition(),
@@ -249,10 +262,12 @@ func (t *Tenant) revokeWhere(ctx context.Context, dryRun bool, criteria []Criter
 
 // RevocationState describes a revocation made by [Tenant.RevokeWhere].
 type RevocationState struct {
-	At     time.Time
+	// At is the time of the revocation.
+	At time.Time
+	// Reason is the text supplied with the revocation.
 	Reason string
-	// Swept reports whether the background sweep has marked all matching objects. The revocation is in force either
-	// way.
+	// Swept reports whether the cluster's background sweep has marked every matching object as revoked. The revocation is
+	// in force even before the sweep finishes.
 	Swept bool
 }
 
@@ -267,7 +282,7 @@ func (t *Tenant) GetRevocation(ctx context.Context, position uint64, options ...
 }
 
 // RequireReauthentication revokes everything derived from a user's earlier logins, so that the user must log in again.
-// It returns the position of the write.
+// It returns the position of the write. Refusals include [ErrTenantUnknown], [ErrNameReused] and [ErrStaleRequest].
 func (t *Tenant) RequireReauthentication(ctx context.Context, subject, reason string) (position uint64, err error) {
 	request := &pb.RequireReauthenticationRequest{Subject: subject, Reason: reason}
 	response, err := call[*pb.RequireReauthenticationResponse](ctx, t, request)
@@ -297,30 +312,32 @@ func Everything() Suspendable {
 	return Suspendable{&pb.Suspendable{Root: &pb.Suspendable_WholeTenant{WholeTenant: true}}}
 }
 
-// Suspend blocks the target until [Tenant.Resume] is called, and returns the position of the write.
+// Suspend blocks the target until [Tenant.Resume] is called, and returns the position of the write. Refusals include
+// [ErrNotFound], [ErrRevoked] and [ErrExpired].
 func (t *Tenant) Suspend(ctx context.Context, target Suspendable, reason string) (position uint64, err error) {
 	response, err := call[*pb.SuspendResponse](ctx, t, &pb.SuspendRequest{What: target.target, Reason: reason})
 	return response.GetPosition(), err
 }
 
-// Resume lifts a suspension, and returns the position of the write. Objects that are neither revoked nor expired become
-// active again.
+// Resume lifts a suspension, and returns the position of the write. Objects that are neither revoked nor expired
+// become active again. Refusals include [ErrNotFound], [ErrRevoked] and [ErrExpired].
 func (t *Tenant) Resume(ctx context.Context, target Suspendable) (position uint64, err error) {
 	response, err := call[*pb.ResumeResponse](ctx, t, &pb.ResumeRequest{What: target.target})
 	return response.GetPosition(), err
 }
 
-// SendSignal sends a security event about a user to the receivers of revocation events, and returns the position of the
-// write. The event is the last segment of an OpenID CAEP event URI, such as credential-change. The details are a JSON
-// object with the event's fields.
+// SendSignal sends a security event about a user to the receivers of revocation events, and returns the position of
+// the write. The event is the last segment of an OpenID CAEP event URI, such as credential-change. The details are a
+// JSON object with the event's fields. Refusals include [ErrTenantUnknown], [ErrNameReused] and [ErrStaleRequest].
 func (t *Tenant) SendSignal(ctx context.Context, subject, event, details string) (position uint64, err error) {
 	request := &pb.SendSignalRequest{Subject: subject, Event: event, Details: details}
 	response, err := call[*pb.SendSignalResponse](ctx, t, request)
 	return response.GetPosition(), err
 }
 
-// WaitForAll waits until all members of the cluster have applied a position, and returns the addresses of members that
-// did not confirm in time. Lagging members are not an error: the write is in force regardless.
+// WaitForAll waits until all members of the cluster have applied the write at a position, and returns the addresses of
+// members that did not confirm within the duration wait. Lagging members don't cause an error, because the write is
+// already committed.
 func (c *Client) WaitForAll(ctx context.Context, position uint64, wait time.Duration) (pending []string, err error) {
 	ctx, cancel := c.withDeadline(ctx, wait)
 	defer cancel()

@@ -15,7 +15,7 @@ import { until } from "./until.js";
 export type ServiceName = "wiki" | "payroll";
 
 export interface Options {
-  /** How long each signing key signs. */
+  /** The rotation interval of the signing keys. */
   readonly keyPeriodMs: number;
 }
 
@@ -24,7 +24,7 @@ export class System implements AsyncDisposable {
   readonly mailbox: Mailbox;
   readonly wiki: string;
   readonly payroll: string;
-  /** Where the load balancer is that stands before the provider's instances. */
+  /** The URL of the load balancer in front of the provider's instances. */
   readonly issuer: string;
   readonly instances: readonly string[];
   readonly #processes = new Processes();
@@ -33,7 +33,7 @@ export class System implements AsyncDisposable {
 
   private constructor(jeton: string, ports: readonly number[]) {
     const urls = ports.map((port) => `http://127.0.0.1:${String(port)}`);
-    const [issuer = "", wiki = "", payroll = "", mailUrl = "", ...instances] = urls.slice(0, 6);
+    const [issuer = "", wiki = "", payroll = "", mailUrl = "", ...instances] = urls;
     this.issuer = issuer;
     this.wiki = wiki;
     this.payroll = payroll;
@@ -41,12 +41,12 @@ export class System implements AsyncDisposable {
     this.instances = instances;
     this.mailbox = new Mailbox(portOf(mailUrl));
     balance(portOf(issuer), instances);
-    this.cluster = new Cluster(this.#processes, jeton, ports.slice(6));
+    this.cluster = new Cluster(this.#processes, jeton);
   }
 
-  /** Starts all of it with the binary that `JETON` names, and waits until it serves. */
+  /** Starts the system with the binary that `JETON` names, and waits until it is ready. */
   static async start(options: Options): Promise<System> {
-    const system = new System(process.env["JETON"] ?? "jeton", await freePorts(12));
+    const system = new System(process.env["JETON"] ?? "jeton", await freePorts(6));
     try {
       await Promise.all([
         system.cluster.ready().then(async () => {
@@ -76,9 +76,9 @@ export class System implements AsyncDisposable {
     await this.#processes.stop(name);
   }
 
-  /** What the nodes, the provider and the services have written, or one of them. */
+  /** Returns the log of the named process, or the logs of all processes. */
   logs(name?: string): string {
-    return this.#processes.logs(name);
+    return (name === undefined ? this.cluster.logs() : "") + this.#processes.logs(name);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -109,7 +109,7 @@ export class System implements AsyncDisposable {
     const server = this.#processes.start(name, process.execPath, args, {
       ...env,
       PORT: String(portOf(url)),
-      NODE_ENV: "production", // else Express shows people where it has failed
+      NODE_ENV: "production", // Hides stack traces from clients.
     });
     await until(`${name} answers`, async () => {
       if (server.exitCode !== null) {

@@ -1,4 +1,4 @@
-"""What the documents show works."""
+"""Runs the examples in the documentation."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def blocks(page: str, language: str = "python") -> list[str]:
 
 @pytest.fixture(scope="module")
 def endpoint() -> Iterator[str]:
-    """A node for development, as the documents have it."""
+    """A development node, as the examples assume."""
     with dev_node() as address:
         yield address
 
@@ -42,7 +42,7 @@ async def examples(
 ) -> AsyncIterator[dict[str, Any]]:
     """Runs a page's examples in order, and yields the names that they define.
 
-    `given` has what the page leaves to its reader. The page's clients are closed afterwards.
+    `given` supplies the names that the page leaves undefined. Clients are closed afterwards.
     """
     names = dict(given)
     clients: set[jeton.Client | jeton.sync.Client] = set()
@@ -54,7 +54,9 @@ async def examples(
             if inspect.isawaitable(result):
                 await result
             clients.update(
-                it for it in names.values() if isinstance(it, jeton.Client | jeton.sync.Client)
+                item
+                for item in names.values()
+                if isinstance(item, jeton.Client | jeton.sync.Client)
             )
         yield names
     finally:
@@ -85,7 +87,7 @@ async def token_endpoint(**form: str) -> dict[str, Any]:
     return {"access_token": f"new for {form['refresh_token']}", "expires_in": 600}
 
 
-def test_the_rest_of_the_client_page_works(
+def test_remaining_examples_of_the_client_page_run(
     endpoint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -139,7 +141,8 @@ def test_the_authlib_server_logs_in_refreshes_and_revokes(endpoint: str) -> None
     async def run() -> None:
         async with examples("docs/frameworks/authlib.md", endpoint) as names:
             names["sign_in"] = lambda: names["users"]["alice"]
-            browser, site = names["app"].test_client(), "https://id.example.com"
+            browser = names["app"].test_client()
+            site = "https://id.example.com"
 
             def post(path: str, **form: str) -> Any:
                 return browser.post(site + path, data=form, auth=("web", "a long random secret"))
@@ -148,6 +151,7 @@ def test_the_authlib_server_logs_in_refreshes_and_revokes(endpoint: str) -> None
             query = {"client_id": "web", "response_type": "code", "scope": "notes"}
             query |= {"code_challenge": verifier, "code_challenge_method": "plain"}
             assert browser.get(f"{site}/authorize").status_code == 400
+
             back = browser.get(f"{site}/authorize", query_string=query).location
             [code] = parse_qs(urlsplit(back).query)["code"]
             grant = {"grant_type": "authorization_code", "code": code, "code_verifier": verifier}
@@ -164,7 +168,7 @@ def test_the_authlib_server_logs_in_refreshes_and_revokes(endpoint: str) -> None
     asyncio.run(run())
 
 
-def test_the_page_about_tests_works(endpoint: str) -> None:
+def test_examples_of_the_testing_page_run(endpoint: str) -> None:
     async def run() -> None:
         async with examples("docs/develop/test.md", endpoint) as names:
             names["test_a_logout_revokes_the_refresh_token"](endpoint, "default")

@@ -1,4 +1,4 @@
-"""Whatever is wrong with a call is a `jeton.Error`."""
+"""Argument validation, strict tenants and exception types."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from nodes import Cluster
 import jeton
 from jeton.sync import Client
 
-HALF = "half of a character: \ud800"
+LONE_SURROGATE = "half of a character: \ud800"
 
 
-def test_wrong_arguments_are_named() -> None:
+def test_error_names_the_invalid_argument() -> None:
     client = Client("127.0.0.1:1", timeout=0.1)
     acme: Any = client.tenant("acme")
     calls: list[Any] = [
-        lambda: client.tenant(HALF),
-        lambda: acme.get_record("code", HALF),
-        lambda: acme.create_family(HALF, "web"),
-        lambda: acme.consume("code", "c", shown={"client": HALF}),
+        lambda: client.tenant(LONE_SURROGATE),
+        lambda: acme.get_record("code", LONE_SURROGATE),
+        lambda: acme.create_family(LONE_SURROGATE, "web"),
+        lambda: acme.consume("code", "c", shown={"client": LONE_SURROGATE}),
         lambda: acme.create_family(5, "web"),
         lambda: acme.put_record("code", "c", "a text"),
         lambda: acme.put_record("code", "c", lifetime=float("nan")),
@@ -58,10 +58,12 @@ def test_wrong_arguments_are_named() -> None:
         lambda: jeton.Pepper(b"short"),
         lambda: jeton.Grant({"refresh_token": "r"}),
     ]
+
     for call in calls:
         with pytest.raises(jeton.InvalidRequest) as error:
             call()
         assert isinstance(error.value, jeton.Error) and "\ud800" not in str(error.value)
+
     with pytest.raises(jeton.Error):
         jeton.OpaqueToken("short")
 
@@ -71,11 +73,12 @@ def test_wrong_arguments_are_named() -> None:
 def test_mistaken_revocations_fail_only_on_a_strict_tenant(nodes: Cluster) -> None:
     naive = datetime.fromisoformat("2020-01-01")
     calls: list[Any] = [
-        lambda it: it.revoke_where(subject="mia", created_before=600),
-        lambda it: it.revoke_where(subject="mia", created_before=naive),
-        lambda it: it.revoke_where(subject="mia", attributes=iter([])),
-        lambda it: it.revoke_access_token("naive", "web", expires_at=naive),
+        lambda tenant: tenant.revoke_where(subject="mia", created_before=600),
+        lambda tenant: tenant.revoke_where(subject="mia", created_before=naive),
+        lambda tenant: tenant.revoke_where(subject="mia", attributes=iter([])),
+        lambda tenant: tenant.revoke_access_token("naive", "web", expires_at=naive),
     ]
+
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
         for call in calls:
@@ -97,10 +100,11 @@ def test_an_expiry_in_the_wrong_unit_still_revokes(nodes: Cluster) -> None:
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_a_malformed_token_stops_only_its_own_branch(nodes: Cluster) -> None:
+def test_malformed_token_stops_a_transaction_only_if_its_branch_runs(nodes: Cluster) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
-        step, unmet = acme.step, [jeton.When.record_exists("branch", "absent")]
+        step = acme.step
+        unmet = [jeton.When.record_exists("branch", "absent")]
         for bad in (lambda: step.refresh("no token", "web"), lambda: step.touch("no token")):
             assert acme.transact(step.put_record("branch", "a"), otherwise=[bad()])
             assert acme.transact(bad(), when=unmet, otherwise=[step.put_record("branch", "a")])
@@ -130,14 +134,14 @@ def test_a_transaction_takes_generators(nodes: Cluster) -> None:
         done = acme.transact(
             acme.step.put_record("branch", "c"),
             when=iter([jeton.When.record_exists("branch", "absent")]),
-            otherwise=(acme.step.revoke_family(it) for it in [login.family]),
+            otherwise=(acme.step.revoke_family(item) for item in [login.family]),
         )
         assert done.unmet == 0 and not acme.validate(login.token)
 
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_a_strict_tenant_rejects_options_of_steps(nodes: Cluster) -> None:
+def test_strict_tenant_rejects_a_request_id_on_a_transaction_step(nodes: Cluster) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
         strict = acme.strict()
@@ -148,27 +152,28 @@ def test_a_strict_tenant_rejects_options_of_steps(nodes: Cluster) -> None:
 
 @pytest.mark.always
 @pytest.mark.xdist_group("nodes")
-def test_a_program_that_takes_dead_for_a_flag_is_warned(nodes: Cluster) -> None:
+def test_using_the_dead_field_as_a_boolean_warns(nodes: Cluster) -> None:
     with Client(nodes.endpoints, timeout=60) as client:
         acme: Any = client.tenant("acme")
         acme.create_session("flagged", "flora")
         login = acme.create_family("flora", "web", session="flagged")
 
-        def both() -> list[Any]:
+        def read_session_and_family() -> list[Any]:
             return [acme.get_session("flagged"), acme.get_family(login.family)]
 
-        assert all(it.is_active for it in both())
+        assert all(item.is_active for item in read_session_and_family())
         acme.suspend(subject="flora")
-        assert not any(it.is_active for it in both())
+        assert not any(item.is_active for item in read_session_and_family())
+
         acme.resume(subject="flora")
         acme.end_session("flagged")
-        for ended in both():
+        for ended in read_session_and_family():
             assert not ended.is_active
             with pytest.warns(UserWarning, match="is_active"):
                 assert not ended.dead
 
 
-def test_a_refusal_that_is_taken_for_an_answer_says_why() -> None:
+def test_missing_attribute_of_a_refusal_reports_the_cause() -> None:
     refusal = jeton.Refusal(jeton.RefusalCode.NOT_FOUND, "there is no such tenant")
     with pytest.raises(AttributeError, match=r"no token, .*: there is no such tenant"):
         refusal.token  # noqa: B018
@@ -176,10 +181,11 @@ def test_a_refusal_that_is_taken_for_an_answer_says_why() -> None:
 
 
 def test_errors_can_be_pickled() -> None:
-    """Else one of them breaks a whole pool of processes."""
+    """Errors must survive pickling, because a failure to unpickle breaks a process pool."""
     refusal = jeton.Refusal(jeton.RefusalCode.REVOKED, "it was revoked")
     late = jeton.DeadlineExceeded("too late")
-    late.outcome_known, late.request_id = False, bytes(16)
+    late.outcome_known = False
+    late.request_id = bytes(16)
     for error in [
         jeton.InvalidRequest([jeton.Violation("kind", "is too long")]),
         jeton.tokens.InvalidToken("short", "it is too short"),
@@ -191,19 +197,21 @@ def test_errors_can_be_pickled() -> None:
         assert vars(copy) == vars(error)
 
 
-def test_one_client_in_several_event_loops_at_once() -> None:
-    """Each has its own connection, and keeps it."""
-    loops, calls = 4, 20
+def test_client_works_in_several_event_loops_at_once() -> None:
+    """Each event loop keeps its own connection."""
+    loops = 4
+    calls = 20
     gate = threading.Barrier(loops)
     errors: list[BaseException] = []
 
-    async def story() -> None:
+    async def scenario() -> None:
         for _ in range(calls):
             gate.wait()
             found = await asyncio.gather(*(acme.get_family(bytes(16)) for _ in range(3)))
             assert all(found)
         gate.wait()
-        # One of the threads closes the client for all.
+        # The barrier returns 0 in exactly one thread. That thread closes the client, which must
+        # close the connections of all event loops.
         if gate.wait() == 0:
             await client.close()
         while acme._core.states[asyncio.get_running_loop()].router._current.is_open:
@@ -211,7 +219,7 @@ def test_one_client_in_several_event_loops_at_once() -> None:
 
     def run() -> None:
         try:
-            asyncio.run(story())
+            asyncio.run(scenario())
         except BaseException as error:
             errors.append(error)
             gate.abort()

@@ -1,6 +1,9 @@
-"""The guard's keys, cookies and WebSockets. `conformance/adapters/guards.json` has its tokens."""
+"""Tests the guard's keys, cookies and WebSockets.
 
-# FastAPI reads the annotations of routes: they are no texts here.
+The test cases for token validation are in `conformance/adapters/guards.json`.
+"""
+
+# FastAPI evaluates annotations at runtime, so this module does not postpone them.
 import asyncio
 import json
 import time
@@ -53,13 +56,13 @@ def issuer() -> Iterator[Issuer]:
 
 
 @pytest.fixture(autouse=True)
-def patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new guard asks the cluster, which may take over a second on a busy machine."""
-    monkeypatch.setattr("jeton.fastapi.guard._ASKING", 30.0)
+def long_check_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Raises the timeout for token checks, which can be slow on a busy machine."""
+    monkeypatch.setattr("jeton.fastapi.guard._CHECK_TIMEOUT", 30.0)
 
 
 def application(guard: Guard) -> FastAPI:
-    """A route that answers with a text, one with a response of its own, and a WebSocket."""
+    """Builds an app with a plain route, a custom response route and a WebSocket."""
     app = FastAPI()
     guard.install(app)
 
@@ -91,13 +94,13 @@ async def browser(app: FastAPI, **cookies: str) -> AsyncIterator[httpx.AsyncClie
         yield web
 
 
-async def ask(app: FastAPI, token: str, path: str = "/me") -> httpx.Response:
+async def get_with_token(app: FastAPI, token: str, path: str = "/me") -> httpx.Response:
     async with browser(app) as web:
         return await web.get(path, headers={"authorization": f"Bearer {token}"})
 
 
 async def handshake(app: FastAPI, headers: dict[str, str]) -> int:
-    """The status with which a WebSocket is opened or refused."""
+    """Opens a WebSocket, and returns the HTTP status of the handshake."""
     sent: list[Any] = []
 
     async def receive() -> dict[str, Any]:
@@ -112,11 +115,11 @@ async def handshake(app: FastAPI, headers: dict[str, str]) -> int:
     return 101 if sent[0]["type"] == "websocket.accept" else int(sent[0]["status"])
 
 
-def test_it_guards_websockets(nodes: Cluster, issuer: Issuer) -> None:
+def test_guard_protects_websockets(nodes: Cluster, issuer: Issuer) -> None:
     async def refresh(_: str) -> None:
         raise AssertionError("the new tokens could be lost")
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with jeton.Client(nodes.endpoints) as client:
             options: Any = {"cookie": "at", "refresh_cookie": "rt", "refresh": refresh}
             tenant = client.tenant("acme")
@@ -133,24 +136,25 @@ def test_it_guards_websockets(nodes: Cluster, issuer: Issuer) -> None:
                 assert await handshake(app, headers) == status, headers
             assert "Jeton" in app.openapi()["components"]["securitySchemes"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_it_logs_why_it_has_no_keys(issuer: Issuer, caplog: pytest.LogCaptureFixture) -> None:
+def test_guard_logs_key_fetch_failures(issuer: Issuer, caplog: pytest.LogCaptureFixture) -> None:
     async def fail() -> dict[str, Any]:
         raise OSError("nobody answers")
 
     app = application(Guard(jeton.Client().tenant("acme"), fail, issuer=ISSUER, audience="api"))
     for _ in range(2):
-        assert asyncio.run(ask(app, issuer.sign())).status_code == 503
+        assert asyncio.run(get_with_token(app, issuer.sign())).status_code == 503
     assert caplog.text.count("nobody answers") == 1
 
 
-def test_keys_are_replaced_after_minutes_and_outlast_an_outage(
+def test_signing_keys_are_refetched_and_stay_cached_during_an_outage(
     issuer: Issuer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     successor = Issuer()
-    published, minutes = issuer.keys(), 0
+    published = issuer.keys()
+    minutes = 0
 
     async def fetch() -> dict[str, Any]:
         if minutes == 6:
@@ -160,33 +164,40 @@ def test_keys_are_replaced_after_minutes_and_outlast_an_outage(
     async def subject(keys: Keys, token: str) -> Any:
         return (await keys.decode(token, ["RS256"], audience="api"))["sub"]
 
-    async def story() -> None:
+    async def scenario() -> None:
         nonlocal published, minutes
         keys = Keys(fetch)
         assert await subject(keys, issuer.sign())
+
+        # The issuer withdraws its key. The key is still accepted at minute 1, because it is cached,
+        # and at minute 6, because the fetch fails.
         published = {"keys": []}
         for minutes in (1, 6):
             assert await subject(keys, issuer.sign()), minutes
+
         with pytest.raises(FetchFailed):
             await subject(keys, successor.sign("k2"))
         minutes = 12
         with pytest.raises(jwt.InvalidSignatureError):
             await subject(keys, issuer.sign())
-        # Only the signature shows that a key without a name is new.
+
+        # If the published keys have no `kid`, a failed signature check must trigger the refetch.
         for signer in (issuer, successor):
-            published, minutes = signer.keys(), minutes + 1
+            published = signer.keys()
+            minutes = minutes + 1
             del published["keys"][0]["kid"]
             assert await subject(keys, signer.sign())
+
         with pytest.raises(jwt.InvalidAlgorithmError):
             await keys.decode(successor.sign(), ["RS384"])
 
     began = time.monotonic()
     monkeypatch.setattr("jeton.fastapi.keys.monotonic", lambda: began + 60 * minutes)
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_one_of_a_hundred_refreshes(nodes: Cluster, issuer: Issuer) -> None:
-    async def story() -> None:
+def test_concurrent_requests_refresh_once(nodes: Cluster, issuer: Issuer) -> None:
+    async def scenario() -> None:
         clients = [jeton.Client(endpoint) for endpoint in nodes.endpoints[:2]]
         first = jeton.unwrap(await clients[0].tenant("acme").create_family("dave", "web"))
         exchanged: list[str] = []
@@ -213,42 +224,49 @@ def test_one_of_a_hundred_refreshes(nodes: Cluster, issuer: Issuer) -> None:
         apps = [application(guard(client.tenant("acme"))) for client in clients]
         ended = issuer.sign(sub="dave", exp=int(time.time()) - 9)
 
-        async def come(turn: int) -> tuple[int, str, str | None]:
+        async def request_with_expired_cookie(turn: int) -> tuple[int, str, str | None]:
             cookies = {"at": ended, "rt": first.token.expose()}
             async with browser(apps[turn % 2], **cookies) as web:
-                answer = await web.get("/raw" if turn % 3 else "/me")
-                return answer.status_code, answer.text.strip('"'), answer.cookies.get("rt")
+                response = await web.get("/raw" if turn % 3 else "/me")
+                return response.status_code, response.text.strip('"'), response.cookies.get("rt")
 
-        answers = set(await asyncio.gather(*(come(turn) for turn in range(100))))
+        answers = set(
+            await asyncio.gather(*(request_with_expired_cookie(turn) for turn in range(100)))
+        )
         ((status, user, token),) = answers
         assert (status, user) == (200, "dave") and token != first.token.expose()
         assert exchanged == [first.token.expose()]
-        # An ended token in a header is not refreshed: its sender does that. If a refresh token buys
-        # nothing, the answer is 401.
-        assert (await ask(apps[0], ended)).status_code == 401
+
+        # Expired bearer tokens are not refreshed by the guard. A refused refresh token results in
+        # 401.
+        assert (await get_with_token(apps[0], ended)).status_code == 401
+
         async with browser(apps[0], at=ended, rt="unknown") as web:
             assert (await web.get("/me")).status_code == 401
-            # The issuer may have refused by mistake: it is asked each time.
+            # Refusals are not cached, because the issuer may have refused by mistake.
             assert (await web.get("/me")).status_code == 401
+
         assert exchanged.count("unknown") == 2
         async with browser(apps[1], at=ended) as web:
             other = {"authorization": f"Bearer {issuer.sign()}"}
             assert (await web.get("/me", headers=other)).status_code == 401
             assert (await web.get("/me")).status_code == 401
+
         async with browser(apps[1], at=issuer.sign()) as web:
             assert (await web.post("/notes")).status_code == 200
             foreign = {"sec-fetch-site": "cross-site"}
             assert (await web.post("/notes", headers=foreign)).status_code == 403
+
         for client in clients:
             await client.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_an_exchange_outlasts_its_lease_and_the_wait_for_others(
+def test_slow_refresh_completes_despite_lease_loss_and_wait_timeout(
     nodes: Cluster, issuer: Issuer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jeton.fastapi.guard._REFRESHING", 5.0)
+    monkeypatch.setattr("jeton.fastapi.guard._REFRESH_TIMEOUT", 5.0)
     client = jeton.Client(nodes.endpoints)
 
     async def refresh(_: str) -> dict[str, Any]:
@@ -258,16 +276,16 @@ def test_an_exchange_outlasts_its_lease_and_the_wait_for_others(
         await asyncio.sleep(5.5)
         return {"access_token": issuer.sign(sub="erin"), "refresh_token": "new"}
 
-    async def story() -> None:
+    async def scenario() -> None:
         more: Any = {"cookie": "at", "refresh_cookie": "rt", "refresh": refresh}
         guard = Guard(client.tenant("acme"), issuer.keys(), issuer=ISSUER, audience="api", **more)
         async with client, browser(application(guard), rt="slow") as web:
             assert (await web.get("/me")).cookies["rt"] == "new"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_new_cookies_replace_those_of_the_login(issuer: Issuer) -> None:
+def test_refreshed_cookies_have_the_configured_attributes(issuer: Issuer) -> None:
     def header(**options: Any) -> str:
         tenant = jeton.Client().tenant("acme")
         guard = Guard(tenant, issuer.keys(), issuer=ISSUER, audience="api", **options)
@@ -278,14 +296,14 @@ def test_new_cookies_replace_those_of_the_login(issuer: Issuer) -> None:
         async def me(request: Request) -> None:
             cookies_of(request)["at"] = "new"
 
-        return asyncio.run(ask(app, "")).headers["set-cookie"]
+        return asyncio.run(get_with_token(app, "")).headers["set-cookie"]
 
     assert header() == "at=new; HttpOnly; Path=/; SameSite=lax; Secure"
     login = header(secure=False, cookie_domain="example.com", cookie_max_age=timedelta(days=1))
     assert login == "at=new; Domain=example.com; HttpOnly; Max-Age=86400; Path=/; SameSite=lax"
 
 
-def test_what_is_wrong_with_its_options_is_named(issuer: Issuer) -> None:
+def test_invalid_guard_options_are_reported(issuer: Issuer) -> None:
     async def refresh(_: str) -> None: ...
 
     make: Callable[..., Guard] = Guard
@@ -297,10 +315,10 @@ def test_what_is_wrong_with_its_options_is_named(issuer: Issuer) -> None:
         ({"keys": "file:///etc/keys"}, "keys"),
         ({"issuer": ""}, "issuer"),
         ({"audience": []}, "audience"),
-        *(({"family_claim": it}, "family_claim") for it in ("", None, b"family")),
-        *(({"device_claim": it}, "device_claim") for it in ("", None, b"device")),
+        *(({"family_claim": item}, "family_claim") for item in ("", None, b"family")),
+        *(({"device_claim": item}, "device_claim") for item in ("", None, b"device")),
         ({"secure": None}, "secure"),
     ]:
         with pytest.raises(jeton.InvalidRequest) as error:
             make(jeton.Client().tenant("acme"), **{**good, **options})
-        assert [it.field for it in error.value.violations] == [name]
+        assert [violation.field for violation in error.value.violations] == [name]

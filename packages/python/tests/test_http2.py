@@ -1,4 +1,4 @@
-"""The protocol of a connection, byte by byte: what real nodes rarely do."""
+"""HTTP/2 framing, including cases that real nodes rarely produce."""
 
 from __future__ import annotations
 
@@ -11,12 +11,19 @@ from jeton._transport.failure import Failure
 from jeton._transport.http2 import Connection
 from jeton._wire.codec import WireError
 
-DATA, HEADERS, RESET, SETTINGS, PING, GOAWAY, WINDOW, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
+DATA = 0
+HEADERS = 1
+RESET = 3
+SETTINGS = 4
+PING = 6
+GOAWAY = 7
+WINDOW = 8
+CONTINUATION = 9
 OK = hpack.encode([(b":status", b"200"), (b"content-type", b"application/grpc")])
 
 
 class RecordingSink:
-    """A sink that remembers."""
+    """A sink that records all events."""
 
     def __init__(self) -> None:
         self.all: list[object] = []
@@ -42,19 +49,21 @@ def message(data: bytes) -> bytes:
     return b"\0" + len(data).to_bytes(4, "big") + data
 
 
-def opened() -> tuple[Connection, RecordingSink]:
-    connection, sink = Connection("http", "a:1", []), RecordingSink()
+def connection_with_stream() -> tuple[Connection, RecordingSink]:
+    connection = Connection("http", "a:1", [])
+    sink = RecordingSink()
     connection.open("/x", sink)
     connection.out.clear()
     return connection, sink
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 11, 64, 10_000])
-def test_messages_are_whole_however_they_come(size: int) -> None:
-    """In pieces of the network, in frames that end anywhere, with padding between."""
+def test_fragmented_messages_are_reassembled(size: int) -> None:
+    """Splits messages across reads and padded frames at arbitrary offsets."""
     sent = [b"", b"one", bytes(300), b"two" * 50]
     whole = b"".join(map(message, sent))
-    connection, sink = opened()
+    connection, sink = connection_with_stream()
+    # The flags are END_STREAM (1), END_HEADERS (4) and PADDED (8).
     data = frame(HEADERS, 4, 1, OK)
     for at in range(0, len(whole), 13):
         data += frame(DATA, 8, 1, b"\2" + whole[at : at + 13] + b"\0\0")
@@ -65,17 +74,20 @@ def test_messages_are_whole_however_they_come(size: int) -> None:
     assert sink.all == ["began", *sent, None]
 
 
-def test_what_the_peer_has_no_room_for_waits() -> None:
-    connection, sink = opened()
+def test_flow_control_delays_sending() -> None:
+    connection, sink = connection_with_stream()
     stream = next(iter(connection._streams.values()))
     connection.send(stream, bytes(100_000))
     connection.send(stream, b"later")
     assert len(connection.out) < 66_000 and stream.pending
+
     connection.receive(frame(WINDOW, 0, 0, struct.pack(">I", 1 << 20)))
     assert stream.pending and sink.all == []
     connection.receive(frame(SETTINGS, 0, 0, struct.pack(">HI", 4, 1 << 20)))
     assert not stream.pending and sink.all == ["writable"]
-    body, data = b"", bytes(connection.out)
+
+    body = b""
+    data = bytes(connection.out)
     while data:
         size = int.from_bytes(data[:3], "big")
         assert size <= 16_384
@@ -84,12 +96,12 @@ def test_what_the_peer_has_no_room_for_waits() -> None:
     assert body == message(bytes(100_000)) + message(b"later")
 
 
-def test_a_node_that_leaves_has_not_seen_later_calls() -> None:
-    connection, first = opened()
+def test_goaway_marks_later_streams_as_not_executed() -> None:
+    connection, first = connection_with_stream()
     second = RecordingSink()
     connection.open("/y", second)
     connection.receive(frame(GOAWAY, 0, 0, struct.pack(">II", 1, 0) + b"bye"))
-    assert first.all == [] and connection.leaving == "the node takes no more calls: bye"
+    assert first.all == [] and connection.goaway_reason == "the node accepts no more calls: bye"
     (failure,) = second.all
     assert isinstance(failure, Failure) and failure.not_executed
     connection.receive(frame(RESET, 0, 1, struct.pack(">I", 8)))
@@ -97,8 +109,8 @@ def test_a_node_that_leaves_has_not_seen_later_calls() -> None:
     assert isinstance(failure, Failure) and not failure.not_executed
 
 
-def test_a_proxy_that_answers_is_no_node() -> None:
-    connection, sink = opened()
+def test_proxy_error_status_fails_the_call() -> None:
+    connection, sink = connection_with_stream()
     connection.receive(frame(HEADERS, 4, 1, hpack.encode([(b":status", b"503")])))
     (failure,) = sink.all
     assert isinstance(failure, Failure) and "HTTP status 503" in failure.message
@@ -119,14 +131,14 @@ def test_a_proxy_that_answers_is_no_node() -> None:
         frame(5, 0, 1, b""),
     ],
 )
-def test_a_peer_that_breaks_the_protocol_is_left(data: bytes) -> None:
-    connection, _ = opened()
+def test_protocol_violation_raises_wire_error(data: bytes) -> None:
+    connection, _ = connection_with_stream()
     with pytest.raises(WireError):
         connection.receive(data)
 
 
-def test_headers_of_the_standard() -> None:
-    """RFC 7541, appendix C.6: Huffman codes, and a table that is too small for all."""
+def test_rfc_7541_examples_are_decoded() -> None:
+    """Appendix C.6 covers Huffman coding and eviction from the dynamic table."""
     decoder = hpack.Decoder()
     first = decoder.decode(
         bytes.fromhex(
@@ -135,6 +147,7 @@ def test_headers_of_the_standard() -> None:
             "6e919d29ad171863c78f0b97c8e9ae82ae43d3"
         )
     )
+
     date = b"Mon, 21 Oct 2013 20:13:21 GMT"
     assert first == [
         (b":status", b"302"),

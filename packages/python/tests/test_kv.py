@@ -26,18 +26,20 @@ from jeton.kv import JetonStore
 
 pytestmark = [pytest.mark.always, pytest.mark.xdist_group("adapters")]
 
-Story = Callable[[list[JetonStore]], Awaitable[None]]
-WRONG = "a key that is not the tenant's"
+Scenario = Callable[[list[JetonStore]], Awaitable[None]]
+WRONG_KEY = "a key that is not the tenant's"
 
 
-def run_story(nodes: Cluster, story: Story) -> None:
-    """Runs a story with a replica at each node."""
+def run_scenario(nodes: Cluster, scenario: Scenario) -> None:
+    """Runs a scenario with one store per node, each simulating an application replica."""
     key = jeton.OpaqueToken().expose()
 
     async def run() -> None:
         clients = [jeton.Client(endpoint, only_endpoints=True) for endpoint in nodes.endpoints]
         try:
-            await story([JetonStore(it.tenant("acme"), key, application=key) for it in clients])
+            await scenario(
+                [JetonStore(client.tenant("acme"), key, application=key) for client in clients]
+            )
         finally:
             for client in clients:
                 await client.close()
@@ -45,18 +47,21 @@ def run_story(nodes: Cluster, story: Story) -> None:
     asyncio.run(run())
 
 
-def test_what_one_replica_puts_all_have(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+def test_writes_are_visible_to_all_replicas(nodes: Cluster) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         first, second, third = replicas
         assert isinstance(first, AsyncKeyValue)
         assert await first.get("k") is None and await first.ttl("k") == (None, None)
+
         await first.put("k", {"a": [1, None, "é"]})
         assert await second.get("k") == {"a": [1, None, "é"]}
         assert await second.ttl("k") == ({"a": [1, None, "é"]}, None)
         assert await third.get("k", collection="others") is None
+
         await second.put("k", {}, collection="others" * 100, ttl=60)
         value, left = await third.ttl("k", collection="others" * 100)
         assert value == {} and left is not None and 50 < left <= 61
+
         await third.put_many(["k", "l"], [{"b": 1}, {"b": 2}])
         assert await first.get_many(["l", "k", "m"]) == [{"b": 2}, {"b": 1}, None]
         large = {"a": "a" * 250_000}
@@ -65,85 +70,91 @@ def test_what_one_replica_puts_all_have(nodes: Cluster) -> None:
         assert await first.delete_many(["k", "l", "m", "n"]) == 3
         assert await second.get("k") is None
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
-def test_one_of_many_deletes(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+def test_exactly_one_concurrent_delete_returns_true(nodes: Cluster) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         await replicas[0].put("code", {"user": "alice"})
-        deleted = await asyncio.gather(*(it.delete("code") for it in replicas * 20))
+        deleted = await asyncio.gather(*(replica.delete("code") for replica in replicas * 20))
         assert deleted.count(True) == 1
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
-def test_what_expires_is_gone_for_all(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+def test_values_expire_on_all_replicas(nodes: Cluster) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         await replicas[0].put("k", {"a": 1}, ttl=0.5)
         while await replicas[1].get("k") is not None:
             await asyncio.sleep(0.02)
         assert await replicas[2].ttl("k") == (None, None)
         assert not await replicas[2].delete("k")
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
-def test_what_cannot_be_kept_is_refused_and_nothing_is(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+def test_invalid_values_are_rejected_before_any_write(nodes: Cluster) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         store = replicas[0]
         wrong: list[Any] = [{"a": object()}, {1: 2}, [1], {"a": float}]
         for value in wrong:
             with pytest.raises(SerializationError):
                 await store.put_many(["k", "l"], [{"a": 1}, value])
+
         with pytest.raises(ValueTooLargeError):
             await store.put_many(["k", "l"], [{"a": 1}, {"a": "a" * 300_000}])
         endings: list[Any] = [0, -1, True, "soon", float("nan")]
         for ttl in endings:
             with pytest.raises(InvalidTTLError):
                 await store.put("k", {"a": 1}, ttl=ttl)
+
         with pytest.raises(ValueError, match="2 keys and 1 values"):
             await store.put_many(["k", "l"], [{}])
         assert await store.get("k") is None
+
         await store.put("k", {"a": 1}, ttl=10 * 365 * 86_400)
         assert (await store.ttl("k"))[1] == pytest.approx(400 * 86_400, abs=60)
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
 def test_the_cluster_sees_neither_keys_nor_values(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         store = replicas[0]
         await store.put("k", {"token": "in clear"})
         digest = store._digests(None, "k")[0]
         record = jeton.unwrap(await store._tenant.get_record("kv", digest))
         assert b"clear" not in record.value and digest != jeton.digest("k")
+
         other = JetonStore(store._tenant, "another key than theirs", application="another")
         assert await other.get("k") is None
         await store._tenant.put_record("kv", other._digests(None, "k")[0], record.value)
         with pytest.raises(DeserializationError):
             await other.get("k")
+
         with pytest.raises(jeton.InvalidRequest, match="16 random"):
             JetonStore(store._tenant, "short")
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
-async def end_of(store: JetonStore, key: str) -> datetime | None:
+async def stored_expiry(store: JetonStore, key: str) -> datetime | None:
     found = await store._tenant.get_record("kv", store._digests(None, key)[0])
     return jeton.unwrap(found).expires_at
 
 
-def test_a_value_that_moves_is_deleted(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+def test_delete_works_during_key_rotation(nodes: Cluster) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         tenant = replicas[0]._tenant
-        old, new = jeton.OpaqueToken().expose(), jeton.OpaqueToken().expose()
+        old = jeton.OpaqueToken().expose()
+        new = jeton.OpaqueToken().expose()
         before, after = (JetonStore(tenant, key, application=old) for key in (old, [new, old]))
         keys = [str(number) for number in range(100)]
         await before.put_many(keys, [{"n": 1}] * len(keys))
 
         async def end(key: str) -> None:
             moving = asyncio.create_task(after.get(key))
-            # Somewhere in the middle of it.
+            # Race the deletion against the re-encryption.
             await asyncio.sleep(int(key) / 10_000)
             assert await after.delete(key)
             await moving
@@ -152,13 +163,14 @@ def test_a_value_that_moves_is_deleted(nodes: Cluster) -> None:
             await end(key)
         assert await after.get_many(keys) == [None] * len(keys)
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
-def test_a_value_that_moves_back_and_forth_is_found(nodes: Cluster) -> None:
-    async def story(replicas: list[JetonStore]) -> None:
+def test_get_works_while_replicas_disagree_on_the_newest_key(nodes: Cluster) -> None:
+    async def scenario(replicas: list[JetonStore]) -> None:
         tenant = replicas[0]._tenant
-        old, new = jeton.OpaqueToken().expose(), jeton.OpaqueToken().expose()
+        old = jeton.OpaqueToken().expose()
+        new = jeton.OpaqueToken().expose()
         stores = [JetonStore(tenant, keys, application=old) for keys in ([old, new], [new, old])]
         await stores[0].put("k", {"n": 1})
 
@@ -170,35 +182,39 @@ def test_a_value_that_moves_back_and_forth_is_found(nodes: Cluster) -> None:
         await asyncio.gather(*map(use, stores * 3))
         assert await stores[1].get("other") is None
 
-    run_story(nodes, story)
+    run_scenario(nodes, scenario)
 
 
-def test_a_key_is_replaced_while_the_old_one_reads(nodes: Cluster) -> None:
+def test_old_key_still_decrypts_during_rotation(nodes: Cluster) -> None:
     tenant = jeton.OpaqueToken().expose()[:16].lower().strip("-_")
     nodes.expect("tenant", "create", f"kv-{tenant}")
-    old, new = jeton.OpaqueToken().expose(), jeton.OpaqueToken().expose()
+    old = jeton.OpaqueToken().expose()
+    new = jeton.OpaqueToken().expose()
 
     async def run() -> None:
         async with jeton.Client(nodes.endpoints) as client:
             before, between, after, late, wrong = (
                 JetonStore(client.tenant(f"kv-{tenant}"), key, application="calendar")
-                for key in (old, [old, new], [new, old], new, WRONG)
+                for key in (old, [old, new], [new, old], new, WRONG_KEY)
             )
             await before.put_many(["a", "b", "c", "d"], [{"n": 1}] * 4)
             await before.put("e", {"n": 1}, ttl=60)
-            ends = await end_of(before, "e")
+            ends = await stored_expiry(before, "e")
             await after.put("a", {"n": 2})
             for store in (between, after, between):
                 assert await store.get_many(["a", "b"]) == [{"n": 2}, {"n": 1}]
+
             await between.put("a", {"n": 3})
-            assert [await it.get("a") for it in (before, after)] == [{"n": 3}] * 2
+            assert [await item.get("a") for item in (before, after)] == [{"n": 3}] * 2
             assert await after.delete("b") and not await after.delete("b")
             assert await before.get("b") is None
+
             await after.put("a", {"n": 4})
-            # What was read is stored with the new key.
+            # Reading a value re-encrypts it with the new key.
             assert await after.get_many(["d", "e"]) == [{"n": 1}] * 2
             assert await late.get_many(["a", "c", "d"]) == [{"n": 4}, None, {"n": 1}]
-            assert ends is not None and await end_of(late, "e") == ends
+            assert ends is not None and await stored_expiry(late, "e") == ends
+
             for call in (wrong.get("a"), wrong.put("a", {}), wrong.delete("a")):
                 with pytest.raises(jeton.SealError, match="stored with another key"):
                     await call
@@ -212,13 +228,14 @@ def test_two_applications_share_a_tenant(nodes: Cluster, caplog: pytest.LogCaptu
     async def run() -> None:
         async with jeton.Client(nodes.endpoints, timeout=60) as client:
             first, second = (
-                JetonStore(client.tenant("two-applications"), key) for key in (b"f" * 16, WRONG)
+                JetonStore(client.tenant("two-applications"), key) for key in (b"f" * 16, WRONG_KEY)
             )
             await first.put("k", {"of": "first"})
             assert "secret may be wrong" not in caplog.text
             assert await second.get_many(["k", "l"]) == [None, None]
+
             await second.put("k", {"of": "second"})
-            assert [await it.get("k") for it in (first, second)] == [
+            assert [await item.get("k") for item in (first, second)] == [
                 {"of": "first"},
                 {"of": "second"},
             ]
@@ -229,7 +246,7 @@ def test_two_applications_share_a_tenant(nodes: Cluster, caplog: pytest.LogCaptu
 
 
 @pytest.mark.parametrize("keys", [[b"n" * 16], [b"n" * 16, b"o" * 16]], ids=["one key", "two keys"])
-def test_a_slow_request_undoes_no_revocation(nodes: Cluster, keys: list[bytes]) -> None:
+def test_slow_request_cannot_undo_a_revocation(nodes: Cluster, keys: list[bytes]) -> None:
     name = f"revoked-{len(keys)}"
     nodes.expect("tenant", "create", name)
 
@@ -238,15 +255,20 @@ def test_a_slow_request_undoes_no_revocation(nodes: Cluster, keys: list[bytes]) 
             store = JetonStore(client.tenant(name), keys)
             await store.put_many(["k", "l"], [{}, {}])
             assert [await store.get("k"), *await store.get_many(["l"])] == [{}, {}]
+
             jeton.unwrap(await client.tenant(name).revoke_where(whole_tenant=True))
             for key in "kl":
-                # Another request finds nothing, which changes nothing for the slow one.
+                # Another request, in its own task, reads the key after the revocation. This task
+                # read it before the revocation, so its write must still be refused.
                 assert await asyncio.create_task(store.get(key)) is None
                 with pytest.raises(jeton.Refused):
                     await store.put(key, {}, ttl=60)
-            # The keys are free for other requests, and for this one once it has read them again.
+
+            # Other requests can write the revoked keys again. The slow request can write them only
+            # after it has read them again.
             await asyncio.create_task(store.put("k", {"new": 1}))
             assert await store.get("l") is None
+
             await store.put("l", {"new": 2})
             assert await store.get_many(["k", "l"]) == [{"new": 1}, {"new": 2}]
 

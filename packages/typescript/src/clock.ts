@@ -1,20 +1,23 @@
 /**
- * Monotonic time, for deadlines, ages and leases.
+ * A monotonic clock for deadlines, ages and leases.
  *
- * On many systems such clocks stop while the machine is suspended, but the cluster's time continues. Wall clocks
- * don't stop: if one has advanced some seconds more, the machine was suspended. If the wall clock was only set
- * ahead, leases and views end early, which is safe. Setting it back has no effect.
+ * On many systems, the monotonic clock stops while the machine is suspended, but the cluster's time
+ * continues. The wall clock doesn't stop. When the wall clock jumps ahead of the monotonic clock,
+ * this module therefore adds the difference to the time that it reports.
+ *
+ * If an operator sets the wall clock ahead, leases expire and views become stale early, which is
+ * safe. Setting the wall clock back has no effect.
  */
 
 import { performance } from "node:perf_hooks";
 
-/** A wall clock that is further by this since the last look shows that the machine was suspended. */
+/** If the wall clock gains this much on the monotonic clock between two readings, the machine was suspended. */
 const SUSPENDED_MIN_MS = 1_000;
 
 let suspendedMs = 0;
 let aheadMs = Date.now() - performance.now();
 
-/** Milliseconds since this process began, those that the machine was suspended for included. */
+/** Returns the milliseconds since the process started, including time in which the machine was suspended. */
 export function now(): number {
   const at = performance.now();
   const ahead = Date.now() - at;
@@ -25,20 +28,20 @@ export function now(): number {
   return at + suspendedMs;
 }
 
-/** How a wait may end early. */
+/** Options for {@link sleep} and {@link within}. */
 export interface SleepOptions {
   /** Ends the wait. */
   readonly signal?: AbortSignal | undefined;
-  /** Lets the process end meanwhile. */
+  /** Whether the process may exit during the wait. */
   readonly background?: boolean | undefined;
 }
 
-/** A pause. Ends early, without an error, when the signal is aborted. */
+/** Waits for `ms`. Resolves early, without an error, when the signal aborts. */
 export async function sleep(ms: number, options: SleepOptions = {}): Promise<void> {
   await within(new Promise<never>(() => undefined), ms, options);
 }
 
-/** Waits for work, which goes on in any case. Returns nothing once `ms` have passed, or the signal is aborted. */
+/** Waits for a promise without cancelling it. Returns `undefined` after `ms`, or when the signal aborts. */
 export async function within<T>(
   work: Promise<T>,
   ms: number,
@@ -57,6 +60,7 @@ export async function within<T>(
     if (background === true) {
       timer?.unref();
     }
+
     signal?.addEventListener("abort", giveUp);
     work
       .then((value) => ({ value }))
@@ -68,24 +72,29 @@ export async function within<T>(
   });
 }
 
-/** In how many parts {@link patiently} waits. */
-const PARTS = 10;
+/** The number of ticks into which {@link setStallTolerantTimeout} divides its timeout. */
+const TIMEOUT_TICKS = 10;
 
 /**
- * Calls back after so long, of which time that this process was busy counts for a tenth at most: what has
- * arrived meanwhile, and what has to be answered before more arrives, gets its turn. Returns what cancels it.
+ * Calls `callback` after `ms`. A stall of the event loop counts as at most a tenth of the timeout, so that a
+ * busy process can still finish a handshake. Returns a function that cancels the timer.
  */
-export function patiently(ms: number, callback: () => void, background = false): () => void {
-  let left = PARTS;
+export function setStallTolerantTimeout(
+  ms: number,
+  callback: () => void,
+  background = false,
+): () => void {
+  let ticksLeft = TIMEOUT_TICKS;
   const timer = setInterval(() => {
-    if (--left === 0) {
+    if (--ticksLeft === 0) {
       clearInterval(timer);
       callback();
     }
-  }, ms / PARTS);
+  }, ms / TIMEOUT_TICKS);
   if (background) {
     timer.unref();
   }
+
   return () => {
     clearInterval(timer);
   };

@@ -1,13 +1,13 @@
 /**
- * Random bytes, requested from the system for many calls at once, since a small request costs as much as a large
- * one.
+ * A pool of random bytes. Fetching a few bytes from the system costs as much as fetching many, so they are fetched in
+ * bulk.
  */
 
 import { randomFillSync } from "node:crypto";
 
 const POOL_BYTES = 8_192;
-/** Larger requests get bytes of their own. */
-const SMALL_BYTES = 64;
+/** Requests above this size bypass the pool. */
+const POOLED_REQUEST_BYTES_MAX = 64;
 
 const pool = Buffer.alloc(POOL_BYTES);
 let used = POOL_BYTES;
@@ -15,13 +15,14 @@ let used = POOL_BYTES;
 /** Returns `count` random bytes, and keeps no copy. */
 export function randomBytes(count: number): Buffer {
   const bytes = Buffer.alloc(count);
-  if (count > SMALL_BYTES) {
+  if (count > POOLED_REQUEST_BYTES_MAX) {
     return randomFillSync(bytes);
   }
   if (used + count > POOL_BYTES) {
     randomFillSync(pool);
     used = 0;
   }
+
   pool.copy(bytes, 0, used, used + count);
   pool.fill(0, used, used + count);
   used += count;
@@ -29,17 +30,17 @@ export function randomBytes(count: number): Buffer {
 }
 
 /**
- * Draws values for each request. One that is repeated under the id which its caller gave it has the same values:
- * else the cluster would take it for another request.
+ * Wraps `generate`, so that consecutive calls with the same request id return the same random
+ * values. With new values, the cluster would not recognize a repeated request.
  */
-export function drawing<T>(draw: () => T): (requestId: Uint8Array | undefined) => T {
+export function memoizeByRequestId<T>(generate: () => T): (requestId: Uint8Array | undefined) => T {
   let last: { readonly id: Buffer; readonly drawn: T } | undefined;
   return (requestId) => {
     if (requestId === undefined) {
-      return draw();
+      return generate();
     }
     if (last?.id.equals(requestId) !== true) {
-      last = { id: Buffer.from(requestId), drawn: draw() };
+      last = { id: Buffer.from(requestId), drawn: generate() };
     }
     return last.drawn;
   };

@@ -1,16 +1,17 @@
-// What relying parties and resource servers do with what a node sends to them, by libraries of others.
+// Tests a node's events and status lists with third-party relying party and resource server libraries.
 //
-// Run by tests/interop/signals/check. The issuer is an OpenID provider that uses a node: it has the
-// discovery document, and the node signs in its name.
+// Run by tests/interop/signals/check. The issuer is an OpenID provider that serves the discovery
+// document, and the node signs tokens on its behalf.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer } from "node:http";
 import { createServer as createSecureServer } from "node:https";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { createInterface } from "node:readline";
 import { setTimeout as pause } from "node:timers/promises";
 
 import { getListFromStatusListJWT, getStatusListFromJWT } from "@sd-jwt/jwt-status-list";
@@ -27,42 +28,29 @@ const folder = mkdtempSync(join(tmpdir(), "jeton-signals-"));
 const authority = join(folder, "pki");
 execFileSync(process.env.JETON, ["pki", "authority", authority], { stdio: "ignore" });
 
-/** Serves on any free port, and says which; with a certificate, if it has one. */
+/** Starts a server on a free port, with TLS if a certificate is given. */
 async function serve(app, secured) {
   const server = (secured ? createSecureServer(secured, app) : createServer(app)).listen(0, HOST);
   await once(server, "listening");
   return { port: server.address().port, server };
 }
 
-async function freePort() {
-  const { port, server } = await serve();
-  await new Promise((closed) => server.close(closed));
-  return port;
-}
-
-/** Runs a node until this process ends, and returns its address once it serves. */
+/** Starts a node that exits with this process, and returns its description when it is ready. */
 async function startNode() {
-  const [client, peer] = [`${HOST}:${await freePort()}`, `${HOST}:${await freePort()}`];
-  const flags = ["--data-dir", join(folder, "data"), "--client-listen", client, "--peer-listen", peer];
-  const command = ["server", ...flags, "--receiver-hosts", `${HOST}:*`, "--log-filter", "warn"];
-  // It believes the authorities of its system: here, the one that the relying party's certificate is of.
+  // The node trusts the system's CAs. Replace them with the CA of the relying party's certificate.
   const env = { ...process.env, SSL_CERT_FILE: join(authority, "ca.pem") };
-  const node = spawn(process.env.JETON, command, { env, stdio: ["ignore", "inherit", "inherit"] });
-  process.on("exit", () => {
-    node.kill("SIGKILL");
-    rmSync(folder, { recursive: true, force: true, maxRetries: 10 });
-  });
-  for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
-  const deadline = Date.now() + TIMEOUT_MS;
-  const ready = () => fetch(`http://${client}/readyz`).then((answer) => answer.ok, () => false);
-  while (!(await ready())) {
-    assert(node.exitCode === null && Date.now() < deadline, "the node does not serve");
-    await pause(50);
-  }
-  return client;
+  const args = ["dev", "--control", `--listen=${HOST}:0`];
+  const dev = spawn(process.env.JETON, args, { env, stdio: ["pipe", "pipe", "inherit"] });
+  for await (const line of createInterface(dev.stdout)) return JSON.parse(line).nodes[0];
+  throw new Error("jeton dev has exited: see its standard error");
 }
 
-const node = await startNode();
+const { address: node, log } = await startNode();
+process.on("exit", (code) => {
+  rmSync(folder, { recursive: true, force: true, maxRetries: 10 });
+  if (code !== 0 && existsSync(log)) console.error(readFileSync(log, "utf8"));
+});
+for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
 const base = `http://${node}`;
 
 function jeton(...command) {
@@ -70,7 +58,7 @@ function jeton(...command) {
   execFileSync(process.env.JETON, command, { env, stdio: ["ignore", "ignore", "inherit"] });
 }
 
-/** The answer to a call with JSON. */
+/** Calls the node's JSON API, and returns the decoded response. */
 async function call(url, body) {
   const headers = { "Content-Type": "application/json" };
   const answer = await fetch(url, { method: "POST", headers, body: JSON.stringify(body) });
@@ -96,6 +84,8 @@ provider.get("/.well-known/openid-configuration", (_, response) =>
     id_token_signing_alg_values_supported: ["RS256"],
   }),
 );
+// The discovery document at the node's root must belong to acme.
+jeton("issuer", "delete", "--tenant", "default");
 jeton("tenant", "create", "acme");
 jeton("issuer", "set", "--tenant", "acme", "--endpoints", base, issuer);
 
@@ -108,7 +98,7 @@ const [cert, key] = ["cert.pem", "key.pem"].map((name) => readFileSync(join(cert
 const own = `https://${HOST}:${(await serve(party, { cert, key })).port}`;
 const loggedOut = [];
 let refused = 0;
-/** Fails once for bob: then the library refuses his logout. */
+/** Fails once for bob, so that the library rejects his logout token. */
 function onLogoutToken(token) {
   if (token.sub === "bob" && refused++ === 0) throw new Error("the database is down");
   loggedOut.push(token);
@@ -133,7 +123,7 @@ assert.equal(jwks_uri, jwksUri);
 const keys = createRemoteJWKSet(new URL(jwks_uri));
 const stream = await call(configuration_endpoint, { description: "jose" });
 
-// Access tokens with a place in a list, as an authorization server signs them.
+// Sign access tokens with a status list index, as an authorization server does.
 const { privateKey } = await generateKeyPair("ES256");
 async function accessToken(jti, session) {
   const claims = { jti, subject: "alice", client: "web", session };
@@ -142,7 +132,7 @@ async function accessToken(jti, session) {
   return new SignJWT({ jti, status }).setProtectedHeader({ alg: "ES256" }).sign(privateKey);
 }
 
-/** What a resource server learns of a token from the list that it names. */
+/** Reads a token's status from its status list, as a resource server does. */
 async function statusOf(token) {
   const reference = getStatusListFromJWT(token);
   const answer = await fetch(reference.uri, { headers: { Accept: "application/statuslist+jwt" } });
@@ -171,7 +161,7 @@ assert.equal(payload.sub_id.session.id, "ends");
 assert.deepEqual(Object.keys(payload.events), [SESSION_REVOKED]);
 console.log("jose: a security event token says which session has ended");
 
-/** The logout token with this number. */
+/** Waits for the logout token with the given index. */
 async function logout(number) {
   const deadline = Date.now() + TIMEOUT_MS;
   while (loggedOut.length <= number) {

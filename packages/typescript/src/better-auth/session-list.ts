@@ -1,9 +1,12 @@
 /**
- * The list of a user's sessions. better-auth reads it, changes it and writes it back. So of two simultaneous
- * sign-ins, one could be missing, and would survive when the user's other sessions are revoked.
+ * Merges concurrent changes to the list of a user's sessions.
  *
- * To prevent this, each request remembers what it has read, and only its changes are applied to the current list.
- * Asynchronous context identifies the request.
+ * better-auth reads the list, changes it, and writes it back. If two sign-ins do this at the same
+ * time, one session can be dropped from the list. That session would then survive a revocation of
+ * the user's other sessions.
+ *
+ * To prevent this, each request remembers the list that it has read, in its asynchronous context.
+ * Only the request's own changes are applied to the stored list.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
@@ -11,47 +14,52 @@ import { AsyncLocalStorage } from "node:async_hooks";
 /** A session in the list, as better-auth writes it. */
 interface Entry {
   readonly token: string;
-  /** In Unix milliseconds. */
+  /** The session's expiry, in Unix milliseconds. */
   readonly expiresAt: number;
 }
 
-interface Reading {
+interface ListRead {
   readonly key: string;
   text: string | undefined;
 }
 
 const PREFIX = "active-sessions-";
 
-const readings = new AsyncLocalStorage<Reading>();
+const listReads = new AsyncLocalStorage<ListRead>();
 
-/** Whether a list is stored under this key. */
+/** Returns whether a key holds a user's session list. */
 export function isSessionList(key: string): boolean {
   return key.startsWith(PREFIX);
 }
 
-/** Remembers a reading for the rest of the request. Call it before anything is awaited, and fill it in then. */
-export function beginReading(key: string): Reading {
+/**
+ * Remembers that the current request is reading a session list. Call this function before any
+ * `await`. When the read completes, store the list in `text` of the returned object.
+ */
+export function trackListRead(key: string): ListRead {
   const reading = { key, text: undefined };
-  readings.enterWith(reading);
+  listReads.enterWith(reading);
   return reading;
 }
 
-/** The list as it has to be written: what this request changes, done to what is there now. */
-export function merged(
+/** Applies this request's changes to the stored list. Returns `undefined` if no unexpired session remains. */
+export function mergeSessionList(
   key: string,
   written: string | undefined,
   stored: string | undefined,
 ): { readonly text: string; readonly ttl: number } | undefined {
-  const reading = readings.getStore();
+  const reading = listReads.getStore();
   const read = entriesOf(reading?.key === key ? reading.text : undefined);
   const wanted = entriesOf(written);
   const changed = new Map(
     [...wanted].filter(([token, { expiresAt }]) => read.get(token)?.expiresAt !== expiresAt),
   );
-  const kept = [...entriesOf(stored).values()].filter(
+
+  // Keep the other stored sessions, unless this request has read and then removed them.
+  const unchanged = [...entriesOf(stored).values()].filter(
     ({ token }) => !changed.has(token) && (wanted.has(token) || !read.has(token)),
   );
-  const list = [...kept, ...changed.values()].sort((a, b) => a.expiresAt - b.expiresAt);
+  const list = [...unchanged, ...changed.values()].sort((a, b) => a.expiresAt - b.expiresAt);
   const ttl = Math.floor(((list.at(-1)?.expiresAt ?? 0) - Date.now()) / 1_000);
   return ttl > 0 ? { text: JSON.stringify(list), ttl } : undefined;
 }

@@ -1,4 +1,4 @@
-/** Reads the claims of a genuine token: those that revocations match, and its scopes. */
+/** Extracts the scopes and the revocation-related claims from a verified token. */
 
 import { isName, isText } from "../arguments.js";
 import type { AccessClaims } from "../operations/access.js";
@@ -9,16 +9,16 @@ import type { GuardOptions } from "./guard.js";
 export type Claims = Readonly<Record<string, unknown>>;
 
 /**
- * Returns what revocations are matched with. A claim that is null or empty counts as absent.
+ * Returns the claims that revocations match. A null or empty claim counts as absent.
  *
  * @throws Error if a claim has a form that no revocation could match.
  */
 export function accessOf(claims: Claims, options: GuardOptions): AccessClaims {
   const { familyClaim = "jeton_family", deviceClaim = "jeton_device", clockToleranceMs } = options;
   const text = (name: string, form = /^/u): string | undefined => {
-    const given = claims[name] ?? "";
-    // Some issuers write ids as numbers. JSON.parse has rounded those that are not safe.
-    const value = typeof given === "number" && Number.isSafeInteger(given) ? String(given) : given;
+    const input = claims[name] ?? "";
+    // Some issuers encode ids as numbers. Unsafe integers are rejected, because JSON.parse has rounded them.
+    const value = typeof input === "number" && Number.isSafeInteger(input) ? String(input) : input;
     if (value === "") {
       return undefined;
     }
@@ -27,19 +27,25 @@ export function accessOf(claims: Claims, options: GuardOptions): AccessClaims {
     }
     throw new Error(`the claim ${name} has the wrong form`);
   };
+
   const client = text("client_id") ?? text("azp");
   const position = text("jpos", /^\d{1,19}$/u);
   const issuedMs = Number(claims["iat"] ?? 0) * 1_000;
-  // Without a position, a token that claims a later issue would escape all revocations until then.
+
+  // A token without a position is compared with revocations by its issue time. If that time were
+  // far in the future, the token would count as newer than every revocation, so only the default
+  // clock skew is tolerated.
   const aheadMs = position === undefined ? SKEW_MS : Math.max(SKEW_MS, clockToleranceMs ?? 0);
   if (issuedMs < 0 || issuedMs > Date.now() + aheadMs) {
-    throw new Error("the claim iat is no time in the past");
+    throw new Error("the claim iat is not a time in the past");
   }
+
   return {
     subject: text("sub"),
     client,
     device: text(deviceClaim),
-    // A `jti` is revoked together with its client, and the cluster refuses one without it.
+    // Token ids are revoked per client, and the cluster rejects a `jti` without a client, so omit the `jti` in that
+    // case.
     jti: client && text("jti"),
     session: text("sid"),
     familyId: text(familyClaim, /^[\da-f]{32}$/iu),
@@ -48,7 +54,7 @@ export function accessOf(claims: Claims, options: GuardOptions): AccessClaims {
   };
 }
 
-/** Returns the scopes of a token, whichever way its issuer writes them. */
+/** Returns the scopes in a token's `scope` or `scp` claim, which may be a string or an array. */
 export function scopesOf(claims: Claims): readonly unknown[] {
   const scope = claims["scope"] ?? claims["scp"] ?? [];
   return typeof scope === "string" ? scope.split(" ") : [scope].flat();

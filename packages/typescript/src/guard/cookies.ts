@@ -1,4 +1,4 @@
-/** Cookies, as requests and answers carry them (RFC 6265). */
+/** Parses and formats cookies (RFC 6265). */
 
 /** The value of a cookie in the header `Cookie`. */
 export function cookieOf(header: string | undefined, name: string): string | undefined {
@@ -15,13 +15,16 @@ export function cookieOf(header: string | undefined, name: string): string | und
 export interface CookieOptions {
   /** Whether browsers send the cookies over TLS only. Default: yes. */
   readonly secure?: boolean | undefined;
-  /** The `Domain` that the login gives its cookies. With another one, the guard's cookies outlast a logout. */
+  /**
+   * The `Domain` attribute of the cookies. Use the same domain as your login does, or a logout won't clear the cookies
+   * that the guard has set.
+   */
   readonly cookieDomain?: string | undefined;
-  /** Their `Max-Age`. Default: until the browser is closed. */
+  /** The `Max-Age` of the cookies. Default: until the browser is closed. */
   readonly cookieMaxAgeMs?: number | undefined;
 }
 
-/** The header `Set-Cookie` for a value that no script and no other site may use. */
+/** Formats a `Set-Cookie` header with `HttpOnly` and `SameSite=Lax`. */
 export function setCookie(name: string, value: string, options: CookieOptions): string {
   const { secure = true, cookieDomain, cookieMaxAgeMs: ageMs } = options;
   const domain = cookieDomain ? `; Domain=${cookieDomain}` : "";

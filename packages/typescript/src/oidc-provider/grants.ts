@@ -1,8 +1,9 @@
 /**
- * Ends everything that belongs to a grant, and reads a grant together with its code or refresh token.
+ * Revokes everything that belongs to a grant, and prefetches a grant while its code or refresh token is being read.
  *
- * Only the token names its grant. So the grant's record has its latest token as an index key. That is a hint: if it
- * is missing, as after a write by release 0.2.0, the grant is read after the token.
+ * The grant's id is known only once the token has been read. To allow both reads at once, the grant's record has its
+ * latest token as an index key. If that key is missing, as after a write by release 0.2.0, the grant is read after the
+ * token.
  */
 
 import { accepted } from "../refusal.js";
@@ -10,13 +11,16 @@ import type { Tenant } from "../tenant.js";
 import type { Pepper } from "../tokens/digest.js";
 import { openRequest } from "./request.js";
 
-/** Names, reads ahead and revokes the grants of one provider. The adapters of all models share it. */
+/**
+ * Prefetches and revokes the grants of one provider, and derives their names in the cluster. The
+ * adapters of all models share one instance.
+ */
 export class Grants {
   readonly #tenant: Tenant;
   readonly #kind: string;
   readonly #peppers: readonly [Pepper, ...Pepper[]];
-  /** Those that will be ended when this turn of the event loop is over. */
-  readonly #next = new Map<string, Promise<void>>();
+  /** The revocations that are queued for the next microtask, by grant id. */
+  readonly #queuedRevocations = new Map<string, Promise<void>>();
 
   constructor(tenant: Tenant, kind: string, peppers: readonly [Pepper, ...Pepper[]]) {
     this.#tenant = tenant;
@@ -24,12 +28,15 @@ export class Grants {
     this.#peppers = peppers;
   }
 
-  /** What the cluster calls a grant: not its id. */
+  /** Returns the keyed digest that identifies a grant in the cluster, which never sees the grant's id. */
   nameOf(grantId: string, pepper: Pepper = this.#peppers[0]): string {
     return Buffer.from(pepper.digest(`grant:${grantId}`).expose()).toString("base64url");
   }
 
-  /** Makes a token the hint of its grant. A grant that has ended refuses that, which is no error. */
+  /**
+   * Stores a token as the index key of its grant's record, so that `readAhead` can find the grant
+   * by the token. A refusal is ignored, for example if the grant has ended.
+   */
   async hint(grantId: string | undefined, token: string): Promise<void> {
     if (grantId !== undefined && openRequest() !== undefined) {
       const [pepper] = this.#peppers;
@@ -38,7 +45,7 @@ export class Grants {
     }
   }
 
-  /** Reads the grant that has this hint, if this request is for the token endpoint. */
+  /** Prefetches a token's grant, if the current request is for the token endpoint. */
   async readAhead(token: string): Promise<void> {
     const request = openRequest();
     if (request?.context.oidc?.route === "token") {
@@ -47,9 +54,13 @@ export class Grants {
     }
   }
 
-  /** Returns once what this request has read ahead, if it is this grant: no other id opens it. */
+  /**
+   * Returns the JSON of the grant that `readAhead` has prefetched, and removes it from the request.
+   * Returns `undefined` if nothing was prefetched, or if the prefetched grant has another id.
+   */
   take(grantId: string): string | undefined {
-    const [request, [pepper]] = [openRequest(), this.#peppers];
+    const request = openRequest();
+    const [pepper] = this.#peppers;
     if (request?.grant === undefined) {
       return undefined;
     }
@@ -64,15 +75,16 @@ export class Grants {
    * calls share one revocation.
    */
   async end(grantId: string): Promise<void> {
-    const ending = this.#next.get(grantId) ?? this.#begin(grantId);
-    this.#next.set(grantId, ending);
+    const ending = this.#queuedRevocations.get(grantId) ?? this.#revoke(grantId);
+    this.#queuedRevocations.set(grantId, ending);
     await ending;
   }
 
-  async #begin(grantId: string): Promise<void> {
+  async #revoke(grantId: string): Promise<void> {
+    // Yield once, so that the calls for the other models can join this revocation.
     await Promise.resolve();
-    // A call that comes from here on must also end what was made since.
-    this.#next.delete(grantId);
+    // A later call needs a new revocation, which also covers tokens created in the meantime.
+    this.#queuedRevocations.delete(grantId);
     for (const pepper of this.#peppers) {
       const grant = this.nameOf(grantId, pepper);
       accepted(await this.#tenant.revocations.revoke({ where: { grant } }));

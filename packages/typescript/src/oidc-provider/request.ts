@@ -1,15 +1,17 @@
 /**
- * What the adapter knows of one request under the middleware `refreshGrace`. Nothing of it outlasts the request.
+ * Per-request state of the adapter, provided by the `refreshGrace` middleware.
  *
- * The provider makes its calls one after the other. An *early* write returns before it is acknowledged, and so travels
- * with the next call. Later calls for its model, the next write that is not early, and the response all wait for it.
+ * The provider awaits each storage call before it makes the next. To save round trips, some writes
+ * return *early*, before the cluster has acknowledged them. The acknowledgement is awaited later:
+ * by the next call for the same model, by the next ordinary write, or before the HTTP response is
+ * sent.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
-import type { Found } from "../storage/sealed-records.js";
+import type { StoredValue } from "../storage/sealed-records.js";
 
-/** What the middleware needs of a request: Koa's context, and what the provider adds to it. */
+/** The parts of the provider's Koa context that the middleware uses. */
 export interface ProviderContext {
   body?: unknown;
   status?: number;
@@ -27,48 +29,57 @@ export interface ProviderRequest {
   readonly context: ProviderContext;
   readonly graceMs: number;
   readonly earlyWrites: Map<string, Promise<unknown>>;
-  /** The sealed grant that was read together with the token. Any write discards it. */
+  /**
+   * The encrypted grant that was prefetched together with the token. Any write of this request
+   * clears the field, because the grant may have changed.
+   */
   grant?: Uint8Array | undefined;
   /** The refresh token that was presented, as it is stored. */
-  presented?: Found;
-  /** What all who present it get, if another request was first. */
+  presented?: StoredValue;
+  /** The successor to return, if another request exchanged the token first. */
   successor?: string | undefined;
   /** Starts the grace of the presented token. Set while no response has carried its successor. */
   startGrace?: () => void;
-  /** Consumes the token: set until its successor is stored, which does it, too. */
+  /** Consumes the presented token. Cleared when the successor is stored, because that also consumes the token. */
   consume?: (() => Promise<void>) | undefined;
 }
 
 export const requests = new AsyncLocalStorage<ProviderRequest>();
 
-/** The routes and grant types in which a write of a model is early. */
-const EARLY: Readonly<Record<string, readonly unknown[]>> = {
+/** For each model, the routes and grant types in which a write returns before the cluster has acknowledged it. */
+const EARLY_WRITE_ROUTES: Readonly<Record<string, readonly unknown[]>> = {
   Interaction: ["resume"],
   AuthorizationCode: ["authorization", "resume"],
   AccessToken: ["authorization_code"],
   RefreshToken: ["refresh_token"],
 };
 
-/** This request, until it has a response. */
+/** Returns the current request, or `undefined` once it has a response body. */
 export function openRequest(): ProviderRequest | undefined {
   const request = requests.getStore();
   return request?.context.body === undefined ? request : undefined;
 }
 
-/** Sends a write. Unless it is early, waits for it and for all early ones. */
+/**
+ * Sends a write. A write listed in `EARLY_WRITE_ROUTES` returns without waiting for its acknowledgement. Any other
+ * write waits for its own acknowledgement and for all pending writes of the request.
+ */
 export async function write(model: string, send: () => Promise<unknown>): Promise<void> {
   const request: Partial<ProviderRequest> = requests.getStore() ?? {};
   const early = request.earlyWrites ?? new Map<string, never>();
   request.grant = undefined;
   const sent = early.get(model)?.then(send) ?? send();
   const { route, params } = openRequest()?.context.oidc ?? {};
-  if (EARLY[model]?.includes(route === "token" ? params?.["grant_type"] : route)) {
+  if (EARLY_WRITE_ROUTES[model]?.includes(route === "token" ? params?.["grant_type"] : route)) {
     early.set(model, sent);
+    // Prevent an unhandled rejection. The error is reported when the write is awaited later.
     sent.catch(() => undefined);
     return;
   }
+
   await Promise.all([sent, ...early.values()]).finally(() => {
-    // The provider saves the session last, and reports a failure to the browser itself.
+    // The session is the provider's last write, and the provider reports its failure to the
+    // browser. Forget the early writes, so that the middleware doesn't report the failure again.
     if (model === "Session") {
       early.clear();
     }

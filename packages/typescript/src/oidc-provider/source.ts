@@ -1,16 +1,17 @@
 /**
- * Remembers the record that a request has consumed. Tokens of the same grant that it saves afterwards are made from
- * this record: if the grant is revoked in between, they are never stored.
+ * Remembers the code or refresh token that a request has consumed. Tokens of the same grant that
+ * the request saves afterwards name the consumed record in `madeFrom`. The cluster then refuses
+ * them if the grant was revoked in between.
  *
- * The provider consumes a code, and then saves tokens, without passing anything that connects the two. Only the
- * request does, which asynchronous context identifies.
+ * The provider passes no argument that connects the two calls, so the record is kept in the
+ * request's asynchronous context.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
 import type { RecordKey } from "../storage/sealed-records.js";
 
-/** A record that was consumed, and its grant. Both are missing until the cluster has answered. */
+/** The record that a request has consumed, and the record's grant. Both are unset until the cluster has responded. */
 export interface Source {
   record?: RecordKey;
   grantId?: string | undefined;
@@ -18,25 +19,26 @@ export interface Source {
 
 /** The session that a request has read. */
 interface SeenSession {
-  /** Since when it has been the session of this login; missing until the cluster has answered. */
+  /** The session's origin position. Unset until the read completes. */
   origin?: bigint;
   accountId?: unknown;
   loginTs?: unknown;
 }
 
-// Enter these stores before anything is awaited: only then do they last for the rest of the request.
+// Holds the record that the current request has consumed. Call `enterWith` on this module's stores before the first
+// `await`, or the value won't last for the rest of the request.
 export const sources = new AsyncLocalStorage<Source>();
 export const sessions = new AsyncLocalStorage<SeenSession>();
 
-/** Since when a session has been the login that this request has read. */
+/** Returns the origin position of the session that this request read, if `session` is still the same login. */
 export function originOf(session: Record<string, unknown>): bigint | undefined {
   const read = sessions.getStore();
   const isSame = read?.accountId === session["accountId"] && read?.loginTs === session["loginTs"];
-  // Requests of one connection may share this context: nobody's session is the same as another one.
+  // Requests on one connection may share this context, so anonymous sessions never count as the same login.
   return isSame && session["accountId"] !== undefined ? read?.origin : undefined;
 }
 
-/** What this request has consumed last, if it was of this grant. */
+/** Returns the record that this request consumed last, if it belongs to the grant. */
 export function sourceOf(grantId: string): RecordKey | undefined {
   const source = sources.getStore();
   return source?.grantId === grantId ? source.record : undefined;

@@ -1,8 +1,8 @@
-/** What the groups of a tenant's operations have in common. */
+/** The base class of the operation groups. */
 
 import type { Scope } from "./step.js";
 
-/** Some of a tenant's operations. */
+/** A group of related operations of one tenant. */
 export abstract class Operations {
   readonly #scope: Scope;
 
@@ -11,7 +11,10 @@ export abstract class Operations {
     this.#scope = scope;
   }
 
-  /** A getter, so that printing the operations doesn't print the client's settings. @internal */
+  /**
+   * The scope that sends the tenant's requests. It is a getter, so that printing this object doesn't reveal the
+   * client's settings. @internal
+   */
   protected get scope(): Scope {
     return this.#scope;
   }

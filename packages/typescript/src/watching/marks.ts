@@ -1,6 +1,6 @@
-/** What is in force in a tenant, in memory: one mark a revocation, by what it names. */
+/** An in-memory index of a tenant's active revocations, keyed by their target. */
 
-import { isMissing, isName, usable } from "../arguments.js";
+import { isMissing, isName, validated } from "../arguments.js";
 import { invalid } from "../error.js";
 import type { RevocationEvent } from "../generated/jeton/v1/watch.js";
 import type { Access, AccessClaims, Basis } from "../operations/access.js";
@@ -10,33 +10,42 @@ import { familyBytes, hex } from "../values.js";
 import { changeOf, type Change } from "./notices.js";
 
 /** A revocation that is in force. */
-interface Mark {
+interface RevocationEntry {
   readonly cause: RevocationCause;
   readonly position: bigint;
   readonly atMs: number;
-  /** From then on it can matter to no access token. */
+  /** The time by which all affected access tokens have expired. */
   readonly untilMs: number;
-  /** The end of a suspension is a mark, too: kept until then, so that nothing older brings it back. */
+  /**
+   * The revocation, suspension or resumption. A resumption stays in the index, so that an older
+   * event can't restore the suspension.
+   */
   readonly change: Change;
 }
 
-/** The names that a cutoff may name, in the order of their bits. */
-const NAMES = ["subject", "client", "device", "session"] as const;
+/**
+ * The fields by which a cutoff can select tokens. In a bit mask of criteria, bit `n` stands for the
+ * field at index `n`.
+ */
+const CUTOFF_CRITERIA = ["subject", "client", "device", "session"] as const;
 
 /**
- * The allowed difference between clocks: a token with only an issue time counts as older than a cutoff if it was
- * issued up to this long after it.
+ * The tolerated clock skew between a token's issuer and the cluster. A cutoff also revokes a token
+ * without a position if the token's issue time is up to this long after the cutoff.
  */
 export const SKEW_MS = 5_000;
 
 const ACTIVE: Access = { verdict: "active" };
 
 /** The revocations that a view holds. */
-export class Marks {
-  readonly #marks = new Map<string, Mark>();
-  /** Which names cutoffs go by: few of the sixteen sets are ever used. */
-  readonly #masks = new Set<number>();
-  #isWhole = true;
+export class RevocationMarks {
+  readonly #marks = new Map<string, RevocationEntry>();
+  /**
+   * The combinations of criteria that the received cutoffs use, as bit masks over
+   * `CUTOFF_CRITERIA`. A token check looks up only these combinations, instead of all 16.
+   */
+  readonly #criteriaMasks = new Set<number>();
+  #isComplete = true;
 
   constructor(snapshot: readonly RevocationEvent[]) {
     for (const event of snapshot) {
@@ -44,31 +53,36 @@ export class Marks {
     }
   }
 
-  /** `false`: something was revoked in a way that this release doesn't know. It may hit any token. */
-  get isWhole(): boolean {
-    return this.#isWhole;
+  /**
+   * Whether the index holds every revocation that it has received. It is `false` after a revocation
+   * of an unknown type, which could match any token.
+   */
+  get isComplete(): boolean {
+    return this.#isComplete;
   }
 
-  /** How many are kept. */
+  /** The number of revocations in the index. */
   get size(): number {
     return this.#marks.size;
   }
 
-  /** Takes in what one command changed. */
+  /** Applies the changes of one event. */
   take({ at, untilUnixMs, changes }: RevocationEvent): void {
     const position = at?.position ?? 0n;
     const atMs = Number(at?.atUnixMs ?? 0n);
     const endsMs = untilUnixMs === undefined ? Infinity : Number(untilUnixMs);
     for (const change of changes.map(changeOf)) {
       if (change.change === "unrecognized") {
-        this.#isWhole = false;
+        this.#isComplete = false;
         continue;
       }
-      const [key, cause] = this.#named(change);
-      // A suspension lasts until it is ended. A suspended family gets no new access tokens, and its older ones have
-      // expired by then.
-      const lasts = change.change === "suspended" && !key.startsWith(suspended({ familyId: "" }));
-      const untilMs = lasts ? Infinity : endsMs;
+
+      const [key, cause] = this.#keyAndCause(change);
+      // Keep a suspension in the index until it is lifted. The exception is a suspended family: it gets no new access
+      // tokens, so its entry can expire with the existing tokens.
+      const neverExpires =
+        change.change === "suspended" && !key.startsWith(suspensionKey({ familyId: "" }));
+      const untilMs = neverExpires ? Infinity : endsMs;
       const known = this.#marks.get(key);
       if (known === undefined || known.position <= position) {
         this.#marks.set(key, { cause, position, atMs, untilMs, change });
@@ -76,7 +90,7 @@ export class Marks {
     }
   }
 
-  /** Deletes marks that no token can match any more, by the cluster's clock. */
+  /** Deletes the revocations whose affected access tokens have all expired by the cluster's clock. */
   forget(clockMs: number): void {
     for (const [key, { untilMs }] of this.#marks) {
       if (untilMs <= clockMs) {
@@ -93,79 +107,98 @@ export class Marks {
    *  jti ─▶ suspensions ─▶ session, family ─▶ cutoffs by position ─▶ cutoffs by `iat`
    * ```
    */
-  judge(claims: AccessClaims): Access {
-    const { jti, client, subject, session, familyId, position } = usable(claims, "claims");
+  evaluate(claims: AccessClaims): Access {
+    const { jti, client, subject, session, familyId, position } = validated(claims, "claims");
     for (const field of ["jti", "subject", "client", "device", "session"] as const) {
-      // The cluster refuses such a claim, and no revocation could name it.
+      // Reject an invalid name, as the cluster does. No revocation can contain such a name, so the
+      // claim would never match.
       if (!isName(claims[field] ?? "")) {
         throw invalid({ field, problem: "has an invalid character, or more than 256 bytes" });
       }
     }
+
     if (jti && !client) {
       throw invalid({ field: "client", problem: "is missing: a jti is revoked for its client" });
     }
+
     const denial = jti && client && this.#find(keyOf("jti", jti, client));
     if (denial) {
       return denied("JTI", denial);
     }
-    const suspension = first([
-      subject ? this.#find(suspended({ subject })) : undefined,
-      client ? this.#find(suspended({ client })) : undefined,
-      this.#find(suspended("whole tenant")),
+
+    const suspension = earliest([
+      subject ? this.#find(suspensionKey({ subject })) : undefined,
+      client ? this.#find(suspensionKey({ client })) : undefined,
+      this.#find(suspensionKey("whole tenant")),
     ]);
     if (suspension !== undefined) {
       return denied("SUSPENSION", suspension);
     }
+
     const ended = session && this.#find(keyOf("session", session));
     if (ended) {
       return denied("SESSION", ended);
     }
+
     const id = familyId && hex(familyBytes(familyId));
-    const dead = id && (this.#find(keyOf("family", id)) ?? this.#find(suspended({ familyId: id })));
-    if (dead) {
-      return denied("FAMILY", dead);
+    const familyMark =
+      id && (this.#find(keyOf("family", id)) ?? this.#find(suspensionKey({ familyId: id })));
+    if (familyMark) {
+      return denied("FAMILY", familyMark);
     }
     if (!isMissing(position)) {
-      const cut = this.#firstCutoff(claims, (mark) => position < mark.position);
-      return cut === undefined ? ACTIVE : denied("POSITION", cut);
+      const cutoff = this.#firstCutoff(claims, (mark) => position < mark.position);
+      return cutoff === undefined ? ACTIVE : denied("POSITION", cutoff);
     }
+
     // A token without an issue time may be older than any revocation.
     const issuedMs = claims.issuedAt?.getTime() ?? 0;
-    const cut = this.#firstCutoff(claims, (mark) => issuedMs <= mark.atMs + SKEW_MS);
-    return cut === undefined ? ACTIVE : denied("IAT", cut);
+    const cutoff = this.#firstCutoff(claims, (mark) => issuedMs <= mark.atMs + SKEW_MS);
+    return cutoff === undefined ? ACTIVE : denied("IAT", cutoff);
   }
 
-  /** The first of the cutoffs that match what the claims name, and hit. */
-  #firstCutoff(claims: AccessClaims, hits: (mark: Mark) => boolean): Mark | undefined {
-    const found: (Mark | undefined)[] = [];
+  /** Returns the earliest cutoff that matches the claims and satisfies `hits`. */
+  #firstCutoff(
+    claims: AccessClaims,
+    hits: (mark: RevocationEntry) => boolean,
+  ): RevocationEntry | undefined {
+    const found: (RevocationEntry | undefined)[] = [];
     if (claims.subject) {
       found.push(this.#find(keyOf("reauthentication", claims.subject)));
     }
-    for (const mask of this.#masks) {
-      const named = NAMES.filter((_, bit) => mask & (1 << bit));
+
+    for (const mask of this.#criteriaMasks) {
+      const named = CUTOFF_CRITERIA.filter((_, bit) => mask & (1 << bit));
       if (named.every((name) => claims[name])) {
-        const names = NAMES.map((name) => (named.includes(name) ? (claims[name] ?? "") : ""));
+        const names = CUTOFF_CRITERIA.map((name) =>
+          named.includes(name) ? (claims[name] ?? "") : "",
+        );
         found.push(this.#find(keyOf("cutoff", ...names)));
       }
     }
-    return first(found.filter((mark) => mark !== undefined && hits(mark) && !spares(mark, claims)));
+
+    return earliest(
+      found.filter((mark) => mark !== undefined && hits(mark) && !isExempt(mark, claims)),
+    );
   }
 
-  #find(key: string): Mark | undefined {
+  #find(key: string): RevocationEntry | undefined {
     const found = this.#marks.get(key);
     return found?.change.change === "resumed" ? undefined : found;
   }
 
-  /** What a change is about, and why. */
-  #named(change: Exclude<Change, { change: "unrecognized" }>): [string, RevocationCause] {
+  /** Returns the index key and the revocation cause of a change. */
+  #keyAndCause(change: Exclude<Change, { change: "unrecognized" }>): [string, RevocationCause] {
     switch (change.change) {
       case "familyRevoked":
         return [keyOf("family", change.familyId), change.cause];
       case "sessionEnded":
         return [keyOf("session", change.session), "SESSION"];
       case "cutoff": {
-        const names = NAMES.map((name) => change[name] ?? "");
-        this.#masks.add(names.reduce((mask, name, bit) => (name ? mask | (1 << bit) : mask), 0));
+        const names = CUTOFF_CRITERIA.map((name) => change[name] ?? "");
+        this.#criteriaMasks.add(
+          names.reduce((mask, name, bit) => (name ? mask | (1 << bit) : mask), 0),
+        );
         return [keyOf("cutoff", ...names), "CUTOFF"];
       }
       case "reauthenticationRequired":
@@ -174,26 +207,26 @@ export class Marks {
         return [keyOf("jti", change.jti, change.client), "ACCESS_TOKEN"];
       case "suspended":
       case "resumed":
-        return [suspended(change.what), "SUSPENSION"];
+        return [suspensionKey(change.what), "SUSPENSION"];
     }
   }
 }
 
-function denied(basis: Basis, { cause, position, atMs }: Mark): Access {
+function denied(basis: Basis, { cause, position, atMs }: RevocationEntry): Access {
   return { verdict: "denied", basis, cause, position, at: new Date(atMs) };
 }
 
-/** Names have no control characters, so that nothing else has this key. */
+/** Joins names into a key. Names contain no control characters, so keys can't collide. */
 function keyOf(...names: readonly string[]): string {
   return names.join("\0");
 }
 
-function suspended(what: Suspendable): string {
-  const [root = []] = what === "whole tenant" ? [] : Object.entries(what);
+function suspensionKey(target: Suspendable): string {
+  const [root = []] = target === "whole tenant" ? [] : Object.entries(target);
   return keyOf("suspended", ...root);
 }
 
-function spares({ change }: Mark, { familyId, session }: AccessClaims): boolean {
+function isExempt({ change }: RevocationEntry, { familyId, session }: AccessClaims): boolean {
   return (
     change.change === "cutoff" &&
     (change.exceptFamilyIds.includes(familyId?.toLowerCase() ?? "") ||
@@ -201,6 +234,8 @@ function spares({ change }: Mark, { familyId, session }: AccessClaims): boolean 
   );
 }
 
-function first(marks: readonly (Mark | undefined)[]): Mark | undefined {
-  return marks.filter((it) => it !== undefined).sort((a, b) => Number(a.position - b.position))[0];
+function earliest(marks: readonly (RevocationEntry | undefined)[]): RevocationEntry | undefined {
+  return marks
+    .filter((mark) => mark !== undefined)
+    .sort((a, b) => Number(a.position - b.position))[0];
 }

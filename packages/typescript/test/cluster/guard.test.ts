@@ -1,4 +1,7 @@
-/** Tokens in cookies, with Express and Fastify. `conformance/adapters/guards.json` has all other tokens. */
+/**
+ * Tests the Express and Fastify guards with tokens in cookies. `conformance/adapters/guards.json` covers the other
+ * cases.
+ */
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync, randomUUID } from "node:crypto";
@@ -39,14 +42,16 @@ after(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-function tokenOf(claims: object, livesS = 300): string {
+function signToken(claims: object, lifetimeSeconds = 300): string {
   const now = Math.floor(Date.now() / 1_000);
   const usual = { iss: ISSUER, aud: "api", sub: "alice", client_id: "web", jti: randomUUID() };
-  return signed({ ...usual, iat: now, exp: now + livesS, ...claims }, privateKey, { kid: "one" });
+  return signed({ ...usual, iat: now, exp: now + lifetimeSeconds, ...claims }, privateKey, {
+    kid: "one",
+  });
 }
 
-/** A server of each framework: where they are. */
-async function servers(
+/** Starts one server for each framework, and returns their URLs. */
+async function startServers(
   options: Partial<GuardOptions> = {},
 ): Promise<{ express: string; fastify: string }> {
   const clients = [await cluster.client(), await cluster.client()];
@@ -83,17 +88,17 @@ async function servers(
   };
 }
 
-async function ask(
+async function send(
   server: string,
   headers: Record<string, string>,
   method = "GET",
 ): Promise<{ status: number; text: string; cookies: string[]; challenge: string }> {
-  const answer = await fetch(`${server}/me`, { method, headers });
+  const response = await fetch(`${server}/me`, { method, headers });
   return {
-    status: answer.status,
-    text: await answer.text(),
-    cookies: answer.headers.getSetCookie(),
-    challenge: answer.headers.get("www-authenticate") ?? "",
+    status: response.status,
+    text: await response.text(),
+    cookies: response.headers.getSetCookie(),
+    challenge: response.headers.get("www-authenticate") ?? "",
   };
 }
 
@@ -101,90 +106,96 @@ function bearer(token: string): Record<string, string> {
   return { authorization: `Bearer ${token}` };
 }
 
-test("a token in a cookie is admitted, unless the header differs or another site writes", async () => {
-  const { express, fastify } = await servers({ cookie: "access" });
+test("a cookie token is admitted, except with a conflicting header or a cross-site write", async () => {
+  const { express, fastify } = await startServers({ cookie: "access" });
   for (const server of [express, fastify]) {
     const status = async (headers: Record<string, string>, method?: string): Promise<number> =>
-      (await ask(server, headers, method)).status;
-    const token = tokenOf({ scope: "read" });
-    assert.equal((await ask(server, bearer(token))).text, "alice");
-    assert.equal((await ask(server, { cookie: `other=1; access=${token}` })).text, "alice");
+      (await send(server, headers, method)).status;
+    const token = signToken({ scope: "read" });
+    assert.equal((await send(server, bearer(token))).text, "alice");
+    assert.equal((await send(server, { cookie: `other=1; access=${token}` })).text, "alice");
 
-    const { status: nobody, challenge } = await ask(server, {});
+    const { status: nobody, challenge } = await send(server, {});
     assert.deepEqual([nobody, challenge], [401, "Bearer"]);
-    assert.match((await ask(server, bearer("x"))).challenge, /error="invalid_token"/u);
-    const different = { ...bearer(token), cookie: `access=${tokenOf({})}` };
+    assert.match((await send(server, bearer("x"))).challenge, /error="invalid_token"/u);
+
+    const different = { ...bearer(token), cookie: `access=${signToken({})}` };
     assert.equal(await status(different), 401);
 
-    const writer = tokenOf({ scope: "read write" });
+    const writer = signToken({ scope: "read write" });
     assert.equal(await status(bearer(writer), "POST"), 200);
     const forged = { cookie: `access=${writer}`, "sec-fetch-site": "cross-site" };
     assert.equal(await status(forged, "POST"), 403);
   }
 });
 
-test("a token that has ended is refreshed once for all who come with it", async () => {
+test("an expired token is refreshed once for all concurrent requests", async () => {
   let refreshes = 0;
   const { token: first } = accepted(await tenant.tokens.issue({ subject: "alice", client: "web" }));
-  const { express, fastify } = await servers({
+  const { express, fastify } = await startServers({
     ...{ cookie: "access", refreshCookie: "refresh" },
     refresh: async (old) => {
       refreshes++;
-      const answer = await tenant.tokens.refresh(old, { client: "web" });
-      return "token" in answer
-        ? { access_token: tokenOf({}), refresh_token: answer.token.expose() }
+      const response = await tenant.tokens.refresh(old, { client: "web" });
+      return "token" in response
+        ? { access_token: signToken({}), refresh_token: response.token.expose() }
         : undefined;
     },
   });
-  const old = { cookie: `access=${tokenOf({}, -60)}; refresh=${first.expose()}` };
+
+  const old = { cookie: `access=${signToken({}, -60)}; refresh=${first.expose()}` };
   const answers = await Promise.all(
-    Array.from({ length: 100 }, async (_, n) => await ask(n % 2 === 0 ? express : fastify, old)),
+    Array.from({ length: 100 }, async (_, n) => await send(n % 2 === 0 ? express : fastify, old)),
   );
   assert(answers.every(({ status, text }) => status === 200 && text === "alice"));
   assert.equal(refreshes, 1);
+
   const cookies = new Set(answers.map(({ cookies }) => cookies.join("\n")));
   assert.equal(cookies.size, 1);
   const [next = ""] = cookies;
   assert.match(next, /^access=.+; HttpOnly; SameSite=Lax; Secure\nrefresh=jrt_.+/u);
 
   const spent = { cookie: "refresh=jrt_nothing" };
-  assert.equal((await ask(express, spent)).status, 401);
+  assert.equal((await send(express, spent)).status, 401);
 });
 
-test("new cookies are like those of the login, and no refresh token is lost", async () => {
-  const answers = [{ access_token: tokenOf({}), refresh_token: "" }, { refresh_token: "next" }];
-  const { express } = await servers({
+test("refreshed cookies have the configured attributes and preserve the refresh token", async () => {
+  const answers = [{ access_token: signToken({}), refresh_token: "" }, { refresh_token: "next" }];
+  const { express } = await startServers({
     ...{ cookie: "access", refreshCookie: "refresh" },
     ...{ secure: false, cookieDomain: "example.com", cookieMaxAgeMs: 86_400_000 },
     refresh: async () => await Promise.resolve(answers.shift() as TokenResponse),
   });
+
   const attributes = "Path=/; Domain=example.com; Max-Age=86400; HttpOnly; SameSite=Lax";
   for (const [old, status, next] of [
     ["short", 200, "short"],
     ["other", 401, "next"],
   ] as const) {
-    const answer = await ask(express, { cookie: `refresh=${old}` });
+    const response = await send(express, { cookie: `refresh=${old}` });
     assert.deepEqual(
-      [answer.status, answer.cookies[1]],
+      [response.status, response.cookies[1]],
       [status, `refresh=${next}; ${attributes}`],
     );
   }
 });
 
-test("an issuer that has refused or failed once is asked again", async () => {
+test("a refused or failed refresh is not cached", async () => {
   const answers: (() => { access_token: string } | undefined)[] = [
     () => undefined,
     () => assert.fail("busy"),
-    () => ({ access_token: tokenOf({}) }),
+    () => ({ access_token: signToken({}) }),
   ];
-  const { express, fastify } = await servers({
+
+  const { express, fastify } = await startServers({
     ...{ cookie: "access", refreshCookie: "refresh" },
     refresh: async () => await Promise.resolve(answers.shift()?.()),
   });
   const cookie = `refresh=${randomUUID()}`;
   const statuses: number[] = [];
   for (const server of [express, fastify, express]) {
-    statuses.push((await ask(server, { cookie })).status);
+    statuses.push((await send(server, { cookie })).status);
   }
+
   assert.deepEqual(statuses, [401, 503, 200]);
 });

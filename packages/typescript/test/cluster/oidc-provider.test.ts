@@ -1,4 +1,4 @@
-/** The adapter for `oidc-provider`, under two real ones, while the nodes behind them are killed by turns. */
+/** Tests the adapter with two real `oidc-provider` processes while nodes are killed in turn. */
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync, randomUUID } from "node:crypto";
@@ -17,12 +17,12 @@ import {
   post,
   Providers,
   REDIRECT,
-  type Answered,
+  type JsonResponse,
 } from "../support/providers.js";
 import { signed } from "../support/signed.js";
 
-const DEVICE = "urn:ietf:params:oauth:grant-type:device_code";
-const ASSERTION = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
+const DEVICE_GRANT_TYPE = "urn:ietf:params:oauth:grant-type:device_code";
+const ASSERTION_TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 
 let cluster: Cluster;
 let providers: Providers;
@@ -32,9 +32,10 @@ before(async () => {
   cluster = await Cluster.start();
   const shared = {
     redirect_uris: [REDIRECT],
-    grant_types: ["authorization_code", "refresh_token", DEVICE],
+    grant_types: ["authorization_code", "refresh_token", DEVICE_GRANT_TYPE],
     response_types: ["code"],
   } satisfies Partial<ClientMetadata>;
+
   providers = await Providers.start(2, {
     endpoints: cluster.endpoints,
     tenant: await cluster.tenant("op"),
@@ -55,15 +56,17 @@ after(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-/** Kills one node after the other, each time once all of them serve again. */
-function killByTurns(): { stop: () => Promise<number> } {
-  let [stopped, count] = [false, 0];
+/** Kills the nodes in turn, and waits for the cluster to recover in between. */
+function startRollingKills(): { stop: () => Promise<number> } {
+  let stopped = false as boolean;
+  let count = 0;
   const killing = (async () => {
     for (; !stopped; count++) {
       await cluster.kill(count % 3);
       await cluster.revive();
     }
   })();
+
   return {
     stop: async () => {
       stopped = true;
@@ -80,25 +83,25 @@ async function codeOf(
   return await codeFrom(providers.issuer, browser, more);
 }
 
-async function redeem(code: Record<string, string>, client = "web"): Promise<Answered> {
+async function redeem(code: Record<string, string>, client = "web"): Promise<JsonResponse> {
   const form = { grant_type: "authorization_code", client_id: client, ...code };
   return await post(`${providers.issuer}/token`, form);
 }
 
-async function refresh(token: unknown): Promise<Answered> {
+async function refresh(token: unknown): Promise<JsonResponse> {
   const form = { grant_type: "refresh_token", client_id: "web", refresh_token: String(token) };
   return await post(`${providers.issuer}/token`, form);
 }
 
-/** Whether the provider still takes an access token. */
+/** Returns whether the provider still accepts an access token. */
 async function isActive(token: unknown): Promise<boolean> {
   const authorization = `Bearer ${String(token)}`;
-  const answer = await fetch(`${providers.issuer}/me`, { headers: { authorization } });
-  assert([200, 401].includes(answer.status), String(answer.status));
-  return answer.ok;
+  const response = await fetch(`${providers.issuer}/me`, { headers: { authorization } });
+  assert([200, 401].includes(response.status), String(response.status));
+  return response.ok;
 }
 
-function outcomeOf({ status, body }: Answered): unknown {
+function outcomeOf({ status, body }: JsonResponse): unknown {
   return status === 200 ? "tokens" : body["error"];
 }
 
@@ -111,10 +114,10 @@ test("a login with one refresh takes at most 20 calls of the storage", async (t)
   assert(calls <= 20);
 });
 
-test("while nodes are killed by turns", async (t) => {
-  const deaths = killByTurns();
+test("provider flows succeed while nodes are killed in turn", async (t) => {
+  const deaths = startRollingKills();
 
-  await t.test("refresh tokens rotate; a spent one that comes back ends them all", async () => {
+  await t.test("refresh tokens rotate; reusing a spent token revokes the grant", async () => {
     const first = (await redeem(await codeOf())).body;
     const second = (await refresh(first["refresh_token"])).body;
     const third = (await refresh(second["refresh_token"])).body;
@@ -129,11 +132,12 @@ test("while nodes are killed by turns", async (t) => {
     const { body: device } = await post(`${providers.issuer}/device/auth`, form);
     const poll = {
       client_id: "web",
-      grant_type: DEVICE,
+      grant_type: DEVICE_GRANT_TYPE,
       device_code: String(device["device_code"]),
     };
-    const ask = async (): Promise<Answered> => await post(`${providers.issuer}/token`, poll);
-    assert.equal(outcomeOf(await ask()), "authorization_pending");
+
+    const send = async (): Promise<JsonResponse> => await post(`${providers.issuer}/token`, poll);
+    assert.equal(outcomeOf(await send()), "authorization_pending");
     const browser = new Browser();
     const typed = { user_code: String(device["user_code"]) };
     const { page } = await browser.open(`${providers.issuer}/device`);
@@ -142,13 +146,14 @@ test("while nodes are killed by turns", async (t) => {
     const agreed = { ...typed, xsrf, confirm: "yes" };
     const done = await browser.open(`${providers.issuer}/device`, undefined, agreed);
     assert.equal(done.status, 200, done.page);
-    const { status, body } = await ask();
+
+    const { status, body } = await send();
     assert.equal(status, 200, JSON.stringify(body));
     assert.equal(outcomeOf(await refresh(body["refresh_token"])), "tokens");
-    assert.equal(outcomeOf(await ask()), "invalid_grant");
+    assert.equal(outcomeOf(await send()), "invalid_grant");
   });
 
-  await t.test("a pushed request is good once", async () => {
+  await t.test("a pushed request can be used only once", async () => {
     const { verifier, challenge } = pkce();
     const { body } = await post(`${providers.issuer}/request`, {
       ...{ client_id: "web", response_type: "code", redirect_uri: REDIRECT },
@@ -160,41 +165,53 @@ test("while nodes are killed by turns", async (t) => {
     const code = back.searchParams.get("code") ?? assert.fail(page);
     const form = { code, code_verifier: verifier, redirect_uri: REDIRECT };
     assert.equal(outcomeOf(await redeem(form)), "tokens");
+
     const again = await new Browser().open(url, REDIRECT);
     assert.equal(again.url.searchParams.get("code"), null);
   });
 
-  await t.test("a client registers, is known everywhere, changes and goes", async () => {
-    const metadata = { redirect_uris: [REDIRECT], token_endpoint_auth_method: "none" };
-    const headers = { "content-type": "application/json" };
-    const made = await fetch(`${providers.issuer}/reg`, {
-      ...{ method: "POST", headers, body: JSON.stringify(metadata) },
-    });
-    const client = (await made.json()) as Record<string, string>;
-    assert.equal(made.status, 201, JSON.stringify(client));
-    const id = client["client_id"] ?? "";
-    const code = await codeOf(undefined, { client_id: id, scope: "openid" });
-    assert.equal(outcomeOf(await redeem(code, id)), "tokens");
-    const authorization = `Bearer ${client["registration_access_token"] ?? ""}`;
-    const manage = async (method: string): Promise<number> =>
-      (await fetch(client["registration_client_uri"] ?? "", { method, headers: { authorization } }))
-        .status;
-    assert.deepEqual([await manage("GET"), await manage("DELETE")], [200, 204]);
-    assert.equal(await manage("GET"), 401);
-    assert.equal(outcomeOf(await redeem(code, id)), "invalid_client");
-  });
+  await t.test(
+    "a client can be registered, read, updated and deleted across processes",
+    async () => {
+      const metadata = { redirect_uris: [REDIRECT], token_endpoint_auth_method: "none" };
+      const headers = { "content-type": "application/json" };
+      const created = await fetch(`${providers.issuer}/reg`, {
+        ...{ method: "POST", headers, body: JSON.stringify(metadata) },
+      });
+      const client = (await created.json()) as Record<string, string>;
+      assert.equal(created.status, 201, JSON.stringify(client));
 
-  await t.test("who signs out is signed out, and so are the tokens", async () => {
+      const id = client["client_id"] ?? "";
+      const code = await codeOf(undefined, { client_id: id, scope: "openid" });
+      assert.equal(outcomeOf(await redeem(code, id)), "tokens");
+
+      const authorization = `Bearer ${client["registration_access_token"] ?? ""}`;
+      const manage = async (method: string): Promise<number> =>
+        (
+          await fetch(client["registration_client_uri"] ?? "", {
+            method,
+            headers: { authorization },
+          })
+        ).status;
+      assert.deepEqual([await manage("GET"), await manage("DELETE")], [200, 204]);
+      assert.equal(await manage("GET"), 401);
+      assert.equal(outcomeOf(await redeem(code, id)), "invalid_client");
+    },
+  );
+
+  await t.test("a logout ends the session and its tokens", async () => {
     const browser = new Browser();
     const { body } = await redeem(await codeOf(browser));
     const online = (await redeem(await codeOf(browser, { scope: "openid", prompt: "" }))).body;
     assert(await isActive(online["access_token"]));
+
     const { page } = await browser.open(`${providers.issuer}/session/end`);
     const xsrf = /name="xsrf" value="([^"]+)"/u.exec(page)?.[1] ?? assert.fail(page);
     const form = { xsrf, logout: "yes" };
     await browser.open(`${providers.issuer}/session/end/confirm`, undefined, form);
     assert(!(await isActive(online["access_token"])));
-    // Offline access is for when nobody is signed in.
+
+    // Offline access must outlast the user's session.
     assert.equal(outcomeOf(await refresh(body["refresh_token"])), "tokens");
     const silent = await browser.open(
       authorization(providers.issuer, { scope: "openid", prompt: "none" }).url,
@@ -204,26 +221,30 @@ test("while nodes are killed by turns", async (t) => {
   });
 
   for (let round = 1; round <= 10; round++) {
-    await t.test(`of 64 at once one wins: round ${String(round)}`, async () => {
+    await t.test(`only one of 64 concurrent uses succeeds: round ${String(round)}`, async () => {
       const code = await codeOf();
-      const codes = await together(async () => await redeem(code));
-      assert.deepEqual(counted(codes), { tokens: 1, invalid_grant: 63 });
+      const codes = await sendConcurrently(async () => await redeem(code));
+      assert.deepEqual(countOutcomes(codes), { tokens: 1, invalid_grant: 63 });
 
       const { body } = await redeem(await codeOf());
-      const refreshes = await together(async () => await refresh(body["refresh_token"]));
-      assert.deepEqual(counted(refreshes), { tokens: 1, invalid_grant: 63 });
+      const refreshes = await sendConcurrently(async () => await refresh(body["refresh_token"]));
+      assert.deepEqual(countOutcomes(refreshes), { tokens: 1, invalid_grant: 63 });
 
       const proof = assertion();
-      const shown = await together(
+      const presented = await sendConcurrently(
         async () =>
           await post(`${providers.issuer}/request`, {
-            ...{ client_assertion_type: ASSERTION, client_assertion: proof, client_id: "backend" },
+            ...{
+              client_assertion_type: ASSERTION_TYPE,
+              client_assertion: proof,
+              client_id: "backend",
+            },
             ...{ response_type: "code", redirect_uri: REDIRECT, scope: "openid" },
             ...{ code_challenge: pkce().challenge, code_challenge_method: "S256" },
           }),
       );
-      assert.equal(shown.filter(({ status }) => status === 201).length, 1);
-      assert(shown.every(({ status }) => status === 201 || status === 400 || status === 401));
+      assert.equal(presented.filter(({ status }) => status === 201).length, 1);
+      assert(presented.every(({ status }) => status === 201 || status === 400 || status === 401));
     });
   }
 
@@ -231,27 +252,27 @@ test("while nodes are killed by turns", async (t) => {
   assert(count >= 3, `${String(count)} nodes died`);
 });
 
-/** What a client shows instead of a secret (RFC 7523). */
+/** Creates a client assertion (RFC 7523). */
 function assertion(): string {
   const now = Math.floor(Date.now() / 1_000);
   const claims = { iss: "backend", sub: "backend", aud: providers.issuer, jti: randomUUID() };
   return signed({ ...claims, iat: now, exp: now + 60 }, privateKey);
 }
 
-async function together(ask: () => Promise<Answered>): Promise<Answered[]> {
-  return await Promise.all(Array.from({ length: 64 }, ask));
+async function sendConcurrently(send: () => Promise<JsonResponse>): Promise<JsonResponse[]> {
+  return await Promise.all(Array.from({ length: 64 }, send));
 }
 
-function counted(answers: readonly Answered[]): Record<string, number> {
+function countOutcomes(answers: readonly JsonResponse[]): Record<string, number> {
   const counts: Record<string, number> = {};
-  for (const answer of answers) {
-    const name = String(outcomeOf(answer));
+  for (const response of answers) {
+    const name = String(outcomeOf(response));
     counts[name] = (counts[name] ?? 0) + 1;
   }
   return counts;
 }
 
-test("the nodes' files hold nothing that a client could use, and nobody's name", async () => {
+test("the nodes' files contain no tokens or user names", async () => {
   const code = await codeOf(undefined, { state: "a-state-that-is-kept" });
   const { body } = await redeem(code);
   const secrets = [code["code"], body["access_token"], body["refresh_token"]].map(String);
@@ -262,6 +283,7 @@ test("the nodes' files hold nothing that a client could use, and nobody's name",
       .filter((file) => file.isFile())
       .map(async (file) => await readFile(join(file.parentPath, file.name))),
   );
+
   const size = contents.reduce((sum, { length }) => sum + length, 0);
   assert(size > 10_000);
   for (const secret of secrets) {

@@ -1,4 +1,4 @@
-/** Every operation once, as a program uses it, on three real nodes. */
+/** Tests every operation through the public API, on three real nodes. */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -34,7 +34,7 @@ async function tenant(name: string): Promise<Tenant> {
   return client.tenant(await cluster.tenant(name));
 }
 
-async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
+async function collect<T>(items: AsyncIterable<T>): Promise<T[]> {
   const found: T[] = [];
   for await (const item of items) {
     found.push(item);
@@ -42,13 +42,13 @@ async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
   return found;
 }
 
-function opaque(): OpaqueToken {
+function newOpaqueToken(): OpaqueToken {
   const token = OpaqueToken.parse(randomBytes(24).toString("base64url"));
   assert(token instanceof OpaqueToken);
   return token;
 }
 
-test("a family lives, is looked at, changed and revoked", async () => {
+test("a family can be created, read, updated and revoked", async () => {
   const { tokens, families } = await tenant("families");
   const issued = accepted(
     await tokens.issue({
@@ -59,6 +59,7 @@ test("a family lives, is looked at, changed and revoked", async () => {
       binding: { jkt: "a-thumbprint" },
     }),
   );
+
   const unproved = await tokens.refresh(issued.token, { client: "web" });
   assert(unproved.outcome === "refused" && unproved.refusal.code === "BINDING_MISMATCH");
   const proved = { client: "web", binding: { jkt: "a-thumbprint" } };
@@ -95,6 +96,7 @@ test("a family lives, is looked at, changed and revoked", async () => {
   assert.equal(revoked.outcome, "revoked");
   assert.equal(accepted(await families.revoke(issued.familyId)).outcome, "already");
   assert.equal(accepted(await families.revoke("00".repeat(16))).outcome, "unknown");
+
   const dead = await tokens.refresh(second.token, proved);
   assert(dead.outcome === "refused" && dead.refusal.code === "REVOKED");
   assert.deepEqual(
@@ -103,14 +105,14 @@ test("a family lives, is looked at, changed and revoked", async () => {
   );
 });
 
-test("what is no token is refused as a forged one is", async () => {
+test("a malformed token is refused like a forged token", async () => {
   const { tokens } = await tenant("forged");
   const { token } = accepted(await tokens.issue({ subject: "alice", client: "web" }));
   const text = token.expose();
   const forged = text.slice(0, -1) + (text.endsWith("A") ? "Q" : "A");
   for (const wrong of ["", "nonsense", forged]) {
-    const answer = await tokens.refresh(wrong, { client: "web" });
-    assert(answer.outcome === "refused" && answer.refusal.code === "NOT_FOUND", wrong);
+    const response = await tokens.refresh(wrong, { client: "web" });
+    assert(response.outcome === "refused" && response.refusal.code === "NOT_FOUND", wrong);
   }
   assert.equal((await tokens.revoke("nonsense", "web")).outcome, "unknown");
   assert.equal((await tokens.revoke(text, "web")).outcome, "revoked");
@@ -127,16 +129,19 @@ test("calls for one token within one process share one request", async () => {
     ),
   );
   assert.equal(answers.filter(({ outcome }) => outcome === "rotated").length, 1);
-  const texts = new Set(answers.map((answer) => "token" in answer && answer.token.expose()));
+
+  const texts = new Set(answers.map((response) => "token" in response && response.token.expose()));
   assert.equal(texts.size, 1);
-  // Objects that are the same were made from one answer.
-  assert.equal(new Set(answers.map((answer) => "token" in answer && answer.token)).size, 1);
+  // Identical objects prove that the calls shared one response.
+  assert.equal(new Set(answers.map((response) => "token" in response && response.token)).size, 1);
   assert.equal(accepted(await families.get(familyId)).family.generation, 1n);
 });
 
-test("half a surrogate pair names nobody, and stops no logout as its reason", async () => {
+test("a lone surrogate is rejected in names, but accepted in a logout reason", async () => {
   const acme = await tenant("halves");
-  const [half, other, invalid] = ["bob\ud83d", "bob\ufffd", { reason: "INVALID_REQUEST" }];
+  const half = "bob\ud83d";
+  const other = "bob\ufffd";
+  const invalid = { reason: "INVALID_REQUEST" };
   const family = { subject: other, client: "web", attributes: { agent: half } };
   const { token } = accepted(await acme.tokens.issue(family));
   await assert.rejects(acme.logOut(half), invalid);
@@ -144,21 +149,26 @@ test("half a surrogate pair names nobody, and stops no logout as its reason", as
   await assert.rejects(acme.sessions.create({ session: "s", subject: half }), invalid);
   await assert.rejects(acme.vault({ secret: Buffer.alloc(16) }).delete(half), invalid);
   assert.equal((await acme.tokens.validate(token)).outcome, "active");
+
   await acme.logOut(other, { reason: half });
   assert.equal((await acme.tokens.validate(token)).outcome, "refused");
 });
 
-test("half a surrogate pair is in no key and in no opaque token", async () => {
+test("a lone surrogate is rejected in keys and opaque tokens", async () => {
   const acme = await tenant("half-keys");
-  const [text, invalid] = ["a text with 128 random bits", { reason: "INVALID_REQUEST" }];
-  const [half, other] = [`${text}\ud83d`, `${text}\ufffd`];
+  const text = "a text with 128 random bits";
+  const invalid = { reason: "INVALID_REQUEST" };
+  const half = `${text}\ud83d`;
+  const other = `${text}\ufffd`;
   await assert.rejects(acme.records.get("code", half), invalid);
   assert.throws(() => Pepper.of(text).digest(half), invalid);
   assert.throws(() => new Opener(half), invalid);
+
   accepted(await acme.records.put({ kind: "code", key: `${half}\ude00`, value: half }));
   const family = { subject: "bob", client: "web" };
   accepted(await acme.tokens.issueOpaque(family, OpaqueToken.parse(other) as OpaqueToken));
   assert.equal((await acme.tokens.validate(half)).outcome, "refused");
+
   const bad = OpaqueToken.parse(half) as OpaqueToken;
   await assert.rejects(acme.tokens.issueOpaque(family, bad), invalid);
   const good = OpaqueToken.parse(other) as OpaqueToken;
@@ -166,7 +176,7 @@ test("half a surrogate pair is in no key and in no opaque token", async () => {
   assert.equal((await acme.tokens.validate(other)).outcome, "active");
 });
 
-test("getters count in attributes, preconditions and suspensions", async () => {
+test("getters are read in attributes, preconditions and suspensions", async () => {
   const acme = (await tenant("getters")).strict();
   class User {
     readonly #name = "bob";
@@ -174,66 +184,73 @@ test("getters count in attributes, preconditions and suspensions", async () => {
       return this.#name;
     }
   }
+
   const attributes = new User() as { subject: string };
   const family = { subject: "bob", client: "web", attributes };
   const { token } = accepted(await acme.tokens.issue(family));
   assert.equal(accepted(await acme.tokens.validate(token)).family.attributes["subject"], "bob");
   assert.equal(accepted(await acme.revocations.count({ where: { attributes } })).families, 1);
+
   const code = { kind: "code", key: "a code" };
   accepted(await acme.records.put({ ...code, value: "", preconditions: attributes }));
   assert.equal((await acme.records.consume(code)).outcome, "refused");
+
   const both = Object.assign(new User(), { client: "web" });
   await assert.rejects(acme.revocations.suspend(both), { reason: "INVALID_REQUEST" });
   accepted(await acme.revocations.suspend(new User()));
   assert.equal((await acme.tokens.validate(token)).outcome, "refused");
 });
 
-test("a misplaced binding issues no unbound token on a strict tenant", async () => {
+test("a strict tenant rejects a key binding that is passed in the call options instead of the family", async () => {
   const acme = (await tenant("misplaced")).strict();
   const family = { subject: "bob", client: "web" };
   const options = { timeoutMs: 30_000, binding: { jkt: "a" } };
   await assert.rejects(acme.tokens.issue(family, options), { reason: "INVALID_REQUEST" });
 });
 
-test("an option of another call is an error on a strict tenant, and has no effect on others", async () => {
+test("an option that doesn't apply to a call is rejected by a strict tenant, and ignored otherwise", async () => {
   const acme = await tenant("options");
   const code = { kind: "code", key: "k" };
-  const [roots, version] = [{ roots: { subject: "bob" } } as never, { version: 9n } as never];
+  const roots = { roots: { subject: "bob" } } as never;
+  const version = { version: 9n } as never;
   const adopting = { client: "web", adopt: true };
   const vault = { secret: Buffer.alloc(16) };
   const { token } = accepted(await acme.tokens.issue({ subject: "bob", client: "web" }));
-  const calls: ((it: typeof acme) => Promise<unknown>)[] = [
-    (it) => it.records.put(code, roots),
-    (it) => it.records.put(code, version),
-    (it) => it.records.update("code", "k", { value: "v" }, version),
-    (it) => it.records.get("code", "k", version),
-    (it) => it.records.lookUp("code", { key: "k", indexKey: "i" }, "guesser"),
-    (it) => it.records.consume(code, { client: "web" } as never),
-    (it) => it.sessions.touch("s", { client: "web" } as never),
-    (it) => it.families.page({ subject: "bob" }, { includeEnded: true } as never),
-    (it) => it.tokens.refresh(token, adopting),
-    (it) => it.tokens.refresh(token, { client: "web" }, { binding: { jkt: "a" } } as never),
-    (it) => it.transact({ steps: [step.refresh(token, adopting)] }),
-    (it) => it.locks.acquire("l", { requestId: Buffer.alloc(16) } as never),
-    (it) => it.tokens.issue({ subject: "bob", client: "web" }, { requestId: Buffer.alloc(16) }),
-    (it) => it.vault(vault).put("n", { accessToken: "a" }, version),
-    (it) => it.vault(vault).get("n", () => Promise.resolve({ accessToken: "a" }), roots),
-    (it) => it.vault(vault).delete("n", version),
+
+  const calls: ((target: typeof acme) => Promise<unknown>)[] = [
+    (target) => target.records.put(code, roots),
+    (target) => target.records.put(code, version),
+    (target) => target.records.update("code", "k", { value: "v" }, version),
+    (target) => target.records.get("code", "k", version),
+    (target) => target.records.lookUp("code", { key: "k", indexKey: "i" }, "guesser"),
+    (target) => target.records.consume(code, { client: "web" } as never),
+    (target) => target.sessions.touch("s", { client: "web" } as never),
+    (target) => target.families.page({ subject: "bob" }, { includeEnded: true } as never),
+    (target) => target.tokens.refresh(token, adopting),
+    (target) => target.tokens.refresh(token, { client: "web" }, { binding: { jkt: "a" } } as never),
+    (target) => target.transact({ steps: [step.refresh(token, adopting)] }),
+    (target) => target.locks.acquire("l", { requestId: Buffer.alloc(16) } as never),
+    (target) =>
+      target.tokens.issue({ subject: "bob", client: "web" }, { requestId: Buffer.alloc(16) }),
+    (target) => target.vault(vault).put("n", { accessToken: "a" }, version),
+    (target) => target.vault(vault).get("n", () => Promise.resolve({ accessToken: "a" }), roots),
+    (target) => target.vault(vault).delete("n", version),
   ];
+
   for (const call of calls) {
     await assert.rejects(call(acme.strict()), /has no effect/u, String(call));
     await call(acme);
   }
 });
 
-test("a text that is no token stops its transaction", async () => {
+test("a malformed token stops its transaction", async () => {
   const done = await (await tenant("no-text")).transact({ steps: [step.touch("no token")] });
   assert.ok(done.outcome === "stopped" && done.answer.outcome === "refused");
   assert.equal(done.answer.refusal.code, "NOT_FOUND");
   assert.throws(() => accepted(done), { name: "RefusedError" });
 });
 
-test("a member that JSON can't hold costs no refresh token", async () => {
+test("an unserializable response field doesn't lose the refresh token", async () => {
   const vault = (await tenant("odd")).vault({ secret: Buffer.alloc(16) });
   const odd = { accessToken: "a1", refreshToken: "r1", rest: { id: 1n, scope: "all" } };
   const not = await vault.get("host", () => Promise.resolve(odd));
@@ -247,15 +264,17 @@ test("a member that JSON can't hold costs no refresh token", async () => {
   );
 });
 
-test("an entry that returns during a refresh still ends with its user", async () => {
+test("a suspended vault entry is not replaced, and is still revoked with its user", async () => {
   const acme = await tenant("returns");
-  const [vault, user] = [acme.vault({ secret: Buffer.alloc(16) }), { subject: "alice" }];
+  const vault = acme.vault({ secret: Buffer.alloc(16) });
+  const user = { subject: "alice" };
   await vault.put("n", { accessToken: "stored" }, { roots: user });
   await acme.revocations.suspend(user);
-  await vault.get("n", async () => {
-    await acme.revocations.resume(user);
-    return { accessToken: "new" };
-  });
+  const replace = () => Promise.resolve({ accessToken: "new" });
+  await assert.rejects(vault.get("n", replace), { reason: "REFRESH_FAILED" });
+
+  await acme.revocations.resume(user);
+  assert.equal((await vault.get("n", replace)).expose(), "stored");
   await acme.logOut(user.subject);
   const again = vault.get("n", () => Promise.reject(new Error("connect again")));
   await assert.rejects(again, { reason: "REFRESH_FAILED" });
@@ -263,39 +282,48 @@ test("an entry that returns during a refresh still ends with its user", async ()
 
 test("opaque tokens rotate, are replayed, and adopted", async () => {
   const { tokens } = await tenant("opaque");
-  const [first, second, third] = [opaque(), opaque(), opaque()];
+  const first = newOpaqueToken();
+  const second = newOpaqueToken();
+  const third = newOpaqueToken();
   const issued = accepted(await tokens.issueOpaque({ subject: "alice", client: "web" }, first));
   assert(issued.token.equals(first));
+
   const rotated = accepted(await tokens.refreshOpaque(first, second, { client: "web" }));
   assert(rotated.outcome === "rotated" && rotated.token.equals(second));
   const replayed = accepted(await tokens.refreshOpaque(first, third, { client: "web" }));
   assert(replayed.outcome === "replayed" && replayed.token.equals(second));
+
   const adopting = { client: "web", adopt: true };
   const adopted = accepted(await tokens.refreshOpaque(first, third, adopting));
   assert(adopted.outcome === "adopted" && adopted.token.equals(third));
   assert.equal((await tokens.validate(third.expose())).outcome, "active");
 });
 
-test("families are listed and counted, however many pages that takes", async () => {
+test("families are listed and counted across pages", async () => {
   const { tokens, families } = await tenant("listing");
-  const made = await Promise.all(
+  const created = await Promise.all(
     Array.from({ length: 230 }, async () =>
       accepted(await tokens.issue({ subject: "alice", client: "web" })),
     ),
   );
-  const listed = await all(families.list({ subject: "alice" }));
+
+  const listed = await collect(families.list({ subject: "alice" }));
   assert.deepEqual(
     listed.map(({ familyId }) => familyId).sort(),
-    made.map(({ familyId }) => familyId).sort(),
+    created.map(({ familyId }) => familyId).sort(),
   );
+
   const page = accepted(await families.page({ client: "web" }, { pageSize: 10 }));
   assert(page.items.length <= 10 && page.nextPageToken !== undefined);
   const counted = accepted(await families.count({ subject: "alice" }));
   assert.deepEqual([counted.families, counted.atLeast], [230, false]);
-  await assert.rejects(all(client.tenant("nobody").families.list({ subject: "a" })), RefusedError);
+  await assert.rejects(
+    collect(client.tenant("nobody").families.list({ subject: "a" })),
+    RefusedError,
+  );
 });
 
-test("a cap evicts the oldest", async () => {
+test("a cap evicts the oldest family", async () => {
   const { tokens } = await tenant("caps");
   const cap = { max: 2, of: "subject", beyond: "evict oldest" } as const;
   const family = { subject: "alice", client: "web", cap };
@@ -303,37 +331,43 @@ test("a cap evicts the oldest", async () => {
   for (let family_ = 0; family_ < 3; family_++) {
     issued.push(accepted(await tokens.issue(family)));
   }
+
   assert.deepEqual(issued[2]?.evictedFamilyIds, [issued[0]?.familyId]);
   const refused = await tokens.issue({ ...family, cap: { ...cap, beyond: "refuse" } });
   assert(refused.outcome === "refused" && refused.refusal.code === "CAP_REACHED");
   assert.equal(refused.refusal.max, 2n);
 });
 
-test("a session ends with all that is bound to it, and names whom to notify", async () => {
+test("ending a session revokes its families and returns the clients to notify", async () => {
   const { sessions, tokens } = await tenant("sessions");
   const made = { session: "sid-1", subject: "alice", attributes: { ip: "10.0.0.7" } };
   const created = accepted(await sessions.create(made));
   assert(created.expiresAt > created.idleExpiresAt);
+
   const family = { subject: "alice", session: "sid-1" };
   const web = accepted(await tokens.issue({ ...family, client: "web" }));
   accepted(await tokens.issue({ ...family, client: "app" }));
   const { session } = accepted(await sessions.get("sid-1"));
   assert.deepEqual([session.subject, session.clients, session.dead], ["alice", 2, undefined]);
+
   const touched = accepted(
     await sessions.touch("sid-1", {
       change: { version: session.version, payload: Buffer.from("x") },
     }),
   );
   assert(touched.version > session.version);
-  assert.deepEqual((await all(sessions.clients("sid-1"))).sort(), ["app", "web"]);
+  assert.deepEqual((await collect(sessions.clients("sid-1"))).sort(), ["app", "web"]);
+
   const ended = accepted(await sessions.end("sid-1", { reason: "logout" }));
   assert.equal(ended.outcome, "revoked");
   assert.deepEqual([...ended.clients].sort(), ["app", "web"]);
+
   const dead = await tokens.refresh(web.token, { client: "web" });
   assert(dead.outcome === "refused" && dead.refusal.code === "REVOKED");
   assert.equal(dead.refusal.by?.cause, "SESSION");
-  assert.deepEqual(await all(sessions.list("alice")), []);
-  const [listed] = await all(sessions.list("alice", { includeEnded: true }));
+  assert.deepEqual(await collect(sessions.list("alice")), []);
+
+  const [listed] = await collect(sessions.list("alice", { includeEnded: true }));
   assert.equal(listed?.dead?.code, "REVOKED");
 });
 
@@ -344,26 +378,33 @@ test("records are put, found, changed, consumed and deleted", async () => {
   const put = accepted(await records.put({ ...record, when: "absent" }));
   const again = await records.put({ ...record, when: "absent" });
   assert(again.outcome === "refused" && again.refusal.code === "ALREADY_EXISTS");
+
   accepted(await records.put({ ...record, value: "no", when: put.version }));
   const { record: found } = accepted(await records.get("consent", digest("alice/web")));
   assert.equal(Buffer.from(found.value).toString(), "no");
   assert(found.key.equals(digest("alice/web")) && found.expiresAt === undefined);
-  assert.equal((await all(records.find("consent", "of alice"))).length, 1);
+  assert.equal((await collect(records.find("consent", "of alice"))).length, 1);
+
   accepted(await records.deleteAll("consent", "of alice"));
   const gone = await records.get("consent", "alice/web");
   assert(gone.outcome === "refused" && gone.refusal.code === "NOT_FOUND");
   assert.equal(accepted(await records.delete("consent", "alice/web")).existed, false);
-  const anns = accepted(await records.put({ ...record, when: "absent" })).position;
-  accepted(await records.delete("consent", "alice/web", { created: anns }));
-  const bens = accepted(await records.put({ ...record, when: "absent" })).position;
-  const tooLate = await records.delete("consent", "alice/web", { created: anns });
+
+  // Ann and then Ben create a record with the same key. Ann's creation position must not delete
+  // Ben's record.
+  const annsPosition = accepted(await records.put({ ...record, when: "absent" })).position;
+  accepted(await records.delete("consent", "alice/web", { created: annsPosition }));
+  const bensPosition = accepted(await records.put({ ...record, when: "absent" })).position;
+  const tooLate = await records.delete("consent", "alice/web", { created: annsPosition });
   assert.equal(tooLate.outcome, "refused");
-  accepted(await records.delete("consent", "alice/web", { created: bens }));
+
+  accepted(await records.delete("consent", "alice/web", { created: bensPosition }));
 
   const code = { kind: "code", key: "the code", preconditions: { client: "web" } };
   accepted(await records.put({ ...code, value: "grant", lifetimeMs: 60_000 }));
   const first = accepted(await records.consume(code));
   assert.equal(Buffer.from(first.value).toString(), "grant");
+
   const second = await records.consume(code);
   assert(second.outcome === "refused" && second.refusal.code === "ALREADY");
   assert(second.refusal.at !== undefined);
@@ -371,13 +412,14 @@ test("records are put, found, changed, consumed and deleted", async () => {
   const expiresAt = new Date(Date.now() + 60_000);
   const proof = { kind: "dpop", issuer: "web", id: "7f3c", expiresAt };
   assert.equal((await records.seenOnce(proof)).outcome, "fresh");
+
   const replay = await records.seenOnce(proof);
   assert(replay.outcome === "refused" && replay.refusal.code === "REPLAY");
   const collected = accepted(await records.collectExpired("consent", new Date()));
   assert.deepEqual([collected.count, collected.more], [0, false]);
 });
 
-test("a value is sealed for those who know a key of its record", async () => {
+test("a sealed value opens with any key of its record", async () => {
   const { records } = await tenant("sealing");
   const pepper = new Pepper(randomBytes(32));
   const key = pepper.digest("WDJB-MJHT");
@@ -389,35 +431,44 @@ test("a value is sealed for those who know a key of its record", async () => {
     const opened = records.open("device", key, record.value, opener);
     assert.equal(Buffer.from(opened ?? []).toString(), "grant");
   }
+
   assert.equal(records.open("device", key, record.value, new Opener("WDJB-MJHT")), undefined);
 });
 
-test("what matches is revoked in one step, and can be suspended for a while", async () => {
+test("matching families can be revoked atomically, or suspended and resumed", async () => {
   const { tokens, revocations, families } = await tenant("revoking");
   const issue = async (subject: string, region: string): ReturnType<typeof tokens.issue> =>
     await tokens.issue({ subject, client: "web", attributes: { region } });
   const alice = accepted(await issue("alice", "eu"));
-  const kept = accepted(await issue("alice", "eu"));
+  const stored = accepted(await issue("alice", "eu"));
   const bob = accepted(await issue("bob", "us"));
+
   const state = async (): Promise<string[]> =>
     await Promise.all(
-      [alice, kept, bob].map(async ({ token }) => {
-        const answer = await tokens.validate(token);
-        return answer.outcome === "active" ? "active" : answer.refusal.code;
+      [alice, stored, bob].map(async ({ token }) => {
+        const response = await tokens.validate(token);
+        return response.outcome === "active" ? "active" : response.refusal.code;
       }),
     );
+
   const suspended = accepted(await revocations.suspend({ subject: "alice" }, { reason: "fraud" }));
   assert.equal(suspended.already, false);
   assert.deepEqual(await state(), ["REVOKED", "REVOKED", "active"]);
   assert.equal(accepted(await revocations.resume({ subject: "alice" })).already, false);
   assert.deepEqual(await state(), ["active", "active", "active"]);
 
-  const what = { where: { subject: "alice" }, exceptFamilyIds: [kept.familyId], reason: "breach" };
+  const what = {
+    where: { subject: "alice" },
+    exceptFamilyIds: [stored.familyId],
+    reason: "breach",
+  };
+
   const counted = accepted(await revocations.count({ where: { subject: "alice" } }));
   assert.deepEqual([counted.families, counted.exact], [2, true]);
   const revoked = accepted(await revocations.revoke(what));
-  assert.deepEqual([revoked.keptFamilyIds, revoked.predicate], [[kept.familyId], false]);
+  assert.deepEqual([revoked.keptFamilyIds, revoked.predicate], [[stored.familyId], false]);
   assert.deepEqual(await state(), ["REVOKED", "active", "active"]);
+
   const { revocation } = accepted(await revocations.get(revoked.position));
   assert.deepEqual([revocation.where, revocation.reason], [{ subject: "alice" }, "breach"]);
   const { pending, safeAfterMs } = await revocations.waitForAll(revoked.position, 5_000);
@@ -426,14 +477,17 @@ test("what matches is revoked in one step, and can be suspended for a while", as
   const us = accepted(await revocations.revoke({ where: { region: "us" } }));
   assert.equal(us.predicate, true);
   assert.deepEqual(await state(), ["REVOKED", "active", "REVOKED"]);
-  // What a variable that is unset would hit.
+
+  // An `undefined` subject must be rejected. Ignoring it would revoke all users of the client.
   const unset = { subject: undefined as unknown as string, client: "web" };
   await assert.rejects(revocations.revoke({ where: unset }), { reason: "INVALID_REQUEST" });
   await assert.rejects(revocations.revoke({ where: {} }), { reason: "INVALID_REQUEST" });
+
   const misspelt = { client: "web", user: "bob" };
   await assert.rejects(revocations.revoke({ where: misspelt }), {
     message: /where.user .*subject/u,
   });
+
   const spared = { where: { subject: "bob" }, exceptFamilies: [bob.familyId] };
   await assert.rejects(revocations.count(spared), { message: /exceptFamilies .*exceptFamilyIds/u });
   accepted(await revocations.requireReauthentication("alice"));
@@ -442,19 +496,23 @@ test("what matches is revoked in one step, and can be suspended for a while", as
   assert.equal(accepted(await families.count({ client: "web" })).families, 0);
 });
 
-test("access tokens are judged by their claims", async () => {
+test("access tokens are checked by their claims", async () => {
   const { access, tokens, families } = await tenant("access");
   const { familyId, position } = accepted(await tokens.issue({ subject: "alice", client: "web" }));
   const claims = { jti: "1", subject: "alice", client: "web", familyId, position };
   const verdicts = async (): Promise<(string | undefined)[]> => {
     const { answers } = accepted(await access.check([claims, { ...claims, jti: "2" }]));
-    return answers.map((answer) => (answer.verdict === "denied" ? answer.basis : answer.verdict));
+    return answers.map((response) =>
+      response.verdict === "denied" ? response.basis : response.verdict,
+    );
   };
   assert.deepEqual(await verdicts(), ["active", "active"]);
+
   const expiresAt = new Date(Date.now() + 60_000);
   const revoked = await access.revoke({ jti: "1", client: "web", expiresAt });
   assert.equal(revoked.outcome, "revoked");
   assert.deepEqual(await verdicts(), ["JTI", "active"]);
+
   accepted(await families.revoke(familyId));
   assert.deepEqual(await verdicts(), ["JTI", "FAMILY"]);
 });
@@ -465,6 +523,7 @@ test("a transaction takes effect as a whole, or not at all", async () => {
   accepted(
     await records.put({ kind: "code", key: "the code", value: "grant", lifetimeMs: 60_000 }),
   );
+
   const exchange = async () =>
     await acme.transact({
       when: [when.recordAbsent("consent", "alice/web")],
@@ -475,6 +534,7 @@ test("a transaction takes effect as a whole, or not at all", async () => {
       ],
       otherwise: [step.consume({ kind: "code", key: "the code" })],
     });
+
   const done = await exchange();
   assert(done.outcome === "done");
   const [code, family, consent] = done.answers;
@@ -493,6 +553,7 @@ test("a transaction takes effect as a whole, or not at all", async () => {
   });
   assert(rotated.outcome === "done");
   assert.equal(rotated.answers[0].token.generation, 1n);
+
   await tokens.refresh(rotated.answers[0].token, { client: "web" });
   const behind = await acme.transact({ steps: [step.refresh(family.token, { client: "web" })] });
   assert.throws(() => accepted(behind), { reason: "SUPERSEDED" });
@@ -505,43 +566,50 @@ test("a transaction takes effect as a whole, or not at all", async () => {
   } as const;
   assert.equal((await acme.transact(guarded)).outcome, "done");
   assert.equal(await acquired.lease.release(), true);
+
   const late = await acme.transact(guarded);
   assert(late.outcome === "otherwise" && late.unmet === 0);
   assert.deepEqual(late.answers, []);
 });
 
-test("a change that is named can be repeated", async () => {
+test("a write with a requestId is idempotent", async () => {
   const acme = await tenant("names");
   const { records, tokens } = acme;
   const requestId = randomBytes(16);
   const record = { kind: "k", key: "k", value: "v", when: "absent" } as const;
   const first = accepted(await records.put(record, { requestId }));
   assert.deepEqual(await records.put(record, { requestId }), first);
+
   const other = await records.put({ ...record, value: "w" }, { requestId });
   assert(other.outcome === "refused" && other.refusal.code === "NAME_REUSED");
   await assert.rejects(records.put(record, { requestId: randomBytes(15) }), {
     reason: "INVALID_REQUEST",
   });
-  // Nobody else knows the token of the first call.
+
+  // `issue` generates a new token on each call, so a second call with the same request id creates another family.
   const family = { subject: "alice", client: "web" };
   const lost = accepted(await tokens.issue(family, { requestId }));
   const issued = accepted(await tokens.issue(family, { requestId }));
   assert.notEqual(issued.familyId, lost.familyId);
   assert.equal((await tokens.validate(issued.token)).outcome, "active");
 
-  const [once, text] = [{ requestId: randomBytes(16) }, opaque()];
-  const made = accepted(await tokens.issueOpaque(family, text, once));
-  assert.deepEqual(await tokens.issueOpaque(family, text, once), made);
+  const once = { requestId: randomBytes(16) };
+  const text = newOpaqueToken();
+  const created = accepted(await tokens.issueOpaque(family, text, once));
+  assert.deepEqual(await tokens.issueOpaque(family, text, once), created);
+
   const steps = [
     step.issue(family),
-    step.issueOpaque(family, opaque()),
+    step.issueOpaque(family, newOpaqueToken()),
     step.refresh(issued.token, { client: "web" }),
-    step.refreshOpaque(text, opaque(), { client: "web" }),
+    step.refreshOpaque(text, newOpaqueToken(), { client: "web" }),
   ] as const;
+
   const named = { requestId: randomBytes(16) };
   const done = await acme.transact({ steps }, named);
   assert.equal(done.outcome, "done");
   assert.deepEqual(await acme.transact({ steps }, named), done);
-  // Under another name, the same step makes another family.
+
+  // With another request id, the same step creates another family.
   assert.equal((await acme.transact({ steps: [steps[0]] })).outcome, "done");
 });

@@ -34,17 +34,18 @@ function basis(verdict: Verdict): string {
   return verdict.verdict === "denied" ? verdict.basis : verdict.verdict;
 }
 
-test("every revocation arrives once, in order, over the death of a node", async () => {
+test("every revocation arrives once and in order across a node failure", async () => {
   const watching = await tenant("feed");
   const received: Change[] = [];
   const controller = new AbortController();
-  let place = "";
+  let index = "";
   const listening = (async () => {
     for await (const notice of watching.watch({ from: "snapshot", signal: controller.signal })) {
       received.push(...notice.changes);
-      ({ place } = notice);
+      ({ place: index } = notice);
     }
   })();
+
   const expected: string[] = [];
   for (let round = 0; round < 3; round++) {
     for (let subject = 0; subject < 5; subject++) {
@@ -57,55 +58,63 @@ test("every revocation arrives once, in order, over the death of a node", async 
       await cluster.revive();
     }
   }
+
   await until("all has arrived", () => received.length >= expected.length);
   controller.abort();
   await listening;
   const subjects = received.map((change) => (change.change === "cutoff" ? change.subject : "?"));
   assert.deepEqual(subjects, expected);
 
-  // Another process continues where this one was.
+  // Another process resumes from this cursor.
   accepted(await watching.sessions.create({ session: "s", subject: "alice" }));
   accepted(await watching.sessions.end("s"));
-  for await (const notice of watching.watch({ from: { place } })) {
+  for await (const notice of watching.watch({ from: { place: index } })) {
     assert.deepEqual(notice.changes, [{ change: "sessionEnded", session: "s" }]);
     break;
   }
+
   await assert.rejects(client.tenant("nobody").watch().next(), { reason: "TENANT_UNKNOWN" });
 });
 
-test("a program that ends within a snapshot begins it again", async () => {
+test("resuming from within a snapshot restarts the snapshot", async () => {
   const watching = await tenant("snapshots");
   for await (const { snapshot, changes } of watching.watch({ from: "snapshot" })) {
     assert.deepEqual([snapshot, changes], ["first", []], "nothing is revoked yet");
     break;
   }
+
   for (const subject of ["a", "b", "c"]) {
     accepted(await watching.revocations.revoke({ where: { subject } }));
   }
-  let place = "";
+
+  let index = "";
   for await (const notice of watching.watch({ from: "snapshot" })) {
-    ({ place } = notice);
+    ({ place: index } = notice);
     break;
   }
+
   const parts: unknown[] = [];
-  for await (const notice of watching.watch({ from: { place } })) {
+  for await (const notice of watching.watch({ from: { place: index } })) {
     if (parts.push(notice.snapshot) === 3) {
       break;
     }
   }
+
   assert.deepEqual(parts, ["first", "more", "more"]);
 });
 
-test("a view judges as the cluster does", async () => {
+test("a view returns the same verdicts as the cluster", async () => {
   const viewing = await tenant("view");
   const { tokens, revocations, sessions, access, families } = viewing;
   const view = viewing.view();
   assert.deepEqual(view.check({ subject: "alice" }), { verdict: "stale", ageMs: undefined });
+
   const issue = async (subject: string, clientId: string, session?: string) => {
     const issued = accepted(await tokens.issue({ subject, client: clientId, session }));
     const { familyId, position } = issued;
     return { subject, client: clientId, session, familyId, position, jti: familyId };
   };
+
   accepted(await sessions.create({ session: "s1", subject: "carol" }));
   const claims: AccessClaims[] = [
     await issue("alice", "web"),
@@ -116,6 +125,7 @@ test("a view judges as the cluster does", async () => {
     await issue("carol", "web"),
     await issue("dave", "web"),
   ];
+
   const agree = async (position: bigint, expected: string[]): Promise<void> => {
     await view.fresh(position);
     const { answers } = accepted(await access.check(claims));
@@ -125,6 +135,7 @@ test("a view judges as the cluster does", async () => {
       expected,
     );
   };
+
   const active = claims.map(() => "active");
   await agree(0n, active);
   const [alice, , bob] = claims;
@@ -138,33 +149,39 @@ test("a view judges as the cluster does", async () => {
     [async () => await revocations.requireReauthentication("dave"), [6], "POSITION"],
     [async () => await revocations.suspend({ client: "app" }), [1, 3], "SUSPENSION"],
   ];
+
   for (const [revoke, hit, why] of steps) {
     const { position } = await revoke();
-    for (const place of hit) {
-      active[place] = why;
+    for (const index of hit) {
+      active[index] = why;
     }
     await agree(position, active);
   }
+
   const resumed = accepted(await revocations.resume({ client: "app" }));
-  [active[1], active[3]] = ["active", "active"];
+  active[1] = "active";
+  active[3] = "active";
   await agree(resumed.position, active);
-  // A token that only says when it was issued counts as older for five seconds.
+
+  // A token with only an issue time is denied if it was issued up to five seconds after the cutoff.
   const recent = { subject: "carol", client: "web", issuedAt: new Date() };
   assert.equal(basis(view.check(recent)), "IAT");
   const later = { ...recent, issuedAt: new Date(Date.now() + 10_000) };
   assert.equal(basis(view.check(later)), "active");
-  // One that began later knows the same.
+
+  // A view that starts later returns the same verdicts.
   const second = viewing.view();
   await second.fresh();
   assert.deepEqual(
     claims.map((claims) => basis(second.check(claims))),
     active,
   );
+
   second.close();
   view.close();
 });
 
-test("a view that is cut off calls nothing active, and finds back", async () => {
+test("a disconnected view admits no token, and recovers after reconnecting", async () => {
   const viewing = await tenant("cut-off");
   const view = viewing.view({ maxStalenessMs: 1_000 });
   const trusting = viewing.view({ maxStalenessMs: 1_000, onStale: "allow" });
@@ -175,7 +192,8 @@ test("a view that is cut off calls nothing active, and finds back", async () => 
   await view.fresh(position);
   await trusting.fresh(position);
   assert.deepEqual([basis(view.check(alice)), basis(view.check(bob))], ["active", "POSITION"]);
-  // Two of three nodes are gone: nobody can say what was revoked since.
+
+  // Without a majority, no node can confirm that the view is complete.
   const leader = await cluster.leader();
   await cluster.kill(leader);
   await cluster.kill((leader + 1) % 3);
@@ -184,10 +202,12 @@ test("a view that is cut off calls nothing active, and finds back", async () => 
   assert.equal(basis(view.check(bob)), "POSITION", "what is known to be revoked stays denied");
   assert.equal(basis(trusting.check(alice)), "active");
   await assert.rejects(view.checkOrAsk(alice, { timeoutMs: 300 }));
+
   await cluster.revive();
   await view.fresh(position, { timeoutMs: 30_000 });
   assert.equal(basis(view.check(alice)), "active");
   assert.equal(basis(await view.checkOrAsk(alice)), "active");
+
   view.close();
   trusting.close();
   await assert.rejects(view.fresh(), { reason: "CLOSED" });

@@ -1,7 +1,4 @@
-/**
- * Through every framework, a refresh token is exchanged once, and every caller that may have the
- * answer gets it.
- */
+/** Tests that each framework exchanges a refresh token once, and replays the response to authorized callers. */
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync, randomUUID, type KeyObject } from "node:crypto";
@@ -15,20 +12,20 @@ import type { ClientMetadata } from "oidc-provider";
 import * as forFastify from "../../src/fastify/index.js";
 import type { Tenant } from "../../src/index.js";
 import { Cluster } from "../support/nodes.js";
-import { codeFrom, post, Providers, REDIRECT, type Answered } from "../support/providers.js";
+import { codeFrom, post, Providers, REDIRECT, type JsonResponse } from "../support/providers.js";
 import { LONG, rounds } from "../support/rounds.js";
 import { signed } from "../support/signed.js";
 import { FRAMEWORKS, TokenEndpoint } from "../support/token-endpoints.js";
 import { until } from "../support/until.js";
 
-const ASSERTION = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
-const AT_ONCE = 64;
+const ASSERTION_TYPE = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
+const CONCURRENCY = 64;
 /** Long enough for a failover on a busy machine. */
 const GRACE_MS = 60_000;
 const SHORT_GRACE_MS = 4_000;
 
-/** Races are tried here, not times: a busy machine may take long. */
-const PATIENT = { timeoutMs: 60_000 };
+/** A generous timeout: these tests check races, not latency. */
+const LONG_TIMEOUT = { timeoutMs: 60_000 };
 
 let cluster: Cluster;
 let tenants: readonly Tenant[];
@@ -37,7 +34,7 @@ const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256
 before(async () => {
   cluster = await Cluster.start();
   const name = await cluster.tenant("refreshes");
-  const clients = [await cluster.client(PATIENT), await cluster.client(PATIENT)];
+  const clients = [await cluster.client(LONG_TIMEOUT), await cluster.client(LONG_TIMEOUT)];
   tenants = clients.map((client) => client.tenant(name));
 });
 
@@ -46,11 +43,11 @@ after(async () => {
 });
 
 type Form = Record<string, string>;
-/** A client: what it sends along with each request, which is never the same. */
+/** An OAuth client, which generates fresh credentials for each request. */
 type Client = (url: string) => { form: Form; headers?: Form };
 
-/** Asks until there is an answer, as a client does whose connection breaks. */
-async function insist(url: string, client: Client, form: Form): Promise<Answered> {
+/** Retries until a response arrives, like a client whose connection breaks. */
+async function postWithRetries(url: string, client: Client, form: Form): Promise<JsonResponse> {
   for (let tries = 0; ; tries++) {
     const { form: own, headers } = client(url);
     try {
@@ -63,31 +60,36 @@ async function insist(url: string, client: Client, form: Form): Promise<Answered
   }
 }
 
-/** Many present one token at once: some answers are lost, and the leader may be killed. */
-async function crowd(
-  endpoint: { balancer: { losesEach: number } },
-  present: () => Promise<Answered>,
+/**
+ * Sends many concurrent refreshes of one token while the balancer drops every fifth response, and
+ * optionally kills the leader. Asserts that all callers get the same successor, and returns it.
+ */
+async function refreshConcurrently(
+  endpoint: { balancer: { dropEveryNth: number } },
+  present: () => Promise<JsonResponse>,
   killsLeader = true,
 ): Promise<string> {
-  endpoint.balancer.losesEach = 5;
-  const asked = Array.from({ length: AT_ONCE }, present);
+  endpoint.balancer.dropEveryNth = 5;
+  const requests = Array.from({ length: CONCURRENCY }, present);
   if (killsLeader) {
     await cluster.kill(await cluster.leader());
   }
-  const answers = await Promise.all(asked);
+
+  const answers = await Promise.all(requests);
   await cluster.revive();
-  endpoint.balancer.losesEach = 0;
+  endpoint.balancer.dropEveryNth = 0;
   assert.deepEqual([...new Set(answers.map(({ status }) => status))], [200], describe(answers));
+
   const successors = new Set(answers.map(({ body }) => body["refresh_token"]));
   assert.equal(successors.size, 1, describe(answers));
   return String([...successors][0]);
 }
 
-function describe(answers: readonly Answered[]): string {
+function describe(answers: readonly JsonResponse[]): string {
   return JSON.stringify(answers.find(({ status }) => status !== 200) ?? answers.slice(0, 2));
 }
 
-/** A proof that the sender of a request has a key (RFC 9449). */
+/** Creates a DPoP proof (RFC 9449). */
 function proof(url: string, pair: { privateKey: KeyObject; publicKey: KeyObject }): Form {
   const claims = { jti: randomUUID(), htm: "POST", htu: url, iat: Math.floor(Date.now() / 1_000) };
   const header = { typ: "dpop+jwt", jwk: pair.publicKey.export({ format: "jwk" }) };
@@ -100,6 +102,7 @@ function providers(graceMs: number, tenant: string): Promise<Providers> {
     grant_types: ["authorization_code", "refresh_token"],
     response_types: ["code"],
   } satisfies Partial<ClientMetadata>;
+
   const jwks = { keys: [publicKey.export({ format: "jwk" })] };
   return Providers.start(2, {
     endpoints: cluster.endpoints,
@@ -113,45 +116,58 @@ function providers(graceMs: number, tenant: string): Promise<Providers> {
   });
 }
 
-test("node-oidc-provider, in two processes", async (t) => {
+test("two oidc-provider processes exchange each refresh token once", async (t) => {
   await using provider = await providers(GRACE_MS, await cluster.tenant("op"));
   const url = `${provider.issuer}/token`;
   const key = generateKeyPairSync("ec", { namedCurve: "P-256" });
   const web: Client = () => ({ form: { client_id: "web" } });
   const phone: Client = (url) => ({ form: { client_id: "web" }, headers: proof(url, key) });
+
   const backend: Client = () => {
     const now = Math.floor(Date.now() / 1_000);
     const claims = { iss: "backend", sub: "backend", aud: provider.issuer, jti: randomUUID() };
     const assertion = signed({ ...claims, iat: now, exp: now + 60 }, privateKey);
     const form = { client_id: "backend", client_assertion: assertion };
-    return { form: { ...form, client_assertion_type: ASSERTION } };
+    return { form: { ...form, client_assertion_type: ASSERTION_TYPE } };
   };
+
   const logIn = async (client: Client): Promise<string> => {
     const { form } = client(url);
     const more = { client_id: form["client_id"] ?? "" };
     const code = await codeFrom(provider.issuer, undefined, more);
-    const { body } = await insist(url, client, { grant_type: "authorization_code", ...code });
+    const { body } = await postWithRetries(url, client, {
+      grant_type: "authorization_code",
+      ...code,
+    });
     assert(typeof body["refresh_token"] === "string", JSON.stringify(body));
     return body["refresh_token"];
   };
-  const refresh = async (client: Client, token: string): Promise<Answered> =>
-    await insist(url, client, { grant_type: "refresh_token", refresh_token: token });
+
+  const refresh = async (client: Client, token: string): Promise<JsonResponse> =>
+    await postWithRetries(url, client, { grant_type: "refresh_token", refresh_token: token });
 
   for (const [name, client] of Object.entries({ web, phone, backend })) {
-    await t.test(`${String(AT_ONCE)} at once get one successor: ${name}`, async () => {
-      const kills = LONG || client === web;
-      for (let round = 0; round < rounds(1, 1); round++) {
-        const old = await logIn(client);
-        const next = await crowd(provider, async () => await refresh(client, old), kills);
-        assert.notEqual(next, old);
-        const { status, body } = await refresh(client, old);
-        assert.deepEqual([status, body["refresh_token"]], [200, next], "also later");
-        assert.equal((await refresh(client, next)).status, 200);
-      }
-    });
+    await t.test(
+      `${String(CONCURRENCY)} concurrent refreshes share a successor: ${name}`,
+      async () => {
+        const kills = LONG || client === web;
+        for (let round = 0; round < rounds(1, 1); round++) {
+          const old = await logIn(client);
+          const next = await refreshConcurrently(
+            provider,
+            async () => await refresh(client, old),
+            kills,
+          );
+          assert.notEqual(next, old);
+          const { status, body } = await refresh(client, old);
+          assert.deepEqual([status, body["refresh_token"]], [200, next], "also later");
+          assert.equal((await refresh(client, next)).status, 200);
+        }
+      },
+    );
   }
 
-  await t.test("another client, key or secret gets nothing, and ends nothing", async () => {
+  await t.test("a wrong client, key or secret is refused, and the login survives", async () => {
     const old = await logIn(phone);
     assert.equal((await refresh(phone, old)).status, 200);
     const stranger = generateKeyPairSync("ec", { namedCurve: "P-256" });
@@ -161,11 +177,13 @@ test("node-oidc-provider, in two processes", async (t) => {
       (url) => ({ form: { client_id: "web" }, headers: proof(url, stranger) }),
       () => ({ form: { ...backend(url).form, client_assertion: "x.y.z" } }),
     ];
+
     for (const other of others) {
       const { status, body } = await refresh(other, old);
       assert(status === 400 || status === 401, JSON.stringify(body));
       assert.equal(body["refresh_token"] ?? body["access_token"], undefined);
     }
+
     assert.equal((await refresh(phone, old)).status, 200);
   });
 });
@@ -173,21 +191,26 @@ test("node-oidc-provider, in two processes", async (t) => {
 const WEB = { client_id: "web", client_secret: "secret of web" };
 
 for (const [framework, make] of Object.entries(FRAMEWORKS)) {
-  test(`a token endpoint with ${framework}`, async () => {
+  test(`${framework}: a token endpoint exchanges each refresh token once`, async () => {
     const client: Client = () => ({ form: WEB });
     await using endpoint = await TokenEndpoint.start(make, tenants, GRACE_MS);
     const { logins, balancer } = endpoint;
     const url = `${balancer.url}/token`;
-    const refresh = async (client: Client, token: string): Promise<Answered> =>
-      await insist(url, client, { grant_type: "refresh_token", refresh_token: token });
+    const refresh = async (client: Client, token: string): Promise<JsonResponse> =>
+      await postWithRetries(url, client, { grant_type: "refresh_token", refresh_token: token });
 
     let old = "";
     for (let round = 1; round <= rounds(5, 1); round++) {
       old = logins.current;
       const kills = LONG || framework === "Express";
-      const next = await crowd(endpoint, async () => await refresh(client, old), kills);
+      const next = await refreshConcurrently(
+        endpoint,
+        async () => await refresh(client, old),
+        kills,
+      );
       assert.deepEqual([logins.rotations, logins.isEnded, next], [round, false, logins.current]);
     }
+
     const other: Client = () => ({
       form: { client_id: "other", client_secret: "secret of other" },
     });
@@ -203,77 +226,90 @@ for (const [framework, make] of Object.entries(FRAMEWORKS)) {
       ...elsewhere,
       ...keys.map((headers) => () => ({ ...client(url), headers })),
     ];
+
     for (const stranger of others) {
       const { status, body } = await refresh(stranger, old);
       assert(status === 400 || status === 401, JSON.stringify(body));
       assert.equal(body["refresh_token"], undefined);
     }
+
     assert.equal(logins.isEnded, false);
   });
 }
 
-/** Presents a token twice within its grace, and until the server has ended the login. */
-async function steal(url: string, form: Form): Promise<void> {
-  const present = async (): Promise<Answered> => await post(url, form);
-  const [first, second] = [await present(), await present()];
+/**
+ * Presents a token twice within its grace period, and then keeps presenting it until the server detects reuse and ends
+ * the login.
+ */
+async function reuseUntilRevoked(url: string, form: Form): Promise<void> {
+  const present = async (): Promise<JsonResponse> => await post(url, form);
+  const first = await present();
+  const second = await present();
   assert.deepEqual([first.status, second.status], [200, 200]);
   assert.equal(second.body["refresh_token"], first.body["refresh_token"]);
   await until("the token is refused", async () => (await present()).status !== 200);
 }
 
-test("a token that comes back after its grace ends the login", async () => {
+test("a token that is reused after its grace ends the login", async () => {
   const endpoints = Object.values(FRAMEWORKS).map(async (make) => {
     await using endpoint = await TokenEndpoint.start(make, tenants, SHORT_GRACE_MS);
     const { logins, balancer } = endpoint;
     const form = { grant_type: "refresh_token", refresh_token: logins.current, ...WEB };
-    await steal(`${balancer.url}/token`, form);
+    await reuseUntilRevoked(`${balancer.url}/token`, form);
     assert.equal(logins.isEnded, true);
   });
   await Promise.all(endpoints);
 });
 
-test("Fastify runs no route for a caller that leaves while a hook responds", async (t) => {
+test("Fastify skips the route if the client disconnects while a hook responds", async (t) => {
   const [tenant = assert.fail("no tenants")] = tenants;
   const guard = forFastify.guard({ tenant, keys: { keys: [] }, issuer: "i", audience: "api" });
   const authenticate = (): forFastify.Presenter => ({ client: "web" });
   const refresh = forFastify.refreshOnce({ tenant, graceMs: 600_000, authenticate });
-  const [app, events] = [fastify(), new EventEmitter()];
+  const app = fastify();
+  const events = new EventEmitter();
   t.after(() => app.close());
-  let [runs, leaves] = [0, false];
+  let runs = 0;
+  let leaves = false;
   app.addHook("onRequest", (_, reply, done) => {
     // As in Fastify before 5.12.9: awaiting a reply also ends when its connection closes.
     reply.then = (fulfilled) =>
       void finished(reply.raw, () => void Promise.resolve().then(fulfilled));
     done();
   });
+
   app.addHook("onSend", async (request) => {
     if (leaves) {
       request.socket.destroy();
       await once(events, "never");
     }
   });
+
   const route = (): object => ({ access_token: String(++runs) });
   const observed =
     (hook: forFastify.RefreshHooks["preHandler"]): typeof hook =>
     async (request, reply) => {
       await hook(request, reply);
-      // Fastify starts the route before the next turn of the event loop, or never.
+      // If Fastify runs the route at all, it does so before the next iteration of the event loop.
       setImmediate(() => events.emit("decided"));
     };
+
   app.post("/guarded", { preHandler: observed(guard) }, route);
   app.post("/token", { ...refresh, preHandler: observed(refresh.preHandler) }, route);
   const url = await app.listen({ host: "127.0.0.1", port: 0 });
   const body = JSON.stringify({ grant_type: "refresh_token", refresh_token: randomUUID() });
-  const ask = async (path: string): Promise<number | "left"> => {
+
+  const send = async (path: string): Promise<number | "left"> => {
     const headers = { "content-type": "application/json", connection: "close" };
-    const asked = fetch(url + path, { method: "POST", headers, body }).then(
+    const requests = fetch(url + path, { method: "POST", headers, body }).then(
       ({ status }) => status,
       () => "left" as const,
     );
-    return (await Promise.all([asked, once(events, "decided")]))[0];
+    return (await Promise.all([requests, once(events, "decided")]))[0];
   };
-  assert.deepEqual([await ask("/token"), runs], [200, 1]);
+  assert.deepEqual([await send("/token"), runs], [200, 1]);
+
   leaves = true;
-  assert.deepEqual([await ask("/token"), runs], ["left", 1], "a repeated refresh");
-  assert.deepEqual([await ask("/guarded"), runs], ["left", 1], "a request without a token");
+  assert.deepEqual([await send("/token"), runs], ["left", 1], "a repeated refresh");
+  assert.deepEqual([await send("/guarded"), runs], ["left", 1], "a request without a token");
 });

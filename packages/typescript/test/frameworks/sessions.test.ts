@@ -1,4 +1,4 @@
-/** A session that was ended stays so, whatever a slow request writes that began before. */
+/** Tests that a slow request can't restore a session that has ended. */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -50,8 +50,8 @@ declare module "fastify" {
 
 const SECRET = randomBytes(32).toString("base64");
 
-/** Races are tried here, not times: a busy machine may take long. */
-const PATIENT = { timeoutMs: 60_000 };
+/** A generous timeout: these tests check races, not latency. */
+const LONG_TIMEOUT = { timeoutMs: 60_000 };
 
 let cluster: Cluster;
 let tenants: readonly Tenant[];
@@ -59,7 +59,7 @@ let tenants: readonly Tenant[];
 before(async () => {
   cluster = await Cluster.start();
   const name = await cluster.tenant("sessions");
-  const clients = [await cluster.client(PATIENT), await cluster.client(PATIENT)];
+  const clients = [await cluster.client(LONG_TIMEOUT), await cluster.client(LONG_TIMEOUT)];
   tenants = clients.map((client) => client.tenant(name));
 });
 
@@ -67,14 +67,17 @@ after(async () => {
   await cluster[Symbol.asyncDispose]();
 });
 
-function tenant(place: number): Tenant {
-  return tenants[place % tenants.length] ?? assert.fail("no tenants");
+function tenant(index: number): Tenant {
+  return tenants[index % tenants.length] ?? assert.fail("no tenants");
 }
 
-/** Lets slow requests go on. */
+/** Pauses and resumes slow requests. */
 const gate = new EventEmitter();
 
-/** Applications with the same routes: /in, /slow, which changes the session late, /out and /me. */
+/**
+ * The same application for each framework. `/in` logs in, `/out` logs out, and `/me` returns the
+ * user. `/slow` waits for `gate`, and then changes the session.
+ */
 const APPLICATIONS: Readonly<Record<string, (store: JetonStore) => Promise<RequestListener>>> = {
   "express-session": (store) => {
     const app = express();
@@ -90,6 +93,7 @@ const APPLICATIONS: Readonly<Record<string, (store: JetonStore) => Promise<Reque
       request.session.seen = Date.now();
       response.send("slow");
     });
+
     app.get("/out", (request, response, next) => {
       request.session.destroy((error) => {
         if (error) {
@@ -99,6 +103,7 @@ const APPLICATIONS: Readonly<Record<string, (store: JetonStore) => Promise<Reque
         }
       });
     });
+
     app.get("/me", (request, response) => {
       response.send(request.session.user ?? "nobody");
     });
@@ -119,6 +124,7 @@ const APPLICATIONS: Readonly<Record<string, (store: JetonStore) => Promise<Reque
       request.session.seen = Date.now();
       return "slow";
     });
+
     app.get("/out", async (request) => {
       await request.session.destroy();
       return "out";
@@ -131,42 +137,46 @@ const APPLICATIONS: Readonly<Record<string, (store: JetonStore) => Promise<Reque
   },
 };
 
-function unused(): never {
+function failIfCalled(): never {
   throw new Error("sessions need no other users");
 }
 
-async function served(listener: RequestListener): Promise<{ server: Server; url: string }> {
+async function serve(listener: RequestListener): Promise<{ server: Server; url: string }> {
   const server = createServer(listener).listen(0, "127.0.0.1");
   await once(server, "listening");
   return { server, url: `http://127.0.0.1:${String((server.address() as AddressInfo).port)}` };
 }
 
 for (const [name, make] of Object.entries(APPLICATIONS)) {
-  test(`${name}: a logout during a slow request stays a logout`, async (t) => {
+  test(`${name}: a slow request doesn't undo a logout`, async (t) => {
     const servers = await Promise.all(
       tenants.map(async (tenant) => {
-        return await served(await make(new JetonStore(tenant, { secret: SECRET, kind: name })));
+        return await serve(await make(new JetonStore(tenant, { secret: SECRET, kind: name })));
       }),
     );
+
     t.after(() => {
       servers.forEach(({ server }) => {
         server.close();
         server.closeAllConnections();
       });
     });
+
     const [one = "", two = ""] = servers.map(({ url }) => url);
     const get = async (url: string, cookie = ""): Promise<Response> =>
       await fetch(url, { headers: { cookie } });
     for (let round = 0; round < rounds(200, 5); round++) {
       const signedIn = await get(`${one}/in`);
-      // The session is stored before the answer ends, not before it begins.
+      // Read the whole body, because the session may not be stored yet when the headers arrive.
       assert.equal(await signedIn.text(), "in");
       const cookie = signedIn.headers.getSetCookie()[0]?.split(";")[0] ?? "";
       assert.equal(await (await get(`${two}/me`, cookie)).text(), "alice");
+
       const waiting = once(gate, "waiting");
       const slow = get(`${one}/slow`, cookie);
       await waiting;
       assert.equal(await (await get(`${two}/out`, cookie)).text(), "out");
+
       gate.emit("go");
       assert.equal(await (await slow).text(), "slow");
       for (const url of [one, two]) {
@@ -177,7 +187,7 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
 
   test(`${name}: a logout during a suspension ends the session, and a visit doesn't`, async (t) => {
     const store = new JetonStore(tenant(0), { secret: SECRET, kind: name });
-    const { server, url } = await served(await make(store));
+    const { server, url } = await serve(await make(store));
     t.after(() => {
       server.close();
       server.closeAllConnections();
@@ -187,15 +197,16 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
       await response.text();
       return response.headers.getSetCookie()[0]?.split(";")[0] ?? "";
     };
+
     const visit = async (path: string, cookie: string): Promise<string> =>
       await (await fetch(url + path, { headers: { cookie } })).text();
     const ended = await logIn();
-    const kept = await logIn();
+    const stored = await logIn();
     await tenant(1).revocations.suspend("whole tenant");
-    const during = [await visit("/out", ended), await visit("/me", kept)];
+    const during = [await visit("/out", ended), await visit("/me", stored)];
     await tenant(1).revocations.resume("whole tenant");
     assert.deepEqual(during, ["out", "nobody"]);
-    assert.deepEqual([await visit("/me", ended), await visit("/me", kept)], ["nobody", "alice"]);
+    assert.deepEqual([await visit("/me", ended), await visit("/me", stored)], ["nobody", "alice"]);
   });
 }
 
@@ -212,7 +223,7 @@ test("a slow request doesn't renew a session that has expired", async () => {
   }
 });
 
-test("a slow request is remembered however many sessions its process reads", async (t) => {
+test("a slow request can't restore an ended session, however many other sessions are read meanwhile", async (t) => {
   const record = { originPosition: 3n, createdPosition: 4n };
   const put = t.mock.fn<(...call: unknown[]) => object>(() => ({ outcome: "put" }));
   const records = { get: () => ({ outcome: "found", record }), put };
@@ -224,16 +235,17 @@ test("a slow request is remembered however many sessions its process reads", asy
   assert.deepEqual(put.mock.calls[0]?.arguments[2], { authenticatedAt: 3n, created: 4n });
 });
 
-const TENANT_ENDS: Readonly<Record<string, (tenant: Tenant) => Promise<unknown>>> = {
+const TENANT_WIDE_REVOCATIONS: Readonly<Record<string, (tenant: Tenant) => Promise<unknown>>> = {
   "whole-tenant": (tenant) => tenant.revocations.revoke({ where: "whole tenant" }),
   "all-users": (tenant) => tenant.logOutAllUsers(),
 };
 
-for (const [name, end] of Object.entries(TENANT_ENDS)) {
+for (const [name, end] of Object.entries(TENANT_WIDE_REVOCATIONS)) {
   test(`${name}: a revocation during a slow request stays in force`, async () => {
-    const own = (await cluster.client(PATIENT)).tenant(await cluster.tenant(name));
+    const own = (await cluster.client(LONG_TIMEOUT)).tenant(await cluster.tenant(name));
     const store = new JetonStore(own, { secret: SECRET });
-    const [load, save] = [promisify(store.get.bind(store)), promisify(store.set.bind(store))];
+    const load = promisify(store.get.bind(store));
+    const save = promisify(store.set.bind(store));
     const storage = jetonStorage(own, { secret: SECRET });
     const id = randomBytes(16).toString("hex");
     const write = async (name: string): Promise<void> => {
@@ -244,10 +256,12 @@ for (const [name, end] of Object.entries(TENANT_ENDS)) {
       [await load(name), await storage.get(name)].map((found) => found !== null);
     await write(id);
     assert.deepEqual(await read(id), [true, true]);
+
     await end(own);
     assert.deepEqual(await read(id), [false, false]);
     await write(id);
     assert.deepEqual(await read(id), [false, false]);
+
     const later = randomBytes(16).toString("hex");
     await write(later);
     assert.deepEqual(await read(later), [true, true]);
@@ -269,9 +283,10 @@ test("better-auth: a new process logs users out during a suspension", async () =
     }),
   );
   assert(first !== undefined && second !== undefined);
+
   const storage = jetonStorage(tenant(0), { secret: SECRET });
   const one = await first.createSession("alice");
-  const kept = await first.createSession("alice");
+  const stored = await first.createSession("alice");
   const all = await first.createSession("bob");
   await tenant(1).revocations.suspend("whole tenant");
   try {
@@ -280,7 +295,8 @@ test("better-auth: a new process logs users out during a suspension", async () =
   } finally {
     await tenant(1).revocations.resume("whole tenant");
   }
-  const left = await Promise.all([one, kept, all].map(({ token }) => storage.get(token)));
+
+  const left = await Promise.all([one, stored, all].map(({ token }) => storage.get(token)));
   assert.deepEqual(left.map(Boolean), [false, true, false]);
 });
 
@@ -292,15 +308,17 @@ test("better-auth: logouts during a suspension end sessions in the previous stor
     delete: (key: string) => {
       values.delete(key);
     },
-    getAndDelete: unused,
-    increment: unused,
+    getAndDelete: failIfCalled,
+    increment: failIfCalled,
   };
+
   const database = memoryAdapter({ user: [], account: [], session: [], verification: [] });
   const options = { baseURL: "http://127.0.0.1:3000", secret: SECRET, database };
   const secondaryStorage = jetonStorage(tenant(0), { secret: SECRET, previous });
   const { internalAdapter: former } = await betterAuth({ ...options, secondaryStorage: previous })
     .$context;
   const { internalAdapter: current } = await betterAuth({ ...options, secondaryStorage }).$context;
+
   const sessionOf = async (userId: string): Promise<string> => {
     const { token, ...session } = await former.createSession(userId);
     const createdAt = new Date(Date.now() - 1_000);
@@ -310,12 +328,15 @@ test("better-auth: logouts during a suspension end sessions in the previous stor
     );
     return token;
   };
+
   const single = await sessionOf("carol");
   const remaining = await sessionOf("carol");
   const unlisted = await sessionOf("dave");
   values.delete("active-sessions-dave");
   const listed = await sessionOf("dave");
-  // The time of an earlier logout in Jeton must not hide the new time in the previous storage.
+
+  // Store an old logout time in Jeton. The logout below writes its time to the previous storage,
+  // and that later time must take precedence.
   await secondaryStorage.set("revoked-sessions-before-dave", "1", 60);
   assert(await current.findSession(unlisted));
   await tenant(1).revocations.suspend("whole tenant");
@@ -325,23 +346,25 @@ test("better-auth: logouts during a suspension end sessions in the previous stor
   } finally {
     await tenant(1).revocations.resume("whole tenant");
   }
+
   const sessions = await Promise.all(
     [single, remaining, unlisted, listed].map((token) => current.findSession(token)),
   );
   assert.deepEqual(sessions.map(Boolean), [false, true, false, false]);
 });
 
-test("Auth.js: a logout during a slow request stays a logout", async () => {
-  // As @auth/pg-adapter has it, whatever the types say.
+test("Auth.js: a slow request doesn't undo a logout", async () => {
+  // @auth/pg-adapter returns numeric ids, despite the declared type.
   const alice: AdapterUser = {
     id: 1 as unknown as string,
     email: "alice@example.com",
     emailVerified: null,
   };
+
   let isSlow = false;
   const users: Adapter = {
-    ...{ createUser: unused, updateUser: unused, linkAccount: unused },
-    ...{ getUserByEmail: unused, getUserByAccount: unused },
+    ...{ createUser: failIfCalled, updateUser: failIfCalled, linkAccount: failIfCalled },
+    ...{ getUserByEmail: failIfCalled, getUserByAccount: failIfCalled },
     getUser: async () => {
       if (isSlow) {
         gate.emit("waiting");
@@ -350,6 +373,7 @@ test("Auth.js: a logout during a slow request stays a logout", async () => {
       return alice;
     },
   };
+
   const adapter = jetonSessions(tenant(0), { secret: SECRET, users, namesSubjects: true });
   const config: AuthConfig = {
     ...{ adapter, secret: SECRET, trustHost: true, providers: [], basePath: "/auth" },
@@ -361,58 +385,64 @@ test("Auth.js: a logout during a slow request stays a logout", async () => {
       },
     },
   };
+
   const sessionToken = async (): Promise<string> => {
     const token = randomBytes(32).toString("hex");
     const expires = new Date(Date.now() + 60_000);
     await adapter.createSession?.({ sessionToken: token, userId: alice.id, expires });
     return token;
   };
-  const ask = async (token: string): Promise<unknown> => {
+
+  const send = async (token: string): Promise<unknown> => {
     const headers = { cookie: `authjs.session-token=${token}` };
-    const answer = await Auth(new Request("http://localhost/auth/session", { headers }), config);
-    return ((await answer.json()) as { user?: { email: string } } | null)?.user?.email;
+    const response = await Auth(new Request("http://localhost/auth/session", { headers }), config);
+    return ((await response.json()) as { user?: { email: string } } | null)?.user?.email;
   };
+
   for (let round = 0; round < rounds(200, 5); round++) {
     const token = await sessionToken();
-    assert.equal(await ask(token), alice.email);
+    assert.equal(await send(token), alice.email);
     isSlow = true;
     const waiting = once(gate, "waiting");
-    const slow = ask(token);
+    const slow = send(token);
     await waiting;
     isSlow = false;
     assert.equal((await adapter.deleteSession?.(token))?.userId, alice.id, "for the event signOut");
+
     gate.emit("go");
     await slow;
-    assert.equal(await ask(token), undefined);
+    assert.equal(await send(token), undefined);
   }
+
   const token = await sessionToken();
   await tenant(1).logOut("1");
-  assert.equal(await ask(token), undefined, "logged out everywhere");
+  assert.equal(await send(token), undefined, "logged out everywhere");
 
   const mailed = { identifier: alice.email, token: "a token that was mailed" };
   await adapter.createVerificationToken?.({ ...mailed, expires: new Date(Date.now() + 60_000) });
   const used = await Promise.all(
     [1, 2, 3].map(async () => await adapter.useVerificationToken?.(mailed)),
   );
-  assert.equal(used.filter((it) => it !== null).length, 1);
+  assert.equal(used.filter((value) => value !== null).length, 1);
 });
 
-test("Auth.js: a session of the database moves when it is extended, and can be revoked", async () => {
+test("Auth.js: a database session migrates to Jeton when it is extended, and can be revoked", async () => {
   const alice: AdapterUser = { id: "of old", email: "alice@example.com", emailVerified: null };
   const expires = new Date(Date.now() + 60_000);
-  const kept = new Map(["one", "two"].map((sessionToken) => [sessionToken, { sessionToken }]));
+  const stored = new Map(["one", "two"].map((sessionToken) => [sessionToken, { sessionToken }]));
   const users: Adapter = {
     getUser: () => alice,
     getSessionAndUser: (sessionToken) =>
-      kept.has(sessionToken)
+      stored.has(sessionToken)
         ? { session: { sessionToken, userId: alice.id, expires }, user: alice }
         : null,
-    updateSession: unused,
-    // As some databases do if there is none.
+    updateSession: failIfCalled,
+    // Some databases throw when they delete a missing session.
     deleteSession: (sessionToken) => {
-      assert(kept.delete(sessionToken), "there is no such session");
+      assert(stored.delete(sessionToken), "there is no such session");
     },
   };
+
   const adapter = jetonSessions(tenant(0), { secret: SECRET, users, namesSubjects: true });
   const read = async (token: string): Promise<unknown> =>
     (await adapter.getSessionAndUser?.(token))?.session ?? null;
@@ -421,22 +451,24 @@ test("Auth.js: a session of the database moves when it is extended, and can be r
   const extend = async (): Promise<unknown> =>
     await adapter.updateSession?.({ sessionToken: "one", expires: later });
   await Promise.all([extend(), extend(), extend()]);
-  assert.deepEqual([[...kept.keys()], await read("one")], [["two"], extended]);
+  assert.deepEqual([[...stored.keys()], await read("one")], [["two"], extended]);
+
   await tenant(1).revocations.revoke({ where: { subject: alice.id } });
   assert.equal(await read("one"), null);
   await adapter.deleteSession?.("two");
-  assert.deepEqual([kept.size, await read("two")], [0, null]);
+  assert.deepEqual([stored.size, await read("two")], [0, null]);
 });
 
-test("better-auth: of four sign-ins at once all are listed, and end together", async () => {
+test("better-auth: four concurrent sign-ins are all listed and revoked together", async () => {
   const database: MemoryDB = { user: [], account: [], session: [], verification: [] };
   const baseURL = "http://127.0.0.1:3000";
-  // Hashing would keep the sign-ins apart.
+  // Password hashing would serialize the sign-ins.
   const password = {
     hash: (password: string) => Promise.resolve(password),
     verify: ({ hash, password }: { hash: string; password: string }) =>
       Promise.resolve(hash === password),
   };
+
   const auths = tenants.map((tenant) =>
     betterAuth({
       ...{ baseURL, secret: SECRET, database: memoryAdapter(database) },
@@ -445,12 +477,14 @@ test("better-auth: of four sign-ins at once all are listed, and end together", a
       secondaryStorage: jetonStorage(tenant, { secret: SECRET }),
     }),
   );
+
   const [one, two] = auths;
   assert(one !== undefined && two !== undefined);
   const headersOf = (answered: Headers): Headers => {
     const cookies = answered.getSetCookie().map((set) => set.split(";")[0]);
     return new Headers({ cookie: cookies.join("; "), origin: baseURL });
   };
+
   for (let round = 0; round < rounds(200, 5); round++) {
     const body = { email: `${String(round)}@example.com`, password: "correct horse" };
     await one.api.signUpEmail({ body: { ...body, name: "Alice" } });
@@ -460,9 +494,11 @@ test("better-auth: of four sign-ins at once all are listed, and end together", a
         return headersOf(headers);
       }),
     );
+
     const [first, ...others] = signIns;
     assert(first !== undefined);
     assert.equal((await two.api.listSessions({ headers: first })).length, 5, "none is missing");
+
     await two.api.revokeOtherSessions({ headers: first });
     const left: readonly unknown[] = await Promise.all(
       others.map((headers) => one.api.getSession({ headers })),
@@ -472,7 +508,7 @@ test("better-auth: of four sign-ins at once all are listed, and end together", a
   }
 });
 
-test("what is used outlasts the secret that it was stored with", async () => {
+test("values in use survive a secret rotation", async () => {
   const fresh = randomBytes(32);
   const secrets = [[SECRET], [fresh, SECRET], [fresh]];
   const stores = secrets.map((secret) => new JetonStore(tenant(0), { secret, kind: "replaced" }));
@@ -482,10 +518,12 @@ test("what is used outlasts the secret that it was stored with", async () => {
         resolve(session?.user);
       });
     });
+
   const cookie = new session.Cookie();
   for (const user of ["alice", "bob"]) {
     await new Promise((resolve) => stores[0]?.set(user, { cookie, user, seen: 0 }, resolve));
   }
+
   assert.equal(await read(stores[1], "alice"), "alice");
   assert.deepEqual(
     [await read(stores[2], "alice"), await read(stores[2], "bob")],
@@ -510,7 +548,8 @@ test("a value is found while it moves back and forth between two secrets", async
   const fresh = randomBytes(32);
   const at = (node: number, secrets: (string | Buffer)[]): SealedRecords =>
     new SealedRecords(tenant(node), "moving", new StorageSecrets(tenant(node), "moving", secrets));
-  const [one, other] = [at(0, [SECRET, fresh]), at(1, [fresh, SECRET])];
+  const one = at(0, [SECRET, fresh]);
+  const other = at(1, [fresh, SECRET]);
   await one.put("id", "alice");
   const use = async (records: SealedRecords): Promise<void> => {
     for (let round = 0; round < 50; round++) {
@@ -518,12 +557,13 @@ test("a value is found while it moves back and forth between two secrets", async
       await records.put("id", "alice");
     }
   };
+
   await Promise.all([one, other, one, other, one, other].map(use));
   assert.equal(await other.find("another id"), undefined);
 });
 
 test(
-  "a lookup with two secrets ends, whatever became of the value",
+  "a lookup with two secrets terminates for every state of the record",
   { timeout: 120_000 },
   async () => {
     const acme = tenant(0);
@@ -536,9 +576,10 @@ test(
       ended: (id) => records.end(id),
       consumedAndDeleted: (id) => records.consume(id).then(() => records.delete(id)),
     };
+
     for (const [id, end] of Object.entries(ends)) {
-      const storing = { roots: { subject: id }, lifetimeMs: 600_000 };
-      assert.equal((await records.put(id, "a value", storing)).outcome, "put");
+      const writeOptions = { roots: { subject: id }, lifetimeMs: 600_000 };
+      assert.equal((await records.put(id, "a value", writeOptions)).outcome, "put");
       await end(id);
       assert.equal((await records.find(id))?.text, undefined, id);
       assert.equal((await records.consume(id)).outcome, "refused", id);
@@ -546,10 +587,11 @@ test(
   },
 );
 
-test("a lookup gives up if its value moves every time", async (t) => {
-  const acme = (await cluster.client(PATIENT)).tenant(tenant(0).name).strict();
+test("a lookup fails if its value moves to another secret during every attempt", async (t) => {
+  const acme = (await cluster.client(LONG_TIMEOUT)).tenant(tenant(0).name).strict();
   const secrets = new StorageSecrets(acme, "restless", [randomBytes(32), SECRET]);
-  // The transaction that should confirm a miss finds the value each time.
+  // After finding nothing, a lookup uses a transaction to confirm that the value is absent. Make
+  // that transaction always report that the value exists.
   t.mock.method(acme, "transact", () => Promise.resolve({ outcome: "otherwise" }));
   const lookup = new SealedRecords(acme, "restless", secrets).find("id");
   await assert.rejects(lookup, { reason: "OVERLOADED", retriable: true });
@@ -562,6 +604,7 @@ test("an index key finds the newest value, whichever secret each process stores 
     [fresh, SECRET],
   ].map((secret) => jetonAdapter(tenant(0), { secret, prefix: "indexed:" })("Session"));
   assert(one !== undefined && other !== undefined);
+
   await one.upsert("first id", { uid: "u", n: 1 }, 600);
   await other.destroy("first id");
   await other.upsert("second id", { uid: "u", n: 2 }, 600);
@@ -571,6 +614,7 @@ test("an index key finds the newest value, whichever secret each process stores 
       await sessions.upsert("second id", { uid: "u", n: 2 }, 600);
     }
   };
+
   await Promise.all([one, other, one, other].map(use));
   assert.equal(await one.findByUid("another uid"), undefined);
 });
@@ -581,6 +625,7 @@ test("a logout during a suspension ends the session", async () => {
   const adapter = jetonSessions(tenant(0), { secret: SECRET, users, namesSubjects: true });
   const expires = new Date(Date.now() + 600_000);
   await adapter.createSession?.({ sessionToken: "stays", userId: alice.id, expires });
+
   for (const what of [{ subject: alice.id }, "whole tenant"] as const) {
     const sessionToken = JSON.stringify(what);
     await adapter.createSession?.({ sessionToken, userId: alice.id, expires });
@@ -592,15 +637,16 @@ test("a logout during a suspension ends the session", async () => {
     await adapter.createSession?.({ sessionToken, userId: alice.id, expires });
     assert.equal(await adapter.getSessionAndUser?.(sessionToken), null, sessionToken);
   }
+
   assert.equal((await adapter.getSessionAndUser?.("stays"))?.user, alice);
 });
 
-/** A store from before Jeton, with the session of one user. */
-class FormerStore {
+/** A previous store that holds one user's session. */
+class FakePreviousStore {
   readonly id = randomBytes(16).toString("hex");
   readonly session = { cookie: { originalMaxAge: 600_000 }, user: "alice", seen: 0 };
   isThere = true;
-  /** What another process does while the next read is under way. */
+  /** Simulates another process's action during the next read. */
   meanwhile: (() => Promise<unknown>) | undefined;
 
   async read<T>(value: T): Promise<T | undefined> {
@@ -616,13 +662,15 @@ class FormerStore {
   }
 }
 
-/** What a request does with the session of a former store. */
-interface Moving {
+/** The actions of a request on a session in the previous store. */
+interface MigrationActions {
   readonly load: () => Promise<unknown>;
   readonly save: () => Promise<unknown>;
 }
 
-const MOVING: Readonly<Record<string, (tenant: Tenant, former: FormerStore) => Moving>> = {
+const MIGRATION_CASES: Readonly<
+  Record<string, (tenant: Tenant, former: FakePreviousStore) => MigrationActions>
+> = {
   "express-session": (tenant, former) => {
     const stored = former.session as session.SessionData;
     const get = callbackify(async (id: string) => await former.read({ ...stored, id }));
@@ -647,6 +695,7 @@ const MOVING: Readonly<Record<string, (tenant: Tenant, former: FormerStore) => M
       getSessionAndUser: async () => (await former.read({ session, user })) ?? null,
       deleteSession: () => former.remove(),
     };
+
     const adapter = jetonSessions(tenant, { secret: SECRET, users });
     return {
       load: async () => await adapter.getSessionAndUser?.(former.id),
@@ -659,7 +708,7 @@ const MOVING: Readonly<Record<string, (tenant: Tenant, former: FormerStore) => M
     const destroy = (): Promise<void> => former.remove();
     const previous = (): PreviousAdapter => ({
       ...{ find, findByUid: find, destroy },
-      ...{ findByUserCode: unused, revokeByGrantId: unused },
+      ...{ findByUserCode: failIfCalled, revokeByGrantId: failIfCalled },
     });
     const options = { secret: SECRET, namesSubjects: true, previous };
     const sessions = jetonAdapter(tenant, options)("Session");
@@ -670,18 +719,20 @@ const MOVING: Readonly<Record<string, (tenant: Tenant, former: FormerStore) => M
   },
 };
 
-for (const [place, [name, make]] of Object.entries(MOVING).entries()) {
-  test(`${name}: a session that moves from a former store is neither missed nor revived`, async () => {
-    const own = (await cluster.client(PATIENT)).tenant(
-      await cluster.tenant(`moving-${String(place)}`),
+for (const [index, [name, make]] of Object.entries(MIGRATION_CASES).entries()) {
+  test(`${name}: a session stays readable during its migration, and isn't restored after it has ended`, async () => {
+    const own = (await cluster.client(LONG_TIMEOUT)).tenant(
+      await cluster.tenant(`moving-${String(index)}`),
     );
-    const former = new FormerStore();
-    const [slow, other] = [make(own, former), make(own, former)];
+    const former = new FakePreviousStore();
+    const slow = make(own, former);
+    const other = make(own, former);
     former.meanwhile = async () => {
       assert(await other.load(), "it is read from the former store");
       await other.save();
     };
     assert(await slow.load(), "it is found although it has just moved");
+
     await own.revocations.revoke({ where: "whole tenant" });
     await slow.save();
     assert.equal((await other.load()) ?? null, null);

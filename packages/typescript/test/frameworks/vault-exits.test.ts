@@ -1,4 +1,4 @@
-/** A process that ends while a vault refreshes a token leaves its user logged in upstream. */
+/** Tests that a process that exits during a vault refresh saves the new tokens, so that the upstream login survives. */
 
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
@@ -29,13 +29,14 @@ after(async () => {
   await node.stop();
 });
 
-/** An upstream server: a refresh token that comes twice ends the login. */
-async function upstream(asked: () => void): Promise<{
+/** An upstream server that ends the login if a refresh token is reused. */
+async function upstream(onRequest: () => void): Promise<{
   url: string;
   refreshes: () => number;
   stop: () => void;
 }> {
-  let [current, count] = ["r0", 0];
+  let current = "r0";
+  let count = 0;
   const server = createServer((request, response) => {
     const parts: Buffer[] = [];
     request.on("data", (part: Buffer) => parts.push(part));
@@ -43,31 +44,32 @@ async function upstream(asked: () => void): Promise<{
       const isGood = Buffer.concat(parts).toString() === current;
       count++;
       current = isGood ? `r${String(count)}` : "none is good any more";
-      asked();
-      // The process is about to end when the answer comes.
+      onRequest();
+      // Delay the response, so that it arrives while the process is trying to exit.
       setTimeout(() => {
         response.statusCode = isGood ? 200 : 400;
         response.end(JSON.stringify({ accessToken: `a${String(count)}`, refreshToken: current }));
       }, 150);
     });
   });
+
   server.listen(0, "127.0.0.1");
   await once(server, "listening");
   const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
   return { url, refreshes: () => count, stop: () => server.close() };
 }
 
-const ENDS = {
-  "by SIGINT": { end: (it) => it.kill("SIGINT"), code: null, signal: "SIGINT" },
-  "by an exception": { end: (it) => it.send("throw"), code: 1, signal: null },
-  "after closing its client": { end: (it) => it.send("close"), code: 0, signal: null },
+const EXIT_CASES = {
+  "by SIGINT": { end: (child) => child.kill("SIGINT"), code: null, signal: "SIGINT" },
+  "by an exception": { end: (child) => child.send("throw"), code: 1, signal: null },
+  "after closing its client": { end: (child) => child.send("close"), code: 0, signal: null },
 } satisfies Record<
   string,
-  { end: (it: ReturnType<typeof fork>) => boolean; code: number | null; signal: string | null }
+  { end: (child: ReturnType<typeof fork>) => boolean; code: number | null; signal: string | null }
 >;
 
-for (const [how, { end, code, signal }] of Object.entries(ENDS)) {
-  test(`a process that ends ${how}`, async () => {
+for (const [how, { end, code, signal }] of Object.entries(EXIT_CASES)) {
+  test(`the upstream login survives a process that ends ${how}`, async () => {
     const secret = randomBytes(32);
     const vault = client.tenant("default").vault({ secret });
     for (let round = 0; round < rounds(50, 2); round++) {
@@ -86,20 +88,24 @@ for (const [how, { end, code, signal }] of Object.entries(ENDS)) {
       processes.push(ending);
       assert.deepEqual(await once(ending, "exit"), [code, signal]);
 
-      // What the next process finds: no refresh, or the one refresh token that is good.
+      // The exiting process must have saved the new tokens, so another vault reads them without a
+      // refresh.
       const next = client.tenant("default").vault({ secret });
       const token = await next.get(name, () => Promise.reject(new Error("it was lost")));
       assert.deepEqual([token.expose(), server.refreshes()], ["a1", 1]);
+
       server.stop();
     }
   });
 }
 
-test("a secret is replaced while processes refresh", async () => {
-  const [old, fresh] = [randomBytes(32), randomBytes(32)];
+test("the vault's secret can be rotated while processes refresh tokens", async () => {
+  const old = randomBytes(32);
+  const fresh = randomBytes(32);
   const tenant = client.tenant("default");
   const vaults = (...lists: Uint8Array[][]): Vault[] =>
     lists.map((secret) => tenant.vault({ secret, failureMs: 1 }));
+
   for (let round = 0; round < rounds(50, 5); round++) {
     const name = `replaced ${String(round)}`;
     const roots = { grant: name };
@@ -110,10 +116,12 @@ test("a secret is replaced while processes refresh", async () => {
       await pause(5);
       return { accessToken: "a", refreshToken: `r${String(count)}`, expiresAt: new Date() };
     };
+
     const expired = { accessToken: "a", refreshToken: "r0", expiresAt: new Date(0) };
     for (const vault of vaults([old])) {
       await vault.put(name, expired, { roots });
     }
+
     for (const together of [
       vaults([old], [old, fresh]),
       vaults([old, fresh], [fresh, old]),
@@ -122,6 +130,7 @@ test("a secret is replaced while processes refresh", async () => {
     ]) {
       await Promise.all(together.map(async (vault) => await vault.get(name, refresh)));
     }
+
     await tenant.revocations.revoke({ where: roots });
     for (const vault of vaults([fresh, old])) {
       const ended = vault.get(name, refresh);

@@ -1,4 +1,4 @@
-/** A Redis that loses nothing it has acknowledged, and the least that one can talk to it with. */
+/** Starts Redis with fsync on every write, and provides a minimal client. */
 
 import { spawn, type ChildProcess } from "node:child_process";
 import { once } from "node:events";
@@ -15,14 +15,14 @@ export class Redis implements AsyncDisposable {
   readonly #dir: string;
   readonly #socket: net.Socket;
   readonly #waiting: ((reply: string) => void)[] = [];
-  #rest = "";
+  #unparsedInput = "";
 
   private constructor(server: ChildProcess, dir: string, socket: net.Socket) {
     this.#server = server;
     this.#dir = dir;
     this.#socket = socket;
     socket.setEncoding("latin1").on("data", (piece: string) => {
-      this.#take(piece);
+      this.#parseReplies(piece);
     });
   }
 
@@ -33,6 +33,7 @@ export class Redis implements AsyncDisposable {
     args.push("--appendonly", "yes", "--appendfsync", "always");
     const server = spawn(binary, args, { stdio: "ignore" });
     let socket = new net.Socket();
+
     await until("Redis serves", async () => {
       socket = net.connect({ host: "127.0.0.1", port, noDelay: true });
       return await once(socket, "connect").then(
@@ -40,19 +41,20 @@ export class Redis implements AsyncDisposable {
         () => false,
       );
     });
+
     return new Redis(server, dir, socket);
   }
 
-  /** One command, and its reply: a status or a value. */
+  /** Sends one command, and returns its status or value. */
   async call(...parts: readonly string[]): Promise<string> {
-    const words = parts.map((part) => `$${String(Buffer.byteLength(part))}\r\n${part}\r\n`);
+    const message = parts.map((part) => `$${String(Buffer.byteLength(part))}\r\n${part}\r\n`);
     return await new Promise((resolve) => {
       this.#waiting.push(resolve);
-      this.#socket.write(`*${String(parts.length)}\r\n${words.join("")}`);
+      this.#socket.write(`*${String(parts.length)}\r\n${message.join("")}`);
     });
   }
 
-  /** Ends it. */
+  /** Stops the server. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#socket.destroy();
     this.#server.kill();
@@ -60,21 +62,25 @@ export class Redis implements AsyncDisposable {
     await rm(this.#dir, { recursive: true, force: true });
   }
 
-  #take(piece: string): void {
-    this.#rest += piece;
+  #parseReplies(piece: string): void {
+    this.#unparsedInput += piece;
     for (;;) {
-      const end = this.#rest.indexOf("\r\n");
+      const end = this.#unparsedInput.indexOf("\r\n");
       if (end < 0) {
         return;
       }
-      const head = this.#rest.slice(0, end);
+
+      const head = this.#unparsedInput.slice(0, end);
       const length = head.startsWith("$") ? Number(head.slice(1)) : undefined;
       const next = end + 2 + (length === undefined ? 0 : length + 2);
-      if (this.#rest.length < next) {
+      if (this.#unparsedInput.length < next) {
         return;
       }
-      this.#waiting.shift()?.(length === undefined ? head : this.#rest.slice(end + 2, next - 2));
-      this.#rest = this.#rest.slice(next);
+
+      this.#waiting.shift()?.(
+        length === undefined ? head : this.#unparsedInput.slice(end + 2, next - 2),
+      );
+      this.#unparsedInput = this.#unparsedInput.slice(next);
     }
   }
 }

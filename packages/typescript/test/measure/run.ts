@@ -1,6 +1,6 @@
 /**
- * `scripts/measure`: what a call of a provider's storage costs, on three nodes, beside one Redis that syncs each
- * write. Both are asked by turns, so that whatever else the machine does hits them alike.
+ * Benchmarks the provider's storage on three nodes against one Redis with fsync on every write. The runs
+ * alternate, so that background load affects both equally. Run it with `scripts/measure`.
  */
 
 import { randomBytes } from "node:crypto";
@@ -9,7 +9,7 @@ import { jetonAdapter } from "../../src/oidc-provider/index.js";
 import { Cluster, freePorts } from "../support/nodes.js";
 import { Redis } from "./redis.js";
 
-const TURNS = 12;
+const ROUNDS = 12;
 const CALLS = 320;
 
 type Call = (id: string) => Promise<unknown>;
@@ -21,7 +21,7 @@ const client = await cluster.client();
 const tenant = client.tenant(await cluster.tenant("measured"));
 const stored = jetonAdapter(tenant, { secret: randomBytes(32) })("RefreshToken");
 
-/** What a refresh token of a provider holds, about. */
+/** A typical payload of a provider's refresh token. */
 const payload = { accountId: "alice", clientId: "web", scope: "openid", more: "x".repeat(400) };
 const text = JSON.stringify(payload);
 const calls: readonly (readonly [string, Call, Call])[] = [
@@ -35,15 +35,15 @@ const calls: readonly (readonly [string, Call, Call])[] = [
   ["read", async (id) => await redis.call("GET", id), async (id) => await stored.find(id)],
 ];
 
-/** What the calls to one store cost. */
+/** The measurements of one store. */
 interface Cost {
   readonly times: number[];
   /** CPU time of this process, in microseconds. */
   cpu: number;
 }
 
-/** Makes calls, so many of them in flight. */
-async function turn(cost: Cost, call: Call, inFlight: number): Promise<void> {
+/** Runs calls with the given concurrency. */
+async function measureCalls(cost: Cost, call: Call, inFlight: number): Promise<void> {
   const before = process.cpuUsage();
   let next = 0;
   const caller = async (): Promise<void> => {
@@ -54,6 +54,7 @@ async function turn(cost: Cost, call: Call, inFlight: number): Promise<void> {
       cost.times.push(performance.now() - began);
     }
   };
+
   await Promise.all(Array.from({ length: inFlight }, caller));
   const { user, system } = process.cpuUsage(before);
   cost.cpu += user + system;
@@ -68,11 +69,12 @@ console.log("in flight       Redis   Jeton  times    Redis   Jeton");
 for (const [name, theirs, ours] of calls) {
   for (const inFlight of [1, 32]) {
     const costs = [theirs, ours].map((call) => ({ call, times: [] as number[], cpu: 0 }));
-    for (let n = 0; n < TURNS; n++) {
+    for (let n = 0; n < ROUNDS; n++) {
       for (const cost of costs) {
-        await turn(cost, cost.call, inFlight);
+        await measureCalls(cost, cost.call, inFlight);
       }
     }
+
     const [one = NaN, other = NaN] = costs.map(({ times }) => median(times));
     const p50s = [one.toFixed(2), other.toFixed(2), (other / one).toFixed(1)];
     const cpu = costs.map(({ cpu, times }) => (cpu / times.length).toFixed(0));

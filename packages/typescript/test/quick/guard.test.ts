@@ -15,12 +15,12 @@ import { FakeNode } from "../support/fake-node.js";
 import { signed } from "../support/signed.js";
 import { until } from "../support/until.js";
 
-/** A header that names no known key. */
+/** A token whose header identifies no known signing key. */
 const TOKEN = ['{"alg":"ES256"}', "{}", "-"]
   .map((part) => Buffer.from(part).toString("base64url"))
   .join(".");
 
-async function guarding(
+async function withGuardOptions(
   work: (options: Pick<GuardOptions, "tenant" | "issuer" | "audience">) => Promise<void>,
 ): Promise<void> {
   const fake = await FakeNode.start(() => "silence");
@@ -38,8 +38,8 @@ async function guarding(
   }
 }
 
-test("a request that was answered while its token was checked doesn't end the process", async () => {
-  await guarding(async (options) => {
+test("the guard doesn't crash if other middleware responds during the token check", async () => {
+  await withGuardOptions(async (options) => {
     const errors: unknown[] = [];
     const app = express();
     let late: Promise<unknown> = Promise.resolve();
@@ -47,6 +47,7 @@ test("a request that was answered while its token was checked doesn't end the pr
       next();
       response.status(503).send("too slow");
     });
+
     app.use(
       guard({
         ...options,
@@ -56,16 +57,18 @@ test("a request that was answered while its token was checked doesn't end the pr
         },
       }),
     );
+
     app.use(((error, _request, _response, next) => {
       errors.push(error);
       next();
     }) satisfies express.ErrorRequestHandler);
     const server = app.listen(0, "127.0.0.1");
     await once(server, "listening");
+
     try {
       const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
-      const answer = await fetch(url, { headers: { authorization: `Bearer ${TOKEN}` } });
-      assert.equal(await answer.text(), "too slow");
+      const result = await fetch(url, { headers: { authorization: `Bearer ${TOKEN}` } });
+      assert.equal(await result.text(), "too slow");
       await late;
       await setTimeout(10);
       assert.equal((errors[0] as NodeJS.ErrnoException | undefined)?.code, "ERR_HTTP_HEADERS_SENT");
@@ -76,20 +79,22 @@ test("a request that was answered while its token was checked doesn't end the pr
   });
 });
 
-test("a large clock tolerance admits no token that a revocation could miss", async () => {
-  await guarding(async (options) => {
+test("a large clock tolerance doesn't admit expired tokens, or future tokens without a position", async () => {
+  await withGuardOptions(async (options) => {
     const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
     const keys = { keys: [{ ...publicKey.export({ format: "jwk" }) }] };
     const tolerant = new Guard({ ...options, keys, clockToleranceMs: 120_000 });
     const now = Math.floor(Date.now() / 1_000);
+
     const statusOf = async (claims: object): Promise<number> => {
       const token = signed(
         { iss: options.issuer, aud: "api", exp: now + 600, ...claims },
         privateKey,
       );
-      const judged = await tolerant.judge({ headers: { authorization: `Bearer ${token}` } });
-      return "denied" in judged ? judged.denied.status : 200;
+      const decision = await tolerant.evaluate({ headers: { authorization: `Bearer ${token}` } });
+      return "denied" in decision ? decision.denied.status : 200;
     };
+
     await until("its view is fresh", async () => (await statusOf({})) === 200);
     assert.equal(await statusOf({ exp: now - 6 }), 401);
     assert.equal(await statusOf({ iat: now + 60 }), 401);
@@ -97,8 +102,8 @@ test("a large clock tolerance admits no token that a revocation could miss", asy
   });
 });
 
-test("an option without a usable value is an error, and turns no check off", async () => {
-  await guarding((options) => {
+test("an unusable option value is rejected instead of disabling a check", async () => {
+  await withGuardOptions((options) => {
     for (const name of ["familyClaim", "deviceClaim", "secure", "issuer", "audience"]) {
       for (const value of ["", null, 0]) {
         const wrong = { ...options, keys: { keys: [] }, [name]: value };
@@ -110,8 +115,8 @@ test("an option without a usable value is an error, and turns no check off", asy
   });
 });
 
-test("options that are getters count", async () => {
-  await guarding(async ({ tenant, issuer, audience }) => {
+test("options that are getters are applied", async () => {
+  await withGuardOptions(async ({ tenant, issuer, audience }) => {
     const { privateKey, publicKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
     class Options {
       readonly tenant = tenant;
@@ -125,30 +130,33 @@ test("options that are getters count", async () => {
         return this.#names.family;
       }
     }
-    const made = new Guard(new Options());
+
+    const created = new Guard(new Options());
     const statusOf = async (claims: object): Promise<number> => {
       const exp = Math.floor(Date.now() / 1_000) + 600;
       const token = signed({ iss: issuer, aud: audience, exp, ...claims }, privateKey);
-      const judged = await made.judge({ headers: { authorization: `Bearer ${token}` } });
-      return "denied" in judged ? judged.denied.status : 200;
+      const decision = await created.evaluate({ headers: { authorization: `Bearer ${token}` } });
+      return "denied" in decision ? decision.denied.status : 200;
     };
+
     await until("its view is fresh", async () => (await statusOf({})) === 200);
     assert.equal(await statusOf({ iss: "https://other.example.com" }), 401);
     assert.equal(await statusOf({ family: "no id" }), 401);
   });
 });
 
-test("a wrong option is an error at once, not with each request", async () => {
-  await guarding((options) => {
+test("an invalid option fails when the guard is created", async () => {
+  await withGuardOptions((options) => {
     for (const keys of [
       "https://id.example.com/jwks",
       {},
       [],
     ] as unknown as GuardOptions["keys"][]) {
       assert.throws(() => guard({ ...options, keys }), {
-        message: /keys is no key set: .*new URL/u,
+        message: /keys is not a key set: .*new URL/u,
       });
     }
+
     const misspelt = { ...options, keys: { keys: [] }, familyclaim: "family" };
     assert.throws(() => guard(misspelt), { message: /familyclaim is unknown/u });
     return Promise.resolve();

@@ -12,16 +12,16 @@ import {
   type VaultOptions,
 } from "../../src/index.js";
 import { recordContext, valueOpener } from "../../src/sealing/envelope.js";
-import { flightPlace, open } from "../../src/sealing/seal.js";
+import { flightSealParams, open } from "../../src/sealing/seal.js";
 import { hex } from "../../src/values.js";
-import { entryOf, purposed, textOf } from "../../src/vault.js";
+import { entryOf, deriveSecret, textOf } from "../../src/vault.js";
 import { bytes, conformance } from "../support/conformance.js";
 import { failure, FakeNode, type Answer } from "../support/fake-node.js";
 import { FakeVault } from "../support/fake-vault.js";
 import { until } from "../support/until.js";
 
-/** Some processes that share a vault, with one fake node. */
-async function shared(
+/** Simulates several processes that share a vault on one fake node. */
+async function setUpSharedVault(
   work: (store: FakeVault, vault: (options?: Partial<VaultOptions>) => Vault) => Promise<void>,
   timeoutMs?: number,
 ): Promise<void> {
@@ -37,7 +37,7 @@ async function shared(
   }
 }
 
-const nobody = (): Promise<never> => Promise.reject(new Error("nobody needs to"));
+const unexpectedRefresh = (): Promise<never> => Promise.reject(new Error("nobody needs to"));
 
 interface VaultVector {
   readonly secret: string;
@@ -54,15 +54,17 @@ interface VaultVector {
   readonly failure: { text: string; fence: string; sealed: string };
 }
 
-test("a vault is kept as clients in other languages keep it", () => {
+test("the vault's storage format matches the conformance vectors", () => {
   const vector = conformance("vectors/vault.json") as VaultVector;
   const secret = bytes(vector.secret);
   for (const purpose of ["names", "records", "flights"] as const) {
-    assert.equal(hex(purposed(secret, purpose)), vector[purpose]);
+    assert.equal(hex(deriveSecret(secret, purpose)), vector[purpose]);
   }
+
   const key = new Pepper(bytes(vector.names)).digest(vector.name).expose();
   assert.equal(hex(key), vector.key);
   assert.equal(`${vector.kind}/${hex(key)}`, vector.lock);
+
   const context = recordContext(vector.tenant, vector.kind, key);
   const opened = valueOpener(context, new Opener(bytes(vector.records)))(bytes(vector.sealed));
   assert.equal(opened?.toString(), vector.text);
@@ -79,70 +81,80 @@ test("a vault is kept as clients in other languages keep it", () => {
   assert.equal(textOf(entry), vector.text, "nothing of it is lost");
 
   const { text, fence, sealed } = vector.failure;
-  const place = flightPlace(vector.tenant, vector.lock, BigInt(fence), bytes(vector.flights));
-  const published = open(place, bytes(sealed));
+  const sealParams = flightSealParams(
+    vector.tenant,
+    vector.lock,
+    BigInt(fence),
+    bytes(vector.flights),
+  );
+  const published = open(sealParams, bytes(sealed));
   assert.equal(published?.toString(), text);
   assert.equal(entryOf(published), "Error invalid_grant");
 });
 
-test("a refresh has an end that a timer can measure", async () => {
-  await shared((_, vault) => {
+test("refreshTimeoutMs must be within the range of a timer", async () => {
+  await setUpSharedVault((_, vault) => {
     const wrong = { reason: "INVALID_REQUEST", message: /refreshTimeoutMs/u };
     assert.throws(() => vault({ refreshTimeoutMs: Infinity }), wrong);
     return Promise.resolve();
   });
 });
 
-test("a refresh without an end holds up nobody for long, and its late answer is kept", async () => {
-  await shared(async (store, vault) => {
-    let answer: ((tokens: { accessToken: string }) => void) | undefined;
+test("a hanging refresh times out, and its late response is still saved", async () => {
+  await setUpSharedVault(async (store, vault) => {
+    let response: ((tokens: { accessToken: string }) => void) | undefined;
     let stop: AbortSignal | undefined;
     const isStopped = (): boolean => stop?.aborted === true;
     const options = { refreshTimeoutMs: 600, failureMs: 2_000 };
     const began = performance.now();
     const waiting = vault(options).get("t", async (_, signal) => {
       stop = signal;
-      return await new Promise((resolve) => (answer = resolve));
+      return await new Promise((resolve) => (response = resolve));
     });
     await assert.rejects(waiting, { reason: "DEADLINE_EXCEEDED" });
     assert(performance.now() - began < 550, "its caller waits no longer than it wanted to");
     assert(store.isLocked && !isStopped(), "the refresh goes on");
+
     const failed = { reason: "REFRESH_FAILED", message: /TimeoutError/u };
-    await assert.rejects(vault().get("t", nobody, { timeoutMs: 5_000 }), failed);
+    await assert.rejects(vault().get("t", unexpectedRefresh, { timeoutMs: 5_000 }), failed);
     assert(isStopped() && !store.isLocked);
-    answer?.({ accessToken: "late" });
+
+    response?.({ accessToken: "late" });
     await until("the answer is kept", async () => {
       const token = await vault({ failureMs: 1 })
-        .get("t", nobody)
+        .get("t", unexpectedRefresh)
         .catch(() => undefined);
       return token?.expose() === "late";
     });
   }, 300);
 });
 
-test("the end of a token may be a number or text, and missing", async () => {
-  await shared(async (_, vault) => {
-    const unnamed = [new Date(NaN), null] as unknown as Date[];
-    for (const [place, expiresAt] of unnamed.entries()) {
-      const [put, got] = [`put ${String(place)}`, `got ${String(place)}`];
-      const kept = vault();
-      await kept.put(put, { accessToken: "a", expiresAt });
-      await kept.get(got, () => Promise.resolve({ accessToken: "a", expiresAt }));
-      for (const each of [kept, vault()]) {
-        for (const name of [put, got]) {
-          const token = await each.get(name, nobody);
+test("a token's expiry may be a number, a string or missing", async () => {
+  await setUpSharedVault(async (_, vault) => {
+    const missingExpiries = [new Date(NaN), null] as unknown as Date[];
+    for (const [sealParams, expiresAt] of missingExpiries.entries()) {
+      const put = `put ${String(sealParams)}`;
+      const received = `got ${String(sealParams)}`;
+      const stored = vault();
+      await stored.put(put, { accessToken: "a", expiresAt });
+      await stored.get(received, () => Promise.resolve({ accessToken: "a", expiresAt }));
+      for (const each of [stored, vault()]) {
+        for (const name of [put, received]) {
+          const token = await each.get(name, unexpectedRefresh);
           assert.deepEqual([token.expose(), token.expiresAt], ["a", undefined]);
         }
       }
     }
+
     const expiresAt = new Date(Date.now() + 3_600_000);
     expiresAt.setMilliseconds(0);
     const forms = [expiresAt.getTime(), expiresAt.getTime() / 1_000, expiresAt.toISOString()];
     for (const named of forms as unknown as Date[]) {
       const name = String(named);
       await vault().get(name, () => Promise.resolve({ accessToken: "a", expiresAt: named }));
-      assert.deepEqual((await vault().get(name, nobody)).expiresAt, expiresAt);
+      assert.deepEqual((await vault().get(name, unexpectedRefresh)).expiresAt, expiresAt);
     }
+
     const refreshToken = null as unknown as string;
     await vault().put("t", { accessToken: "a", refreshToken, expiresAt: new Date(0) });
     await vault().get("t", (current) => {
@@ -152,18 +164,21 @@ test("the end of a token may be a number or text, and missing", async () => {
   });
 });
 
-test("a token without an end is read again after a minute", async (t) => {
-  await shared(async (store, vault) => {
-    const [one, two] = [vault(), vault()];
+test("a token without an expiry is read again after a minute", async (t) => {
+  await setUpSharedVault(async (store, vault) => {
+    const one = vault();
+    const two = vault();
     await one.put("t", { accessToken: "alice's" });
-    const read = async (): Promise<string> => (await two.get("t", nobody)).expose();
+    const read = async (): Promise<string> => (await two.get("t", unexpectedRefresh)).expose();
     assert.equal(await read(), "alice's");
+
     await one.put("t", { accessToken: "bob's" });
     assert.equal(await read(), "alice's");
     const wall = Date.now.bind(Date);
     const { mock } = t.mock.method(Date, "now", () => wall() + 61_000);
     assert.equal(await read(), "bob's");
-    // An outage ends nothing that is known.
+
+    // The cached token stays usable during an outage.
     store.isSilent = true;
     mock.mockImplementation(() => wall() + 122_000);
     assert.equal(await read(), "bob's");
@@ -171,60 +186,63 @@ test("a token without an end is read again after a minute", async (t) => {
 });
 
 const NO_LEADER = failure({ code: 14, reason: "NOT_PROPOSED", notExecuted: true });
-const BROKEN = failure({ code: 13, reason: "INTERNAL" });
+const INTERNAL_FAILURE = failure({ code: 13, reason: "INTERNAL" });
 
-/** An upstream server that answers once: a second call has presented a spent refresh token. */
-function once(): () => Promise<{ accessToken: string; refreshToken: string }> {
-  let asked = 0;
+/**
+ * Returns a refresh callback that succeeds only once. A second call would mean that the vault reused a spent refresh
+ * token.
+ */
+function singleUseRefresh(): () => Promise<{ accessToken: string; refreshToken: string }> {
+  let refreshCount = 0;
   return () =>
-    asked++ === 0
+    refreshCount++ === 0
       ? Promise.resolve({ accessToken: "a1", refreshToken: "the only one" })
       : Promise.reject(new Error("it was spent"));
 }
 
-async function unsaved(call: Promise<unknown>): Promise<UnsavedError> {
+async function expectUnsavedError(call: Promise<unknown>): Promise<UnsavedError> {
   const error: unknown = await call.catch((error: unknown) => error);
   assert(error instanceof UnsavedError, inspect(error));
   assert.equal(error.unsaved.expose().refreshToken, "the only one");
-  const shown = inspect(error, { showHidden: true, depth: 9 }) + JSON.stringify(error);
-  assert(!shown.includes("only one"), shown);
+  const printed = inspect(error, { showHidden: true, depth: 9 }) + JSON.stringify(error);
+  assert(!printed.includes("only one"), printed);
   return error;
 }
 
-test("a new refresh token is saved after a failover that is longer than its caller waits", async () => {
-  await shared(async (store, vault) => {
+test("a new refresh token is saved after a failover that outlasts the caller's timeout", async () => {
+  await setUpSharedVault(async (store, vault) => {
     const began = performance.now();
     store.beforePut = (): Answer | undefined =>
       performance.now() - began < 800 ? NO_LEADER : undefined;
-    const kept = vault();
-    const error = await unsaved(kept.get("t", once()));
+    const stored = vault();
+    const error = await expectUnsavedError(stored.get("t", singleUseRefresh()));
     assert.equal(error.reason, "DEADLINE_EXCEEDED");
-    const token = await vault().get("t", nobody, { timeoutMs: 5_000 });
+    const token = await vault().get("t", unexpectedRefresh, { timeoutMs: 5_000 });
     assert.equal(token.expose(), "a1");
   }, 300);
 });
 
-test("what could not be saved is saved before anything is refreshed", async () => {
-  await shared(async (store, vault) => {
-    store.beforePut = (): Answer => BROKEN;
-    const kept = vault({ failureMs: 1 });
-    const refresh = once();
-    assert.equal((await unsaved(kept.get("t", refresh))).reason, "REFRESH_FAILED");
+test("unsaved tokens are saved before the next refresh", async () => {
+  await setUpSharedVault(async (store, vault) => {
+    store.beforePut = (): Answer => INTERNAL_FAILURE;
+    const stored = vault({ failureMs: 1 });
+    const refresh = singleUseRefresh();
+    assert.equal((await expectUnsavedError(stored.get("t", refresh))).reason, "REFRESH_FAILED");
     await setTimeout(10);
-    await unsaved(kept.get("t", refresh));
+    await expectUnsavedError(stored.get("t", refresh));
     await setTimeout(10);
     store.beforePut = undefined;
-    assert.equal((await kept.get("t", refresh)).expose(), "a1");
-    assert.equal((await vault().get("t", nobody)).expose(), "a1");
+    assert.equal((await stored.get("t", refresh)).expose(), "a1");
+    assert.equal((await vault().get("t", unexpectedRefresh)).expose(), "a1");
   });
 });
 
-test("putting tokens takes no longer than it may, however often it has to wait", async (t) => {
-  await shared(async (store, vault) => {
+test("put applies one timeout to all its waits", async (t) => {
+  await setUpSharedVault(async (store, vault) => {
     store.beforePut = (): Answer => "silence";
     const began = performance.now();
     const putting = vault().put("t", { accessToken: "a" }, { timeoutMs: 120_000 });
-    // By the client's clock, the wait for the lock takes all but a second.
+    // Advance the client's clock, so that acquiring the lock leaves only one second of the timeout.
     const wall = Date.now.bind(Date);
     t.mock.method(Date, "now", () => wall() + (store.isLocked ? 119_000 : 0));
     await assert.rejects(putting, { retriable: true });

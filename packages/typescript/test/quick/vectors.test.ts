@@ -20,17 +20,17 @@ import { refresh, refreshOpaque } from "../../src/operations/rotation.js";
 import { consistency } from "../../src/operations/step.js";
 import { recordContext, sealValue, valueOpener } from "../../src/sealing/envelope.js";
 import {
-  flightPlace,
-  nativePlace,
-  opaquePlace,
+  flightSealParams,
+  nativeSealParams,
+  opaqueSealParams,
   open,
   seal,
-  type SealPlace,
+  type SealParams,
 } from "../../src/sealing/seal.js";
 import { derive } from "../../src/sealing/bytes.js";
 import { decrypt, encrypt } from "../../src/sealing/xchacha20.js";
 import { tenantTag } from "../../src/tokens/refresh-token.js";
-import { framed } from "../../src/transport/frames.js";
+import { encodeFrame } from "../../src/transport/frames.js";
 import { familyBytes, hex } from "../../src/values.js";
 import { bytes, conformance } from "../support/conformance.js";
 
@@ -56,7 +56,7 @@ interface Tokens {
   not_opaque: { wrong: string; text: string }[];
 }
 
-interface Place {
+interface SealVector {
   name: string;
   context: string;
   key: string;
@@ -74,7 +74,7 @@ interface Seals {
   hchacha20: { key: string; nonce: string; subkey: string }[];
   xchacha20poly1305: { key: string; nonce: string; aad: string; plain: string; sealed: string }[];
   native: Sealed<
-    Place & {
+    SealVector & {
       tenant: string;
       client: string;
       family_id: string;
@@ -83,9 +83,11 @@ interface Seals {
       successor_secret: string;
     }
   >;
-  opaque: Sealed<Place & { tenant: string; client: string; presented: string; successor: string }>;
+  opaque: Sealed<
+    SealVector & { tenant: string; client: string; presented: string; successor: string }
+  >;
   flight: Sealed<
-    Place & { tenant: string; lock: string; fence: string; secret: string; result: string }
+    SealVector & { tenant: string; lock: string; fence: string; secret: string; result: string }
   >;
   record: {
     vectors: {
@@ -107,7 +109,7 @@ const digests = conformance("vectors/digests.json") as Digests;
 const tokens = conformance("vectors/tokens.json") as Tokens;
 const seals = conformance("vectors/seals.json") as Seals;
 
-test("keys and tenants become the digests that all clients make", () => {
+test("key digests and tenant tags match the conformance vectors", () => {
   for (const { text, digest: expected } of digests.digest) {
     assert.equal(hex(digest(text).expose()), expected);
   }
@@ -119,7 +121,7 @@ test("keys and tenants become the digests that all clients make", () => {
   }
 });
 
-test("native tokens are taken apart and put together", () => {
+test("native tokens are parsed and serialized", () => {
   for (const vector of tokens.native) {
     const { text, tenant, kid } = vector;
     const token = RefreshToken.parse(text);
@@ -127,9 +129,14 @@ test("native tokens are taken apart and put together", () => {
     assert.equal(token.familyId, vector.family_id);
     assert.equal(token.generation, BigInt(vector.generation));
     assert.equal(hex(token.secret), vector.secret);
-    const { kid: shown, secretDigest, mac } = token.presented();
-    assert.deepEqual([shown, hex(secretDigest), hex(mac)], [kid, vector.secret_digest, vector.mac]);
-    const made = RefreshToken.of({
+
+    const { kid: presented, secretDigest, mac } = token.presented();
+    assert.deepEqual(
+      [presented, hex(secretDigest), hex(mac)],
+      [kid, vector.secret_digest, vector.mac],
+    );
+
+    const created = RefreshToken.of({
       tenant,
       kid,
       family: bytes(vector.family_id),
@@ -137,34 +144,45 @@ test("native tokens are taken apart and put together", () => {
       secret: bytes(vector.secret),
       mac: bytes(vector.mac),
     });
-    assert.equal(made.expose(), text);
-    assert(made.equals(token));
+    assert.equal(created.expose(), text);
+    assert(created.equals(token));
   }
 });
 
-test("texts that are no tokens are distinguished", () => {
+test("malformed tokens are classified by their fault", () => {
   for (const { wrong, what, text } of tokens.malformed) {
     assert.equal(RefreshToken.parse(text), wrong, what);
   }
+
   for (const { text, digest: expected } of tokens.opaque) {
     const token = OpaqueToken.parse(text);
     assert(token instanceof OpaqueToken);
     assert.equal(hex(token.digest()), expected);
   }
+
   for (const { wrong, text } of tokens.not_opaque) {
     assert.equal(OpaqueToken.parse(text), wrong);
   }
 });
 
-test("XChaCha20-Poly1305 is that of its draft", () => {
-  const words = (given: Uint8Array): Uint32Array => new Uint32Array(Uint8Array.from(given).buffer);
+test("XChaCha20-Poly1305 matches the draft's test vector", () => {
+  const message = (given: Uint8Array): Uint32Array =>
+    new Uint32Array(Uint8Array.from(given).buffer);
   for (const { key, nonce, subkey } of seals.hchacha20) {
-    const made = new Uint32Array(8);
-    hchacha(words(Buffer.from("expand 32-byte k")), words(bytes(key)), words(bytes(nonce)), made);
-    assert.equal(hex(new Uint8Array(made.buffer)), subkey);
+    const created = new Uint32Array(8);
+    hchacha(
+      message(Buffer.from("expand 32-byte k")),
+      message(bytes(key)),
+      message(bytes(nonce)),
+      created,
+    );
+    assert.equal(hex(new Uint8Array(created.buffer)), subkey);
   }
+
   for (const vector of seals.xchacha20poly1305) {
-    const [key, nonce, aad] = [bytes(vector.key), bytes(vector.nonce), bytes(vector.aad)];
+    const key = bytes(vector.key);
+    const nonce = bytes(vector.nonce);
+    const aad = bytes(vector.aad);
     const sealed = vector.nonce + vector.sealed;
     assert.equal(hex(encrypt(key, nonce, aad, bytes(vector.plain))), sealed);
     assert.equal(hex(decrypt(key, aad, bytes(sealed)) ?? bytes("")), vector.plain);
@@ -172,53 +190,60 @@ test("XChaCha20-Poly1305 is that of its draft", () => {
   }
 });
 
-function holds<V extends Place>(
+function assertSealVectors<V extends SealVector>(
   { vectors, must_not_open }: Sealed<V>,
-  place: (vector: V) => SealPlace,
+  sealParams: (vector: V) => SealParams,
   content: (vector: V) => Buffer,
 ): void {
   const [first] = vectors;
   assert(first !== undefined);
   for (const vector of vectors) {
-    const at = place(vector);
-    assert.equal(hex(at.context), vector.context, vector.name);
-    assert.equal(hex(at.aad), vector.aad, vector.name);
-    assert.equal(hex(derive(at.secret, at.context, at.purpose)), vector.key, vector.name);
-    assert.equal(hex(seal(at, content(vector), bytes(vector.nonce))), vector.seal, vector.name);
-    assert.deepEqual(open(at, bytes(vector.seal)), content(vector), vector.name);
+    const params = sealParams(vector);
+    assert.equal(hex(params.context), vector.context, vector.name);
+    assert.equal(hex(params.aad), vector.aad, vector.name);
+    assert.equal(
+      hex(derive(params.secret, params.context, params.purpose)),
+      vector.key,
+      vector.name,
+    );
+    assert.equal(hex(seal(params, content(vector), bytes(vector.nonce))), vector.seal, vector.name);
+    assert.deepEqual(open(params, bytes(vector.seal)), content(vector), vector.name);
   }
+
   for (const { why, seal } of must_not_open) {
-    assert.equal(open(place(first), bytes(seal)), undefined, why);
+    assert.equal(open(sealParams(first), bytes(seal)), undefined, why);
   }
 }
 
 test("successors of native tokens are sealed byte for byte", () => {
-  holds(
+  assertSealVectors(
     seals.native,
     ({ tenant, family_id, generation, client, presented_secret }) => {
-      const [family, secret] = [bytes(family_id), bytes(presented_secret)];
-      return nativePlace(tenant, family, BigInt(generation), client, secret);
+      const family = bytes(family_id);
+      const secret = bytes(presented_secret);
+      return nativeSealParams(tenant, family, BigInt(generation), client, secret);
     },
     ({ successor_secret }) => bytes(successor_secret),
   );
 });
 
 test("successors of opaque tokens are sealed byte for byte", () => {
-  holds(
+  assertSealVectors(
     seals.opaque,
     ({ tenant, client, presented }) => {
       const token = OpaqueToken.parse(presented);
       assert(token instanceof OpaqueToken);
-      return opaquePlace(tenant, token.digest(), client, presented);
+      return opaqueSealParams(tenant, token.digest(), client, presented);
     },
     ({ successor }) => Buffer.from(successor),
   );
 });
 
 test("results of single flights are sealed byte for byte", () => {
-  holds(
+  assertSealVectors(
     seals.flight,
-    ({ tenant, lock, fence, secret }) => flightPlace(tenant, lock, BigInt(fence), bytes(secret)),
+    ({ tenant, lock, fence, secret }) =>
+      flightSealParams(tenant, lock, BigInt(fence), bytes(secret)),
     ({ result }) => bytes(result),
   );
 });
@@ -231,6 +256,7 @@ test("values of records are sealed byte for byte", () => {
     }
     return new Opener(raw === undefined ? text : bytes(raw));
   };
+
   for (const vector of vectors) {
     const context = recordContext(vector.tenant, vector.kind, bytes(vector.key));
     assert.equal(hex(context), vector.context);
@@ -240,15 +266,19 @@ test("values of records are sealed byte for byte", () => {
       random = random.subarray(count);
       return drawn;
     };
+
     const openers = vector.openers.map(opener);
     const sealed = sealValue(context, bytes(vector.value), openers, draw);
     assert.equal(hex(sealed), vector.sealed, vector.name);
     assert.equal(random.length, 0, "all randomness is used");
+
     for (const opener of openers) {
       assert.equal(hex(valueOpener(context, opener)(sealed) ?? bytes("")), vector.value);
     }
+
     assert.equal(valueOpener(context, new Opener("another"))(sealed), undefined);
   }
+
   const [first] = vectors;
   assert(first?.openers[0] !== undefined);
   const context = recordContext(first.tenant, first.kind, bytes(first.key));
@@ -297,20 +327,24 @@ interface Requests {
   };
 }
 
-/** Some encoders write fields by their numbers, this one as they are declared. */
-function reordered(operation: string, request: Uint8Array): Uint8Array {
+/**
+ * Re-encodes a request in this client's field order. Other protobuf encoders order fields by number, but this encoder
+ * uses declaration order.
+ */
+function normalizeFieldOrder(operation: string, request: Uint8Array): Uint8Array {
   return operation === "create_family"
     ? CreateFamilyRequest.encode(CreateFamilyRequest.decode(request)).finish()
     : request;
 }
 
-/** The request of a case, with the name that it gives. */
-function requested(operation: string, call: Call): Uint8Array {
-  const named = (request: object): never =>
+/** Builds the request of a test vector, with the vector's request id. */
+function buildVectorRequest(operation: string, call: Call): Uint8Array {
+  const withRequestId = (request: object): never =>
     Object.assign(request, {
       tenant: call.tenant,
       request: { id: bytes(call.request_id), ageMs: BigInt(call.age_ms) },
     }) as never;
+
   const { tenant, client } = call;
   switch (operation) {
     case "rotate": {
@@ -319,15 +353,16 @@ function requested(operation: string, call: Call): Uint8Array {
       const drawn = { secret: bytes(call.successor_secret), nonce: bytes(call.nonce) };
       const context = { client, binding: call.binding, ...call.origin };
       return RotateRequest.encode(
-        named(refresh(token, context, drawn).plan(tenant).request),
+        withRequestId(refresh(token, context, drawn).plan(tenant).request),
       ).finish();
     }
     case "rotate_opaque": {
-      const [token, successor] = [OpaqueToken.parse(call.token), OpaqueToken.parse(call.successor)];
+      const token = OpaqueToken.parse(call.token);
+      const successor = OpaqueToken.parse(call.successor);
       assert(token instanceof OpaqueToken && successor instanceof OpaqueToken);
       const context = { client, adopt: call.adopt };
       const step = refreshOpaque(token, successor, context, bytes(call.nonce));
-      return RotateRequest.encode(named(step.plan(tenant).request)).finish();
+      return RotateRequest.encode(withRequestId(step.plan(tenant).request)).finish();
     }
     case "create_family": {
       const { subject, device, binding, ip, attributes, payload, session, authenticated_at } = call;
@@ -345,8 +380,9 @@ function requested(operation: string, call: Call): Uint8Array {
           beyond: "evict oldest" as const,
         },
       };
+
       const { request } = issue(family, bytes(call.secret)).plan(tenant);
-      return CreateFamilyRequest.encode(named(request)).finish();
+      return CreateFamilyRequest.encode(withRequestId(request)).finish();
     }
     case "consume": {
       const step = consume({
@@ -356,18 +392,23 @@ function requested(operation: string, call: Call): Uint8Array {
         revokeOnReplay: call.revoke_on_replay,
         familyId: call.family_id,
       });
-      return ConsumeRequest.encode(named(step.plan(tenant).request)).finish();
+      return ConsumeRequest.encode(withRequestId(step.plan(tenant).request)).finish();
     }
     default:
       return assert.fail(`no such operation: ${operation}`);
   }
 }
 
-test("requests look as those of all clients do", () => {
+test("encoded requests match the conformance vectors", () => {
   const { cases, pipeline } = conformance("vectors/requests.json") as Requests;
   for (const { name, operation, call, bytes: expected } of cases) {
-    assert.equal(hex(requested(operation, call)), hex(reordered(operation, bytes(expected))), name);
+    assert.equal(
+      hex(buildVectorRequest(operation, call)),
+      hex(normalizeFieldOrder(operation, bytes(expected))),
+      name,
+    );
   }
+
   const [first] = cases;
   assert(first !== undefined);
   const { tenant, family_id, at_least_position } = pipeline.get_family;
@@ -379,6 +420,7 @@ test("requests look as those of all clients do", () => {
     consistency: consistency(atLeast),
     token: undefined,
   };
+
   const message = PipelineRequest.encode({
     operations: [
       { tag: 1n, deadlineMs: 5_000n, traceparent: "", request: { $case: "rotate", value: rotate } },
@@ -391,5 +433,5 @@ test("requests look as those of all clients do", () => {
     ],
   }).finish();
   assert.equal(hex(message), pipeline.bytes);
-  assert.equal(hex(framed(message)), pipeline.frame);
+  assert.equal(hex(encodeFrame(message)), pipeline.frame);
 });

@@ -14,8 +14,8 @@ import { FakeFeed } from "../support/fake-feed.js";
 import { FakeNode } from "../support/fake-node.js";
 import { until } from "../support/until.js";
 
-/** A tenant whose revocations a test makes up. */
-async function watching(
+/** Creates a tenant with a fake revocation feed. */
+async function setUpFakeFeed(
   work: (
     feed: FakeFeed,
     view: (options?: ViewOptions) => RevocationView,
@@ -36,7 +36,7 @@ async function watching(
   }
 }
 
-/** Waits until a view names this cause of being stale. */
+/** Waits until a view reports this cause of staleness. */
 async function untilReported(view: RevocationView, cause: string): Promise<void> {
   await until(`it reports ${cause}`, async () => {
     const error = await view.fresh(0n, { timeoutMs: 20 }).then(() => "", String);
@@ -45,35 +45,37 @@ async function untilReported(view: RevocationView, cause: string): Promise<void>
 }
 
 const ALICE = { subject: "alice", client: "web", session: "s", position: 1n };
-const UNKNOWN: RevocationChange = { change: undefined };
+const UNKNOWN_CHANGE: RevocationChange = { change: undefined };
 const UNKNOWN_ROOT: RevocationChange = { change: { $case: "resumed", value: { root: undefined } } };
-const ENDED: RevocationChange = { change: { $case: "sessionEnded", value: "s" } };
+const SESSION_ENDED_CHANGE: RevocationChange = { change: { $case: "sessionEnded", value: "s" } };
 
-for (const [what, change] of Object.entries({ kind: UNKNOWN, root: UNKNOWN_ROOT })) {
-  test(`a revocation of an unknown ${what} makes a view stale`, async () => {
-    await watching(async (feed, view) => {
+for (const [description, change] of Object.entries({ kind: UNKNOWN_CHANGE, root: UNKNOWN_ROOT })) {
+  test(`a revocation of an unknown ${description} makes a view stale`, async () => {
+    await setUpFakeFeed(async (feed, view) => {
       const open = view();
       await open.fresh();
       assert.equal(open.check(ALICE).verdict, "active");
+
       const { position } = open;
-      const made = feed.send(change);
+      const created = feed.send(change);
       await until("it is stale", () => open.check(ALICE).verdict === "stale", 1_000);
-      const later = feed.send(ENDED);
+      const later = feed.send(SESSION_ENDED_CHANGE);
       await until("it goes on denying", () => open.check(ALICE).verdict === "denied", 1_000);
-      assert(open.position === position && position < made && made < later);
+      assert(open.position === position && position < created && created < later);
+
       await untilReported(open, "doesn't know");
 
       feed.inForce = [change];
-      const began = view();
-      await untilReported(began, "doesn't know");
-      assert.equal(began.check(ALICE).verdict, "stale");
+      const laterView = view();
+      await untilReported(laterView, "doesn't know");
+      assert.equal(laterView.check(ALICE).verdict, "stale");
     });
   });
 }
 
-test("a view that has never loaded is stale, even if it may be of any age", async () => {
-  await watching(async (feed, view) => {
-    feed.inForce = [ENDED];
+test("a view that has never loaded is stale, even if its options allow stale data", async () => {
+  await setUpFakeFeed(async (feed, view) => {
+    feed.inForce = [SESSION_ENDED_CHANGE];
     const open = view({ maxStalenessMs: Infinity });
     assert.equal(open.check(ALICE).verdict, "stale");
     await open.fresh();
@@ -82,8 +84,8 @@ test("a view that has never loaded is stale, even if it may be of any age", asyn
   });
 });
 
-test("an incomplete echo loads a view, but doesn't make it fresh", async () => {
-  await watching(async (feed, view) => {
+test("a view loads but stays stale while the node reports pending revocation events", async () => {
+  await setUpFakeFeed(async (feed, view) => {
     feed.echo.incomplete = true;
     const strict = view();
     const trusting = view({ onStale: "allow" });
@@ -96,10 +98,10 @@ test("an incomplete echo loads a view, but doesn't make it fresh", async () => {
   });
 });
 
-test("a view admits no token behind the horizon", async () => {
-  await watching(async (feed, view) => {
+test("a view doesn't accept a token that predates its revocation history", async () => {
+  await setUpFakeFeed(async (feed, view) => {
     Object.assign(feed.echo, { horizonUnixMs: 10_000n, horizonPosition: 7n });
-    feed.inForce = [ENDED];
+    feed.inForce = [SESSION_ENDED_CHANGE];
     const open = view({ onStale: "allow" });
     await open.fresh();
     assert.equal(open.check({ issuedAt: new Date(9_999), position: 7n }).verdict, "stale");
@@ -111,7 +113,7 @@ test("a view admits no token behind the horizon", async () => {
 });
 
 test("claims that are getters or inherited are checked like others", async () => {
-  await watching(async (_, view, acme) => {
+  await setUpFakeFeed(async (_, view, acme) => {
     const open = view();
     await open.fresh();
     for (const [name, value] of Object.entries({ position: NaN, issuedAt: new Date(NaN) })) {
@@ -122,21 +124,22 @@ test("claims that are getters or inherited are checked like others", async () =>
         await assert.rejects(acme.access.check([claims]), error);
       }
     }
+
     assert.equal(open.check(Object.create(ALICE) as typeof ALICE).verdict, "active");
   });
 });
 
-const UNREADABLE: Record<string, WatchResponse["response"]> = {
+const UNREADABLE_MESSAGES: Record<string, WatchResponse["response"]> = {
   "a message of an unknown kind": undefined,
   "an event without a position": {
     $case: "event",
-    value: { at: undefined, untilUnixMs: undefined, changes: [ENDED] },
+    value: { at: undefined, untilUnixMs: undefined, changes: [SESSION_ENDED_CHANGE] },
   },
 };
 
-for (const [what, response] of Object.entries(UNREADABLE)) {
-  test(`no echo after ${what} makes a view fresh`, async () => {
-    await watching(async (feed, view) => {
+for (const [description, response] of Object.entries(UNREADABLE_MESSAGES)) {
+  test(`a view stays stale after ${description}, despite later heartbeat responses`, async () => {
+    await setUpFakeFeed(async (feed, view) => {
       feed.afterStart = { response };
       const open = view();
       await untilReported(open, "doesn't know");
@@ -145,19 +148,21 @@ for (const [what, response] of Object.entries(UNREADABLE)) {
   });
 }
 
-test("a watch takes no unknown root for the whole tenant, and marks an unfinished snapshot", async () => {
-  await watching(async (feed, _, acme) => {
-    [feed.inForce, feed.alsoInForce] = [[UNKNOWN_ROOT], [ENDED]];
+test("a watch doesn't treat an unknown root as the whole tenant, and marks incomplete snapshots", async () => {
+  await setUpFakeFeed(async (feed, _, acme) => {
+    feed.inForce = [UNKNOWN_ROOT];
+    feed.secondSnapshotChanges = [SESSION_ENDED_CHANGE];
     const watch = acme.watch({ from: "snapshot" });
-    const [first, last] = [(await watch.next()).value, (await watch.next()).value];
+    const first = (await watch.next()).value;
+    const last = (await watch.next()).value;
     await watch.return();
     assert.deepEqual(first?.changes, [{ change: "unrecognized" }]);
     assert.deepEqual([first.isIncomplete, last?.isIncomplete], [true, undefined]);
   });
 });
 
-test("a token whose position is null is judged by its issue time", async () => {
-  await watching(async (feed, view) => {
+test("a token with a null position is checked by its issue time", async () => {
+  await setUpFakeFeed(async (feed, view) => {
     feed.inForce = [{ change: { $case: "reauthenticationOf", value: "alice" } }];
     const open = view();
     await open.fresh();
@@ -169,7 +174,7 @@ test("a token whose position is null is judged by its issue time", async () => {
 });
 
 test("a claim with half a surrogate pair is refused", async () => {
-  await watching(async (_, view) => {
+  await setUpFakeFeed(async (_, view) => {
     const open = view();
     await open.fresh();
     assert.throws(() => open.check({ device: "phone\ud83d" }), { reason: "INVALID_REQUEST" });
@@ -177,14 +182,15 @@ test("a claim with half a surrogate pair is refused", async () => {
   });
 });
 
-test("a node that can't be watched is asked less and less often, and not before it says", async (t) => {
+test("a watch reconnects with backoff, and honours the node's retry delay", async (t) => {
   const random = t.mock.method(Math, "random", () => 0.99);
-  await watching(async (feed, view) => {
+  await setUpFakeFeed(async (feed, view) => {
     feed.failure = { code: 14, reason: "NOT_STARTED" };
     const waiting = view();
     await setTimeout(1_000);
-    const asked = feed.snapshots.length;
-    assert(asked >= 2 && asked <= 6, `it was asked ${String(asked)} times`);
+    const snapshotCount = feed.snapshots.length;
+    assert(snapshotCount >= 2 && snapshotCount <= 6, `it was asked ${String(snapshotCount)} times`);
+
     waiting.close();
 
     random.mock.mockImplementation(() => 0);
@@ -197,8 +203,8 @@ test("a node that can't be watched is asked less and less often, and not before 
   });
 });
 
-test("the error of a view that gets no revocations names the reason", async () => {
-  await watching(async (feed, view, acme) => {
+test("a view that can't load reports the cause in its error", async () => {
+  await setUpFakeFeed(async (feed, view, acme) => {
     feed.failure = { code: 14, reason: "NOT_STARTED" };
     await untilReported(view(), "NOT_STARTED");
     feed.failure = { code: 16, reason: "UNAUTHENTICATED" };
@@ -207,17 +213,17 @@ test("the error of a view that gets no revocations names the reason", async () =
   });
 });
 
-test("a view of a closed client connects to nothing", async () => {
-  await watching(async (feed, view, _, client) => {
+test("a view opens no connection after its client is closed", async () => {
+  await setUpFakeFeed(async (feed, view, _, client) => {
     client.close();
     await assert.rejects(view().fresh(0n, { timeoutMs: 200 }), { reason: "CLOSED" });
     assert.equal(feed.snapshots.length, 0);
   });
 });
 
-test("a view begins when its tenant is made", async (t) => {
+test("a view loads once its tenant is created", async (t) => {
   t.mock.method(Math, "random", () => 0);
-  await watching(async (feed, view) => {
+  await setUpFakeFeed(async (feed, view) => {
     feed.failure = { code: 5, reason: "NOT_FOUND" };
     const early = view();
     await assert.rejects(early.fresh(), { reason: "TENANT_UNKNOWN" });
@@ -228,8 +234,8 @@ test("a view begins when its tenant is made", async (t) => {
   });
 });
 
-test("a view is stale when the machine wakes up, until it has asked", async (t) => {
-  await watching(async (_, view) => {
+test("after the machine resumes, a view is stale until the next heartbeat response", async (t) => {
+  await setUpFakeFeed(async (_, view) => {
     const open = view();
     await open.fresh();
     const wall = Date.now.bind(Date);

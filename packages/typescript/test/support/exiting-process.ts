@@ -1,8 +1,10 @@
-/** A process that refreshes an upstream token when it ends. See `vault-exits.test.ts`. */
+/**
+ * A child process that `vault-exits.test.ts` terminates while it is refreshing an upstream token.
+ */
 
 import { connect } from "../../src/index.js";
 
-/** What the process receives from the test. */
+/** The settings that the test passes to this process. */
 export interface ExitSetup {
   readonly endpoints: readonly string[];
   readonly tenant: string;
@@ -24,13 +26,13 @@ process.on("message", (message) => {
 });
 
 const refreshing = vault.get(setup.name, async (current) => {
-  const answer = await fetch(setup.upstream, {
+  const response = await fetch(setup.upstream, {
     method: "POST",
     body: current?.refreshToken ?? "none",
   });
-  if (!answer.ok) {
+  if (!response.ok) {
     throw new Error("the upstream server refuses");
   }
-  return (await answer.json()) as { accessToken: string; refreshToken: string };
+  return (await response.json()) as { accessToken: string; refreshToken: string };
 });
 await refreshing.catch(() => undefined);

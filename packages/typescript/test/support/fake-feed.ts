@@ -1,4 +1,4 @@
-/** A feed of revocations, as a fake node's answers to snapshots and watches. */
+/** A scripted revocation feed, which handles a fake node's snapshot and watch requests. */
 
 import { ErrorInfo, RetryInfo, Status } from "../../src/generated/google/rpc/details.js";
 import {
@@ -10,7 +10,7 @@ import {
   type RevocationEvent,
 } from "../../src/generated/jeton/v1/watch.js";
 
-/** How a node answers one stream. */
+/** The server side of one stream. */
 export interface Reply {
   readonly say: (message: Uint8Array) => void;
   /** Ends the stream, with these trailers. */
@@ -19,17 +19,17 @@ export interface Reply {
 
 /** The revocations that a fake node reports. */
 export class FakeFeed {
-  /** What is in force when a client asks. */
+  /** The changes in the snapshot's first event. */
   inForce: RevocationChange[] = [];
-  /** What is in force besides, as a second event of a snapshot. */
-  alsoInForce: RevocationChange[] | undefined;
-  /** Sent to each watcher after its start. */
+  /** The changes in the snapshot's second event. */
+  secondSnapshotChanges: RevocationChange[] | undefined;
+  /** An extra message that each watcher receives right after the `started` message. */
   afterStart: WatchResponse | undefined;
-  /** Said instead of all answers: the reason of a failure, with a gRPC code. */
+  /** If set, every request fails with this reason and gRPC code. */
   failure: { code: number; reason: string; retryAfterMs?: number } | undefined;
-  /** What each echo reports. */
+  /** The fields that the feed includes in each heartbeat response. */
   readonly echo = { horizonUnixMs: 0n, horizonPosition: 0n, formedUnixMs: 0n, incomplete: false };
-  /** When snapshots were asked for. */
+  /** The times of the snapshot requests. */
   readonly snapshots: number[] = [];
   readonly #watchers = new Set<Reply>();
   #position = 1n;
@@ -55,18 +55,25 @@ export class FakeFeed {
       return;
     }
     if (isSnapshot) {
-      const events = [this.inForce, this.alsoInForce].flatMap((it) =>
-        it ? [this.#event(it)] : [],
+      const events = [this.inForce, this.secondSnapshotChanges].flatMap((changes) =>
+        changes ? [this.#event(changes)] : [],
       );
-      reply.say(SnapshotRevocationsResponse.encode({ events, completeAt: this.#at() }).finish());
+      reply.say(
+        SnapshotRevocationsResponse.encode({ events, completeAt: this.#feedPosition() }).finish(),
+      );
       reply.end();
       return;
     }
+
     const { request } = WatchRequest.decode(message);
     const response: WatchResponse["response"] =
       request?.$case === "probe"
-        ? { $case: "echo", value: { nonce: request.value.nonce, at: this.#at(), ...this.echo } }
-        : { $case: "started", value: this.#at() };
+        ? {
+            $case: "echo",
+            value: { nonce: request.value.nonce, at: this.#feedPosition(), ...this.echo },
+          }
+        : { $case: "started", value: this.#feedPosition() };
+
     this.#watchers.add(reply);
     reply.say(WatchResponse.encode({ response }).finish());
     if (response.$case === "started" && this.afterStart !== undefined) {
@@ -75,10 +82,10 @@ export class FakeFeed {
   };
 
   #event(changes: RevocationChange[]): RevocationEvent {
-    return { at: this.#at(), untilUnixMs: undefined, changes };
+    return { at: this.#feedPosition(), untilUnixMs: undefined, changes };
   }
 
-  #at(): FeedPosition {
+  #feedPosition(): FeedPosition {
     const clusterId = new Uint8Array(16);
     return { clusterId, position: this.#position, atUnixMs: BigInt(Date.now()) };
   }
@@ -93,6 +100,7 @@ function trailersOf(failure: NonNullable<FakeFeed["failure"]>): Record<string, s
     const value = RetryInfo.encode({ retryDelay }).finish();
     details.push({ typeUrl: "type.googleapis.com/google.rpc.RetryInfo", value });
   }
+
   const status = Status.encode({ code, message: reason, details }).finish();
   return {
     "grpc-status": String(code),

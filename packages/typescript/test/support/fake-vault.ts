@@ -1,4 +1,4 @@
-/** What a cluster does for a vault, as a fake node's answers: records with versions, locks, and flights. */
+/** Fakes the operations that a vault uses: versioned records, locks and single flights. */
 
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -15,9 +15,9 @@ interface Flight {
 
 /** The records and locks of a fake node. Locks don't end by themselves. */
 export class FakeVault {
-  /** Asked before a record is put: another answer than the store's. */
+  /** Called before a record is stored. It may override the response. */
   beforePut: (() => Answer | undefined) | undefined;
-  /** Answers nothing. */
+  /** Whether the node ignores all requests. */
   isSilent = false;
   readonly #records = new Map<string, { value: Uint8Array; version: bigint }>();
   readonly #held = new Map<string, bigint>();
@@ -29,11 +29,12 @@ export class FakeVault {
     return this.#held.size > 0;
   }
 
-  /** Answers as a node does. */
+  /** Handles an operation like a real node. */
   readonly answer = async ({ request }: Pick<Operation, "request">): Promise<Answer> => {
     if (this.isSilent) {
       return "silence";
     }
+
     const position = ++this.#position;
     switch (request?.$case) {
       case "getRecord": {
@@ -51,28 +52,32 @@ export class FakeVault {
         if (other !== undefined) {
           return other;
         }
+
         const { when, value } = request.value;
         const key = Buffer.from(request.value.key).toString("hex");
         const known = this.#records.get(key)?.version;
-        const fits =
+        const isConditionMet =
           when === undefined || (when.$case === "absent" ? undefined : when.value) === known;
-        if (fits) {
+        if (isConditionMet) {
           this.#records.set(key, { value: Uint8Array.from(value), version: position });
         }
-        const refused = fits ? undefined : refusal(Code.VERSION_MISMATCH);
+
+        const refused = isConditionMet ? undefined : refusal(Code.VERSION_MISMATCH);
         return { $case: "putRecord", value: { position, version: position, refusal: refused } };
       }
       case "updateRecord": {
-        // A vault only updates an entry that it has not found.
+        // A vault sends an update only to check whether a missing entry is suspended, so always refuse with
+        // `NOT_FOUND`.
         const value = { position, version: 0n, refusal: refusal(Code.NOT_FOUND) };
         return { $case: "updateRecord", value };
       }
       case "transact": {
-        // A vault's put: it deletes the record, and creates it.
+        // `Vault.put` sends a transaction that deletes the record and then creates it. Run only the second step.
         const put = await this.answer({ request: request.value.then[1]?.operation });
         if (typeof put === "string" || put.$case !== "putRecord") {
           return put;
         }
+
         const deleted = { position, existed: true, refusal: undefined };
         const answers = [
           { answer: { $case: "deleteRecord", value: deleted } } as const,
@@ -93,6 +98,7 @@ export class FakeVault {
           const value = { ...refusal(Code.HELD), held: { holder: "another", remainingMs: 1n } };
           return { $case: "acquire", value: { position, outcome: { $case: "refusal", value } } };
         }
+
         this.#held.set(lock, position);
         const value = { fence: position, ttlMs, waited: false };
         return { $case: "acquire", value: { position, outcome: { $case: "granted", value } } };
@@ -115,12 +121,14 @@ export class FakeVault {
         const until = performance.now() + Number(waitMs);
         const landed = (): Flight | undefined => {
           const flight = this.#flights.get(lock);
-          const counts = flight && flight.fence > afterFence && flight.endsAt > performance.now();
-          return counts ? flight : undefined;
+          const isUsable = flight && flight.fence > afterFence && flight.endsAt > performance.now();
+          return isUsable ? flight : undefined;
         };
+
         while (!landed() && this.#held.has(lock) && performance.now() < until) {
           await sleep(5);
         }
+
         const value = landed();
         const read = { position, ageMs: 0n };
         return value === undefined

@@ -1,11 +1,13 @@
-/** Stands between a client and a node, and can keep the node's answers to itself. */
+/** A TCP proxy between a client and a node, which can withhold the node's responses. */
 
 import { once } from "node:events";
 import * as net from "node:net";
 
-/** Passes connections on to a node, until a test holds or cuts them. */
+/**
+ * A TCP proxy to a node. Tests can make it discard the node's responses or close its connections.
+ */
 export class Relay {
-  /** Whether answers are held back. */
+  /** Whether the relay discards the data that the node sends. */
   holds = false;
   readonly #server: net.Server;
   readonly #sockets = new Set<net.Socket>();
@@ -14,7 +16,7 @@ export class Relay {
     this.#server = server;
   }
 
-  /** Starts one before an address. */
+  /** Starts a relay to an address. */
   static async start(address: string): Promise<Relay> {
     const [host = "", port] = address.split(":");
     const relay = new Relay(net.createServer());
@@ -32,15 +34,17 @@ export class Relay {
           other.destroy();
         });
       }
+
       client.on("data", (bytes) => node.write(bytes));
       node.on("data", (bytes) => relay.holds || client.write(bytes));
     });
+
     relay.#server.listen(0, "127.0.0.1");
     await once(relay.#server, "listening");
     return relay;
   }
 
-  /** Where clients connect to. */
+  /** The address that clients connect to. */
   get address(): string {
     return `127.0.0.1:${String((this.#server.address() as net.AddressInfo).port)}`;
   }
@@ -50,7 +54,7 @@ export class Relay {
     return this.#sockets.size > 0;
   }
 
-  /** Ends it, and all that goes through it. */
+  /** Stops the relay, and closes its connections. */
   stop(): void {
     this.#server.close();
     this.#sockets.forEach((socket) => socket.destroy());

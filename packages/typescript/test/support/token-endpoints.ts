@@ -1,7 +1,4 @@
-/**
- * Token endpoints of one's own, in frameworks that people use for them: two processes' worth of each, as far as
- * anything is kept in a process.
- */
+/** Custom token endpoints for each framework. Two instances of each simulate two processes. */
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
@@ -22,11 +19,11 @@ import * as forKoa from "../../src/koa/index.js";
 import * as forMcp from "../../src/mcp/index.js";
 import { Balancer } from "./balancer.js";
 
-/** What refresh tokens are exchanged for, by a server that ends a login whose token comes twice. */
+/** An authorization server that ends the login if a refresh token is reused. */
 export class Logins {
   rotations = 0;
   isEnded = false;
-  /** The refresh token that is good now. */
+  /** The currently valid refresh token. */
   current: string = randomUUID();
 
   async exchange(refreshToken: string): Promise<Tokens | undefined> {
@@ -36,10 +33,10 @@ export class Logins {
     }
     this.rotations++;
     this.current = randomUUID();
-    const answer = { refresh_token: this.current, access_token: "a", token_type: "Bearer" };
-    // Others ask meanwhile.
+    const response = { refresh_token: this.current, access_token: "a", token_type: "Bearer" };
+    // Give concurrent requests time to arrive.
     await new Promise((resolve) => setTimeout(resolve, 20));
-    return answer;
+    return response;
   }
 }
 
@@ -49,7 +46,7 @@ interface Tokens {
   readonly token_type: string;
 }
 
-/** What each framework needs to know of the clients: their secrets, and keys that they have proved. */
+/** Identifies a client by its secret and its proven key, in all frameworks. */
 const SECRETS = new Map([
   ["web", "secret of web"],
   ["other", "secret of other"],
@@ -64,36 +61,42 @@ function authenticated(
   return isRight ? { client, key: key?.toString() } : undefined;
 }
 
-const KEY = "x-proved-key";
-const NOT_A_CLIENT = { error: "invalid_client" };
-const ENDED = { error: "invalid_grant" };
+const PROVED_KEY_HEADER = "x-proved-key";
+const INVALID_CLIENT_RESPONSE = { error: "invalid_client" };
+const INVALID_GRANT_RESPONSE = { error: "invalid_grant" };
 
-type Make = (tenant: Tenant, logins: Logins, graceMs: number) => Promise<RequestListener>;
+type EndpointFactory = (
+  tenant: Tenant,
+  logins: Logins,
+  graceMs: number,
+) => Promise<RequestListener>;
 
 /** The endpoints, by their framework. */
-export const FRAMEWORKS: Readonly<Record<string, Make>> = {
+export const FRAMEWORKS: Readonly<Record<string, EndpointFactory>> = {
   Express: (tenant, logins, graceMs) => {
     const authenticate = ({ body, headers }: Request): ReturnType<typeof authenticated> =>
-      authenticated(body, headers[KEY]);
+      authenticated(body, headers[PROVED_KEY_HEADER]);
     const once = forExpress.refreshOnce({ tenant, graceMs, authenticate });
     const app = express();
+
     app.post("/token", express.urlencoded(), once, async (request, response) => {
       if (authenticate(request) === undefined) {
-        response.status(401).json(NOT_A_CLIENT);
+        response.status(401).json(INVALID_CLIENT_RESPONSE);
         return;
       }
       assert.equal(request.acceptsEncodings("gzip"), false);
       const { refresh_token: token = "" } = request.body as Record<string, string>;
       const tokens = await logins.exchange(token);
-      response.status(tokens ? 200 : 400).json(tokens ?? ENDED);
-      // Express answers again, as it does for any error.
+      response.status(tokens ? 200 : 400).json(tokens ?? INVALID_GRANT_RESPONSE);
+      // The error makes Express try to send a second response.
       throw new Error("the endpoint fails after its answer");
     });
+
     return Promise.resolve(app as RequestListener);
   },
   Fastify: async (tenant, logins, graceMs) => {
     const authenticate = ({ body, headers }: FastifyRequest): ReturnType<typeof authenticated> =>
-      authenticated(body, headers[KEY]);
+      authenticated(body, headers[PROVED_KEY_HEADER]);
     const app = fastify();
     app.addContentTypeParser(
       "application/x-www-form-urlencoded",
@@ -102,15 +105,17 @@ export const FRAMEWORKS: Readonly<Record<string, Make>> = {
         done(null, Object.fromEntries(new URLSearchParams(body.toString())));
       },
     );
+
     const hooks = forFastify.refreshOnce({ tenant, graceMs, authenticate });
     app.post("/token", hooks, async (request, reply) => {
       if (authenticate(request) === undefined) {
-        return await reply.code(401).send(NOT_A_CLIENT);
+        return await reply.code(401).send(INVALID_CLIENT_RESPONSE);
       }
       const { refresh_token: token = "" } = request.body as Record<string, string>;
       const tokens = await logins.exchange(token);
-      return await reply.code(tokens ? 200 : 400).send(tokens ?? ENDED);
+      return await reply.code(tokens ? 200 : 400).send(tokens ?? INVALID_GRANT_RESPONSE);
     });
+
     await app.ready();
     return (request, response) => {
       app.routing(request, response);
@@ -119,8 +124,9 @@ export const FRAMEWORKS: Readonly<Record<string, Make>> = {
   Koa: (tenant, logins, graceMs) => {
     type Context = Koa.Context & { request: { body?: unknown } };
     const authenticate = ({ request, headers }: Context): ReturnType<typeof authenticated> =>
-      authenticated(request.body, headers[KEY]);
+      authenticated(request.body, headers[PROVED_KEY_HEADER]);
     const app = new Koa();
+
     app.use(async (context, next) => {
       const parts: Buffer[] = [];
       for await (const part of context.req) {
@@ -130,19 +136,21 @@ export const FRAMEWORKS: Readonly<Record<string, Make>> = {
       Object.assign(context.request, { body: Object.fromEntries(form) });
       await next();
     });
+
     app.use(forKoa.refreshOnce<Context>({ tenant, graceMs, authenticate }));
     app.use(async (context) => {
       if (authenticate(context) === undefined) {
         context.status = 401;
-        context.body = NOT_A_CLIENT;
+        context.body = INVALID_CLIENT_RESPONSE;
         return;
       }
       assert.equal(context.acceptsEncodings("gzip"), false);
       const { body } = context.request as { body?: unknown };
       const tokens = await logins.exchange((body as Record<string, string>)["refresh_token"] ?? "");
       context.status = tokens ? 200 : 400;
-      context.body = tokens ?? ENDED;
+      context.body = tokens ?? INVALID_GRANT_RESPONSE;
     });
+
     return Promise.resolve(app.callback() as RequestListener);
   },
   "the MCP SDK": (tenant, logins, graceMs) => {
@@ -162,6 +170,7 @@ export const FRAMEWORKS: Readonly<Record<string, Make>> = {
         return tokens;
       },
     } as unknown as OAuthServerProvider;
+
     const app = express();
     const once = forMcp.refreshOnce(provider, { tenant, graceMs });
     app.use("/token", tokenHandler({ provider: once, rateLimit: false }));
@@ -169,7 +178,7 @@ export const FRAMEWORKS: Readonly<Record<string, Make>> = {
   },
 };
 
-/** One of the endpoints, served by a server for each tenant's client. */
+/** Runs one framework's token endpoint on several servers, each with its own Jeton client. */
 export class TokenEndpoint implements AsyncDisposable {
   readonly logins = new Logins();
   readonly balancer: Balancer;
@@ -180,7 +189,7 @@ export class TokenEndpoint implements AsyncDisposable {
   }
 
   static async start(
-    make: Make,
+    make: EndpointFactory,
     tenants: readonly Tenant[],
     graceMs: number,
   ): Promise<TokenEndpoint> {
@@ -195,6 +204,7 @@ export class TokenEndpoint implements AsyncDisposable {
         server.closeAllConnections();
       });
     }
+
     return endpoint;
   }
 

@@ -6,72 +6,83 @@ import java.util.Deque;
 import java.util.Optional;
 
 /**
- * All revocations of a tenant in memory, for servers that check every request: {@link #check} makes
- * no call.
+ * An in-memory copy of a tenant's revocations, with which {@link #check} needs no network call.
  *
- * <p>Twice a second the view reads the cluster's position. Once it has received everything up to
- * there, its data is as old as the time since it <em>asked</em>, by this process' monotonic clock.
- * So it notices if a node is cut off, or the process was paused.
+ * <p>Twice a second, the view requests the cluster's log position. Once it has received all
+ * revocations up to that position, its age is the time since that request was sent, by the local
+ * monotonic clock. The view thus detects a partitioned node or a paused process.
  */
 public final class RevocationView implements AutoCloseable {
-  private static final long PROBE_EVERY_MS = 500;
-  private static final long FORGET_EVERY_MS = 60_000;
-  private static final int PROBES_MAX = 32;
+  private static final long POLL_INTERVAL_MS = 500;
+  private static final long PRUNE_INTERVAL_MS = 60_000;
+  private static final int PENDING_POLLS_MAX = 32;
 
-  /** An idle feed reports once a second, so data that waits for the feed gets almost this old. */
+  /**
+   * The age that a healthy view can reach when no revocations occur, because heartbeats arrive only
+   * once a second.
+   */
   private static final long IDLE_AGE_MS = 2_000;
 
   private final Scope scope;
   private final Duration maxStaleness;
-  private final Deque<Probe> probes = new ArrayDeque<>();
-  private volatile Marks marks = new Marks();
+  private final Deque<PositionPoll> pendingPolls = new ArrayDeque<>();
+  private volatile RevocationIndex index = new RevocationIndex();
   private volatile RevocationFeed feed;
   private long confirmedAt = -1;
   private long position;
 
-  /** The latest echo. Null: there was none, so the view is not fresh. */
-  private volatile RevocationFeed.Echo echo;
+  /** The latest heartbeat, or null if none has arrived. A view without a heartbeat is stale. */
+  private volatile RevocationFeed.Heartbeat heartbeat;
 
-  // Only a complete echo shows that nothing is missing: a notice may be the first of a sweep.
+  // The position and arrival time of the latest heartbeat that reported no running sweep. The view
+  // has all revocations up to that position. A revocation notice gives no such guarantee, because
+  // its sweep may still produce more notices.
   private long completePosition;
   private long completeAt = Long.MIN_VALUE;
   private JetonException failure;
   private volatile boolean closed;
 
-  /** What the cluster had when it was asked. */
-  private record Probe(long sentAt, long position) {}
+  /**
+   * The result of one poll of the cluster's log position, and the local time at which the request
+   * was sent.
+   */
+  private record PositionPoll(long sentAt, long position) {}
 
   RevocationView(Scope scope, Duration maxStaleness) {
     this.scope = scope;
     this.maxStaleness = maxStaleness;
-    scope.caller().run(this::probe);
-    scope.caller().run(this::follow);
+    scope.caller().run(this::pollPosition);
+    scope.caller().run(this::followFeed);
   }
 
   /**
-   * Whether a token is accepted, from memory. Check its signature and expiry first. Known
-   * revocations are always {@link Access.Denied}; other tokens are {@link Access.Stale} if the view
-   * is too old, or if they are older than the revocations that it has. Don't accept those.
+   * Checks an access token in memory. Verify its signature and expiry first, and accept it only if
+   * the result is active.
    *
-   * @throws IllegalArgumentException if the claims have an id, but not the client that it is
-   *     revoked for
+   * @param claims the access token's claims
+   * @return {@link Access.Denied} for a known revocation; otherwise {@link Access.Stale} if the
+   *     view is out of date or may no longer have the revocations of so old a token; otherwise
+   *     {@link Access.Active}
+   * @throws IllegalArgumentException if the claims have an id but no client
    */
   public Access check(AccessClaims claims) {
     if (!claims.id().isEmpty() && claims.client().isEmpty()) {
       throw new IllegalArgumentException("the claims have a jti: give its client, too");
     }
-    // Read before the marks, which are then at least as new.
+    // Read the age before the index, so that the index is at least that fresh.
     Optional<Duration> age = staleness();
-    Marks judged = marks;
-    Access access = judged.judge(claims);
+    RevocationIndex currentIndex = index;
+    Access access = currentIndex.check(claims);
     if (!access.isActive()) {
       return access;
     }
-    if (!isFresh(judged, age)) {
+
+    if (!isFresh(currentIndex, age)) {
       return new Access.Stale(staleness());
     }
-    // Read after the marks, so that the horizon covers all that they have forgotten.
-    if (echo.isBehindHorizon(claims)) {
+    // Read the heartbeat after the index. If the token's revocation was just pruned from the index,
+    // this heartbeat then reports the token as too old to check.
+    if (heartbeat.isTokenTooOldToCheck(claims)) {
       Log.warnOnce(
           "horizon",
           "only the cluster can check an access token that is older than the view's revocations:"
@@ -82,9 +93,11 @@ public final class RevocationView implements AutoCloseable {
   }
 
   /**
-   * Checks a token in memory, and asks the cluster if the view can't decide.
+   * Checks an access token in memory, and calls the cluster if the view can't decide.
    *
-   * @throws JetonException if that fails: then the token must not be accepted
+   * @param claims the access token's claims
+   * @return the decision, which is never {@link Access.Stale}
+   * @throws JetonException if the call fails. Don't accept the token in that case
    */
   public Access checkOrAsk(AccessClaims claims) {
     Access access = check(claims);
@@ -93,19 +106,28 @@ public final class RevocationView implements AutoCloseable {
         : access;
   }
 
-  /** How old the data is at most. Empty: there was none yet. */
+  /**
+   * {@return an upper bound on the age of the view's data, or empty if it has no confirmed data
+   * yet}
+   */
   public synchronized Optional<Duration> staleness() {
     return confirmedAt < 0
         ? Optional.empty()
         : Optional.of(Duration.ofMillis(MonotonicClock.now() - confirmedAt));
   }
 
-  /** How many revocations it has. */
+  /** {@return the number of revocations in the view} */
   public int size() {
-    return marks.size();
+    return index.size();
   }
 
-  /** Waits until the data is fresh. */
+  /**
+   * Waits until the data is fresh.
+   *
+   * @param timeout the maximum wait
+   * @throws JetonException if the wait times out, the tenant doesn't exist, or the credentials are
+   *     rejected
+   */
   public void awaitFresh(Duration timeout) {
     awaitFresh(0, timeout);
   }
@@ -113,21 +135,24 @@ public final class RevocationView implements AutoCloseable {
   /**
    * Waits until the data is fresh, and includes a position.
    *
-   * @throws JetonException if that takes too long, the tenant doesn't exist, or the client is
+   * @param position the position that the view must reach
+   * @param timeout the maximum wait
+   * @throws JetonException if the wait times out, the tenant doesn't exist, or the credentials are
    *     rejected
    */
   public synchronized void awaitFresh(long position, Duration timeout) {
-    long until = MonotonicClock.now() + timeout.toMillis();
-    while (!isFresh(marks, staleness()) || Long.compareUnsigned(this.position, position) < 0) {
-      long left = until - MonotonicClock.now();
+    long deadline = MonotonicClock.now() + timeout.toMillis();
+    while (!isFresh(index, staleness()) || Long.compareUnsigned(this.position, position) < 0) {
+      long remainingMs = deadline - MonotonicClock.now();
       if (failure != null) {
         throw failure;
       }
-      if (left <= 0) {
+
+      if (remainingMs <= 0) {
         throw new JetonException("DEADLINE_EXCEEDED", "the view has no fresh data", true, true);
       }
       try {
-        wait(left);
+        wait(remainingMs);
       } catch (InterruptedException e) {
         Thread.currentThread().interrupt();
         throw new JetonException("ABORTED", "the thread was interrupted", false, true);
@@ -135,43 +160,46 @@ public final class RevocationView implements AutoCloseable {
     }
   }
 
-  private boolean isFresh(Marks marks, Optional<Duration> staleness) {
-    return marks.isWhole() && staleness.filter(age -> age.compareTo(maxStaleness) <= 0).isPresent();
+  private boolean isFresh(RevocationIndex index, Optional<Duration> staleness) {
+    return index.isComplete()
+        && staleness.filter(age -> age.compareTo(maxStaleness) <= 0).isPresent();
   }
 
-  private void probe() {
+  private void pollPosition() {
     long sentAt = MonotonicClock.now();
     try {
-      long asked = new Tenant(scope.withTimeout(maxStaleness)).position();
+      long clusterPosition = new Tenant(scope.withTimeout(maxStaleness)).position();
       synchronized (this) {
-        if (probes.size() < PROBES_MAX) {
-          probes.add(new Probe(sentAt, asked));
+        if (pendingPolls.size() < PENDING_POLLS_MAX) {
+          pendingPolls.add(new PositionPoll(sentAt, clusterPosition));
         }
-        confirm();
+
+        updateFreshness();
       }
     } catch (JetonException e) {
-      // The view gets older until the cluster answers again.
+      // Ignore the failure. The view's age keeps growing until a later poll succeeds.
     }
     if (!closed) {
-      scope.caller().later(PROBE_EVERY_MS, this::probe);
+      scope.caller().schedule(POLL_INTERVAL_MS, this::pollPosition);
     }
   }
 
-  private void follow() {
-    long anewAt = MonotonicClock.now() + FORGET_EVERY_MS;
-    try (RevocationFeed opened = new RevocationFeed(scope, RevocationFeed.SNAPSHOT)) {
-      feed = opened;
-      for (var update = opened.next(); update != null && !closed; update = opened.next()) {
-        take(update);
-        // Only an echo, which has no notices, has a time that the cluster is sure of. The time of a
-        // revocation may come from a clock that has jumped ahead.
-        if (update.notices().isEmpty() && MonotonicClock.now() > anewAt) {
-          if (!marks.isWhole()) {
-            // What this release doesn't know may be over.
+  private void followFeed() {
+    long pruneAt = MonotonicClock.now() + PRUNE_INTERVAL_MS;
+    try (RevocationFeed newFeed = new RevocationFeed(scope, RevocationFeed.SNAPSHOT)) {
+      feed = newFeed;
+      for (var update = newFeed.next(); update != null && !closed; update = newFeed.next()) {
+        apply(update);
+
+        // Prune only by a heartbeat's time, which the cluster has confirmed. A revocation's time
+        // may come from a clock that jumped ahead.
+        if (update.notices().isEmpty() && MonotonicClock.now() > pruneAt) {
+          if (!index.isComplete()) {
+            // Fetch a new snapshot, because the unrecognized change may have expired.
             break;
           }
-          anewAt = MonotonicClock.now() + FORGET_EVERY_MS;
-          marks.forget(update.at());
+          pruneAt = MonotonicClock.now() + PRUNE_INTERVAL_MS;
+          index.prune(update.at());
         }
       }
     } catch (JetonException e) {
@@ -179,48 +207,58 @@ public final class RevocationView implements AutoCloseable {
     } catch (InterruptedException e) {
       closed = true;
     }
+
     if (!closed) {
-      // Also if there is no such tenant: it may be created yet.
-      scope.caller().later(1_000, this::follow);
+      // Retry even if the tenant doesn't exist, because it may be created later.
+      scope.caller().schedule(1_000, this::followFeed);
     }
   }
 
-  private synchronized void take(RevocationFeed.Update update) {
+  private synchronized void apply(RevocationFeed.Update update) {
     if (update.isSnapshot()) {
-      // They may have asked another cluster, whose positions this one never reaches.
-      probes.clear();
-      // Only the next echo has this snapshot's horizon.
+      // Discard the positions polled so far. After a restore they may belong to the previous
+      // cluster, and the new feed might never reach them.
+      pendingPolls.clear();
+
+      // Treat the view as stale until the next heartbeat, which reports how old a token the new
+      // snapshot can check.
       completeAt = Long.MIN_VALUE;
       confirmedAt = -1;
     }
-    Marks taken = update.isSnapshot() ? new Marks() : marks;
-    update.notices().forEach(notice -> notice.changes().forEach(it -> taken.take(notice, it)));
-    marks = taken;
-    if (update.echo() == null) {
+
+    RevocationIndex updatedIndex = update.isSnapshot() ? new RevocationIndex() : index;
+    update
+        .notices()
+        .forEach(notice -> notice.changes().forEach(change -> updatedIndex.apply(notice, change)));
+    index = updatedIndex;
+    if (update.heartbeat() == null) {
       position = update.position();
     } else {
-      echo = update.echo();
-      if (!echo.isIncomplete()) {
+      heartbeat = update.heartbeat();
+      if (!heartbeat.isIncomplete()) {
         position = update.position();
         completePosition = position;
         completeAt = MonotonicClock.now();
       }
     }
     failure = null;
-    confirm();
+    updateFreshness();
   }
 
   /**
-   * Everything up to a probe's position has arrived: the data is as old as that probe. The feed
-   * must also have reported since the probe was sent, or the position may be another cluster's. A
-   * view whose limit is too short to wait for that accepts a slightly earlier report.
+   * Updates the time as of which the view is known to be complete. Once the feed reaches a polled
+   * position, the view has every revocation from before that poll was sent.
+   *
+   * <p>A heartbeat must also have arrived since the poll was sent, because the position could
+   * otherwise come from a different cluster than the feed. If maxStaleness is too short to wait for
+   * the next heartbeat, a slightly earlier heartbeat suffices.
    */
-  private synchronized void confirm() {
+  private synchronized void updateFreshness() {
     long sentBy = completeAt + Math.max(0, IDLE_AGE_MS - maxStaleness.toMillis());
-    while (!probes.isEmpty()
-        && probes.peek().sentAt() <= sentBy
-        && Long.compareUnsigned(probes.peek().position(), completePosition) <= 0) {
-      confirmedAt = Math.max(confirmedAt, probes.remove().sentAt());
+    while (!pendingPolls.isEmpty()
+        && pendingPolls.peek().sentAt() <= sentBy
+        && Long.compareUnsigned(pendingPolls.peek().position(), completePosition) <= 0) {
+      confirmedAt = Math.max(confirmedAt, pendingPolls.remove().sentAt());
     }
     notifyAll();
   }
@@ -230,7 +268,7 @@ public final class RevocationView implements AutoCloseable {
     notifyAll();
   }
 
-  /** Stops watching. From then on the view gets older. */
+  /** Stops following revocations, after which the view becomes stale. */
   @Override
   public void close() {
     closed = true;

@@ -23,25 +23,27 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.NullAndEmptySource;
 import org.junit.jupiter.params.provider.ValueSource;
 
-/** What a view or watch does with streams that a healthy node of this release doesn't send. */
+/** Tests views and watches with streams that a healthy node of this release doesn't send. */
 @Timeout(60)
 class RevocationViewTest {
   private static final AccessClaims ALICE = AccessClaims.of("alice", "web");
-  private static final Duration PATIENCE = Duration.ofSeconds(30);
+  private static final Duration WAIT_TIMEOUT = Duration.ofSeconds(30);
 
   private final AtomicLong position = new AtomicLong(1);
-  private final AtomicInteger probes = new AtomicInteger();
+  private final AtomicInteger positionRequests = new AtomicInteger();
   private final BlockingQueue<String> queries = new LinkedBlockingQueue<>();
-  private final BlockingQueue<String> once = new LinkedBlockingQueue<>();
+  private final BlockingQueue<String> oneTimeEvents = new LinkedBlockingQueue<>();
   private final CountDownLatch disconnected = new CountDownLatch(1);
-  private final FakeNode node = new FakeNode(request -> probed());
+  private final FakeNode node = new FakeNode(request -> respondWithPosition());
   private final JetonClient client =
       JetonClient.builder(node.address()).onlyEndpoints(true).build();
 
-  /** What each stream begins with, and what it then repeats. */
-  private volatile String start = snapshot(1);
+  /**
+   * The events that each new stream sends once, before it starts sending {@link #repeatedEvents}.
+   */
+  private volatile String initialEvents = snapshot(1);
 
-  private volatile String repeated = fresh(1);
+  private volatile String repeatedEvents = heartbeatEvent(1);
   private volatile long pauseMs = 50;
 
   RevocationViewTest() throws IOException {
@@ -56,13 +58,13 @@ class RevocationViewTest {
 
   @Test
   void anUnknownEventIsNotSkipped() throws Exception {
-    start = snapshot(1) + "event: later\nid: c.2.0\ndata: {}\n\n";
-    repeated = fresh(2);
+    initialEvents = snapshot(1) + "event: later\nid: c.2.0\ndata: {}\n\n";
+    repeatedEvents = heartbeatEvent(2);
     position.set(2);
     try (RevocationView view = client.tenant("acme").view()) {
       queries.take();
       assertTrue(queries.take().endsWith("from=c.1.0"), "it continues before the event");
-      await(() -> probes.get() > 2);
+      await(() -> positionRequests.get() > 2);
       assertInstanceOf(Access.Stale.class, view.check(ALICE));
     }
   }
@@ -71,16 +73,16 @@ class RevocationViewTest {
   @ValueSource(strings = {"{\"later\":{}}", "{\"suspended\":{\"later\":\"x\"}}"})
   void anUnknownChangeMakesTheViewStale(String change) throws Exception {
     try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
-      view.awaitFresh(PATIENCE);
+      view.awaitFresh(WAIT_TIMEOUT);
       String event = "{\"at\":{\"position\":\"2\"},\"changes\":[" + change + "]}";
-      repeated = "event: revocation\nid: c.2.0\ndata: " + event + "\n\n";
+      repeatedEvents = "event: revocation\nid: c.2.0\ndata: " + event + "\n\n";
       await(() -> view.check(ALICE) instanceof Access.Stale);
     }
   }
 
   @Test
-  void aNodeThatSendsOnlyCommentsIsLeft() throws Exception {
-    repeated = ": no majority\n\n";
+  void reconnectsWhenStreamHasOnlyComments() throws Exception {
+    repeatedEvents = ": no majority\n\n";
     RevocationView view = client.tenant("acme").view();
     queries.take();
     queries.take();
@@ -91,55 +93,59 @@ class RevocationViewTest {
   void aViewRecoversAtARestoredClusterWithLowerPositions() throws Exception {
     position.set(1_000);
     try (RevocationView view = client.tenant("acme").view()) {
-      await(() -> probes.get() > 0);
+      await(() -> positionRequests.get() > 0);
       position.set(1);
-      int before = probes.get();
-      await(() -> probes.get() > before + 1);
-      once.add(snapshot(1));
-      view.awaitFresh(PATIENCE);
+      int before = positionRequests.get();
+      await(() -> positionRequests.get() > before + 1);
+      oneTimeEvents.add(snapshot(1));
+      view.awaitFresh(WAIT_TIMEOUT);
     }
   }
 
   @Test
   void anotherClustersPositionDoesNotKeepAViewFresh() throws Exception {
-    start = snapshot(40);
-    repeated = fresh(40);
+    initialEvents = snapshot(40);
+    repeatedEvents = heartbeatEvent(40);
     try (RevocationView view = client.tenant("acme").view()) {
-      view.awaitFresh(PATIENCE);
-      // The probes get the lower position of a new cluster, and the feed gets nothing.
-      start = repeated = ": silence\n\n";
+      view.awaitFresh(WAIT_TIMEOUT);
+
+      // Simulate a replaced cluster: position requests still succeed, but return 1 instead of 40,
+      // and the stream sends no more heartbeats.
+      repeatedEvents = ": silence\n\n";
+      initialEvents = repeatedEvents;
       await(() -> view.check(ALICE) instanceof Access.Stale);
-      int before = probes.get();
-      await(() -> probes.get() > before + 1);
+      int before = positionRequests.get();
+      await(() -> positionRequests.get() > before + 1);
       assertInstanceOf(Access.Stale.class, view.check(ALICE));
     }
   }
 
   @Test
-  void aViewWithAShortLimitDoesNotWaitForTheFeedsNextReport() {
-    start = snapshot(1) + fresh(1);
-    repeated = ": silence\n\n";
+  void shortMaxStalenessDoesNotWaitForNextHeartbeat() {
+    initialEvents = snapshot(1) + heartbeatEvent(1);
+    repeatedEvents = ": silence\n\n";
     try (RevocationView view = client.tenant("acme").view(Duration.ofSeconds(1))) {
-      view.awaitFresh(PATIENCE);
+      view.awaitFresh(WAIT_TIMEOUT);
     }
   }
 
   @Test
-  void aTokenBehindTheHorizonIsStale() {
-    start = snapshot(1) + logout("bob", 2, 0);
+  void viewCannotDecideOnTokenOlderThanItsRetainedRevocations() {
+    initialEvents = snapshot(1) + logout("bob", 2, 0);
     String limits =
         """
         ,"horizonUnixMs":"4000","horizonPosition":"50","formedUnixMs":"5000"}""";
-    repeated = fresh(2).replace("}", limits);
+    repeatedEvents = heartbeatEvent(2).replace("}", limits);
     try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
-      view.awaitFresh(PATIENCE);
+      view.awaitFresh(WAIT_TIMEOUT);
       AccessClaims before = ALICE.withPosition(49);
       AccessClaims after = ALICE.withPosition(50);
-      Instant horizon = Instant.ofEpochMilli(5_000);
+      Instant clusterFormedAt = Instant.ofEpochMilli(5_000);
       assertInstanceOf(Access.Stale.class, view.check(before));
-      assertInstanceOf(Access.Stale.class, view.check(after.withIssuedAt(horizon.minusMillis(1))));
+      assertInstanceOf(
+          Access.Stale.class, view.check(after.withIssuedAt(clusterFormedAt.minusMillis(1))));
       assertInstanceOf(Access.Active.class, view.check(after));
-      assertInstanceOf(Access.Active.class, view.check(before.withIssuedAt(horizon)));
+      assertInstanceOf(Access.Active.class, view.check(before.withIssuedAt(clusterFormedAt)));
       assertInstanceOf(Access.Active.class, view.check(ALICE));
       assertInstanceOf(
           Access.Active.class, view.check(ALICE.withIssuedAt(Instant.ofEpochMilli(4_000))));
@@ -152,14 +158,14 @@ class RevocationViewTest {
 
   @Test
   void aViewDoesNotBecomeFreshDuringASweep() throws Exception {
-    repeated = logout("bob", 2, 0) + fresh(2).replace("}", ",\"incomplete\":true}");
+    repeatedEvents = logout("bob", 2, 0) + heartbeatEvent(2).replace("}", ",\"incomplete\":true}");
     try (RevocationView view = client.tenant("acme").view(Duration.ofHours(1))) {
       await(() -> isDenied(view, "bob"));
-      int before = probes.get();
-      await(() -> probes.get() > before + 1);
+      int before = positionRequests.get();
+      await(() -> positionRequests.get() > before + 1);
       assertInstanceOf(Access.Stale.class, view.check(ALICE));
-      repeated = fresh(2);
-      view.awaitFresh(PATIENCE);
+      repeatedEvents = heartbeatEvent(2);
+      view.awaitFresh(WAIT_TIMEOUT);
     }
   }
 
@@ -167,36 +173,37 @@ class RevocationViewTest {
   void anIdleViewStaysFresh() throws Exception {
     pauseMs = 1_000;
     try (RevocationView view = client.tenant("acme").view()) {
-      view.awaitFresh(PATIENCE);
-      int before = probes.get();
-      await(() -> probes.get() > before + 7 || !view.check(ALICE).isActive());
-      assertTrue(probes.get() > before + 7, "it became stale");
+      view.awaitFresh(WAIT_TIMEOUT);
+      int before = positionRequests.get();
+      await(() -> positionRequests.get() > before + 7 || !view.check(ALICE).isActive());
+      assertTrue(positionRequests.get() > before + 7, "it became stale");
     }
   }
 
   @Test
   void aClosedViewClosesItsConnection() throws Exception {
     try (RevocationView view = client.tenant("acme").view()) {
-      view.awaitFresh(PATIENCE);
+      view.awaitFresh(WAIT_TIMEOUT);
     }
     disconnected.await();
   }
 
   @Test
-  void theTimeOfARevocationMakesAViewForgetNothing() throws Exception {
+  void revocationTimestampDoesNotTriggerPruning() throws Exception {
     long jumpedMs = Duration.ofDays(2).toMillis();
-    start = snapshot(1) + logout("alice", 2, 0);
-    repeated = logout("bob", 3, jumpedMs);
+    initialEvents = snapshot(1) + logout("alice", 2, 0);
+    repeatedEvents = logout("bob", 3, jumpedMs);
     try (RevocationView view = client.tenant("acme").view()) {
       await(() -> isDenied(view, "bob"));
-      // The feed may treat the skipped time as silence, and resume on a new stream.
-      start = repeated;
-      skip(Duration.ofSeconds(61));
-      repeated = logout("carol", 4, jumpedMs) + logout("dave", 5, jumpedMs);
+
+      // The clock jump may make the stream time out, so a new stream must send the same events.
+      initialEvents = repeatedEvents;
+      advanceClock(Duration.ofSeconds(61));
+      repeatedEvents = logout("carol", 4, jumpedMs) + logout("dave", 5, jumpedMs);
       await(() -> isDenied(view, "dave"));
       assertTrue(isDenied(view, "alice"), "the cluster has not confirmed that time");
 
-      repeated = fresh(5).replace("c.5.0", "c.5." + jumpedMs);
+      repeatedEvents = heartbeatEvent(5).replace("c.5.0", "c.5." + jumpedMs);
       await(() -> !isDenied(view, "alice"));
       assertTrue(isDenied(view, "dave"));
     }
@@ -204,7 +211,7 @@ class RevocationViewTest {
 
   @ParameterizedTest
   @NullAndEmptySource
-  void aWatchRejectsAPlaceThatWasNeverSaved(String place) {
+  void watchRejectsNullOrEmptyCursor(String place) {
     assertThrows(IllegalArgumentException.class, () -> client.tenant("acme").watch(place));
   }
 
@@ -213,7 +220,7 @@ class RevocationViewTest {
   }
 
   /** Advances the library's clock, as if the machine had been suspended. */
-  private static void skip(Duration time) throws ReflectiveOperationException {
+  private static void advanceClock(Duration time) throws ReflectiveOperationException {
     Field suspendedMs = MonotonicClock.class.getDeclaredField("suspendedMs");
     suspendedMs.setAccessible(true);
     synchronized (MonotonicClock.class) {
@@ -221,7 +228,7 @@ class RevocationViewTest {
     }
   }
 
-  /** A logout that matters for an hour. */
+  /** Returns a logout event that expires after an hour. */
   private static String logout(String subject, long position, long atMs) {
     String event =
         """
@@ -235,16 +242,16 @@ class RevocationViewTest {
   }
 
   private static String snapshot(long at) {
-    return "event: snapshot\ndata: {}\n\n" + fresh(at).replace("fresh", "complete");
+    return "event: snapshot\ndata: {}\n\n" + heartbeatEvent(at).replace("fresh", "complete");
   }
 
-  private static String fresh(long at) {
+  private static String heartbeatEvent(long at) {
     return "event: fresh\nid: c.%d.0\ndata: {\"position\":\"%d\"}\n\n".formatted(at, at);
   }
 
-  private Reply probed() {
+  private Reply respondWithPosition() {
     Reply reply = new Reply(200, "{\"position\":\"" + position + "\"}");
-    probes.incrementAndGet();
+    positionRequests.incrementAndGet();
     return reply;
   }
 
@@ -252,7 +259,9 @@ class RevocationViewTest {
     queries.add(exchange.getRequestURI().getQuery());
     try (exchange) {
       exchange.sendResponseHeaders(200, 0);
-      for (String text = start; ; text = once.isEmpty() ? repeated : once.remove()) {
+      for (String text = initialEvents;
+          ;
+          text = oneTimeEvents.isEmpty() ? repeatedEvents : oneTimeEvents.remove()) {
         exchange.getResponseBody().write(text.getBytes());
         exchange.getResponseBody().flush();
         Thread.sleep(pauseMs);

@@ -15,7 +15,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 
 class RevokeWhereTest {
   @Test
-  void whatIsMissingIsNotEverybody() {
+  void missingCriterionIsRejected() {
     RevokeWhere where = new RevokeWhere().client("web");
     assertThrows(IllegalArgumentException.class, () -> where.attributes(Map.of()));
     Map<String, String> unknownPlan = Collections.singletonMap("plan", null);
@@ -37,20 +37,23 @@ class RevokeWhereTest {
     }
   }
 
-  /** Java lets a static method end a chain of calls, which then discards the criteria. */
+  /**
+   * Java allows calling a static method on an instance. A static factory at the end of a builder
+   * chain would silently discard the criteria set before it.
+   */
   @Test
-  void noFactoryCanEndAChainWithoutAWarning() {
+  void allStaticFactoriesAreDeprecated() {
     List<Method> factories =
         Stream.of(RevokeWhere.class.getMethods())
-            .filter(it -> Modifier.isStatic(it.getModifiers()))
-            .filter(it -> !it.isAnnotationPresent(Deprecated.class))
+            .filter(method -> Modifier.isStatic(method.getModifiers()))
+            .filter(method -> !method.isAnnotationPresent(Deprecated.class))
             .toList();
     assertEquals(List.of(), factories);
   }
 
   @Test
   @SuppressWarnings({"deprecation", "static"})
-  void aStrictTenantRejectsAChainThatHasLostItsCriteria() {
+  void strictTenantRejectsBuilderChainThatDiscardsCriteria() {
     try (JetonClient client = JetonClient.builder("127.0.0.1:1").build()) {
       RevokeWhere all = new RevokeWhere().subject("alice").wholeTenant();
       Revocations revocations = client.tenant("acme").strict().revocations();
@@ -67,6 +70,7 @@ class RevokeWhereTest {
          "matched": {"families": "1", "sessions": "2", "exact": %b,
                      "records": "3", "redisKeys": "4", "othersExact": %b}}"""
             .formatted(exact, !exact);
+
     try (FakeNode node = new FakeNode(request -> new FakeNode.Reply(200, answer));
         JetonClient client = JetonClient.builder(node.address()).preferLeader(false).build()) {
       RevokeWhere alice = new RevokeWhere().subject("alice");

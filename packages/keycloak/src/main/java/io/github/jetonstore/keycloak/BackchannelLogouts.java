@@ -20,15 +20,19 @@ import org.keycloak.services.util.ResolveRelative;
 import org.keycloak.utils.StringUtil;
 
 /**
- * Sends back-channel logouts for the logins that were revoked in Jeton instead of in Keycloak.
- * Every server watches, and the first one to claim a family sends. Like Keycloak, it tries once.
+ * Sends back-channel logouts for logins that were revoked in Jeton rather than in Keycloak. Every
+ * server sees the revocation, but only the first server to store a claim record for the family
+ * sends the logout. As in Keycloak, a failed logout is not retried.
  */
 final class BackchannelLogouts {
   private static final Logger LOG = Logger.getLogger(BackchannelLogouts.class);
-  private static final String CLAIMS = "keycloak:notified";
+  private static final String CLAIM_KIND = "keycloak:notified";
 
-  /** Jeton lists a family for so long after its end. */
-  private static final long CLAIM_S = 24 * 60 * 60;
+  /**
+   * How long a server's claim to send a family's logout is stored. Jeton lists an ended family for
+   * the same time.
+   */
+  private static final long CLAIM_TTL_S = 24 * 60 * 60;
 
   private final KeycloakSessionFactory keycloak;
   private final SealedRecords records;
@@ -41,12 +45,18 @@ final class BackchannelLogouts {
     this.background = background;
   }
 
-  /** What a family must keep for its logout token, since the login's record is gone by then. */
-  static byte[] payload(UserSessionData.Client part) {
-    return part.notes.getOrDefault(OIDCLoginProtocol.ISSUER, "").getBytes(StandardCharsets.UTF_8);
+  /**
+   * Returns the issuer URL, to be stored as the family's payload. A logout token must name the
+   * issuer, but the login's record may already be deleted when the token is built.
+   */
+  static byte[] payload(UserSessionData.Client clientSession) {
+    return clientSession
+        .notes
+        .getOrDefault(OIDCLoginProtocol.ISSUER, "")
+        .getBytes(StandardCharsets.UTF_8);
   }
 
-  void sendSoon(Family family) {
+  void sendAsync(Family family) {
     senders.acquireUninterruptibly();
     background.execute(
         () -> {
@@ -61,7 +71,7 @@ final class BackchannelLogouts {
         });
   }
 
-  /** Returns null if there is nothing to send. */
+  /** Sends the logout token. Returns null if there is nothing to send. */
   private Response send(KeycloakSession job, RealmModel realm, Family family) {
     ClientModel client = ClientNames.find(realm, family.client());
     String url =
@@ -71,12 +81,14 @@ final class BackchannelLogouts {
     UserModel user =
         StringUtil.isBlank(url) ? null : job.users().getUserById(realm, family.subject());
     if (user == null
-        || !SingleUseObjects.create(records, records.key(CLAIMS, family.id()), CLAIM_S)) {
+        || !SingleUseObjects.create(records, records.key(CLAIM_KIND, family.id()), CLAIM_TTL_S)) {
       return null;
     }
+
     byte[] payload = records.tenant().families().get(family.id()).orElseThrow().payload();
     String issuer = new String(payload, StandardCharsets.UTF_8);
     String sid = family.attributes().get(LoginMirrors.SID);
+    // Keycloak builds a logout token from a session, so recreate the ended session in memory.
     UserSessionModel login =
         job.sessions()
             .createUserSession(
@@ -90,14 +102,17 @@ final class BackchannelLogouts {
                 null,
                 null,
                 UserSessionModel.SessionPersistenceState.TRANSIENT);
-    AuthenticatedClientSessionModel part = job.sessions().createClientSession(realm, client, login);
-    part.setNote(OIDCLoginProtocol.ISSUER, issuer);
+    AuthenticatedClientSessionModel clientSession =
+        job.sessions().createClientSession(realm, client, login);
+    clientSession.setNote(OIDCLoginProtocol.ISSUER, issuer);
     String base = issuer.replaceFirst("realms/[^/]*$", "");
-    // Keycloak's public method resolves the address against a request, and here is none.
+
+    // Resolve the URL here, and send the logout from a subclass. Keycloak's public method needs a
+    // current HTTP request to resolve the URL, and a background job has none.
     String address = ResolveRelative.resolveRelativeUri(base, base, client.getRootUrl(), url);
     return new ResourceAdminManager(job) {
       Response send() {
-        return sendBackChannelLogoutRequestToClientUri(client, part, address);
+        return sendBackChannelLogoutRequestToClientUri(client, clientSession, address);
       }
     }.send();
   }

@@ -17,8 +17,9 @@ import java.util.function.Supplier;
 import java.util.stream.Stream;
 
 /**
- * All secrets that this installation has ever had. They are in one record, which only the
- * configured secrets open. So a wrong secret is noticed, and a replaced one loses no session.
+ * Stores every secret that this installation has used, in one record that only the configured
+ * secrets decrypt. This detects a wrong secret, and lets a secret be replaced without losing
+ * sessions.
  *
  * <p>The first configured secret seals values. The oldest one makes the digests of keys, which must
  * never change.
@@ -32,7 +33,7 @@ final class Keyring {
   private final Records records;
   private final List<String> configured;
 
-  /** The oldest comes first. It is empty until the record was read. */
+  /** All secrets, oldest first. The list is empty until the record has been read. */
   private volatile List<String> secrets = List.of();
 
   Keyring(Records records, List<String> configured) {
@@ -41,20 +42,22 @@ final class Keyring {
   }
 
   /**
-   * Reads the record. The first call seals it for exactly the configured secrets. Later calls write
-   * it again if it is gone, as after a revocation of the whole tenant.
+   * Loads the secrets from the keyring record. The first call also re-encrypts the record, so that
+   * only the currently configured secrets decrypt it. Later calls recreate the record if it is
+   * missing, for example after a revocation of the whole tenant.
    *
-   * @param oldest chooses the oldest secret, if neither the cluster nor this server knows it
+   * @param oldest supplies the secret for hashing keys, if no keyring is stored or loaded yet
    */
   synchronized void load(Supplier<String> oldest) {
     while (true) {
-      StoredRecord stored = SealedRecords.found(records.get(KEY)).orElse(null);
+      StoredRecord stored = SealedRecords.valueIfFound(records.get(KEY)).orElse(null);
       Set<String> all = new LinkedHashSet<>();
       if (stored != null) {
         all.addAll(List.of(Json.read(open(stored), String[].class)));
       } else if (secrets.isEmpty()) {
         all.add(oldest.get());
       }
+
       all.addAll(secrets);
       all.addAll(configured);
       if (stored != null && !secrets.isEmpty() || store(all, stored)) {
@@ -65,10 +68,10 @@ final class Keyring {
   }
 
   boolean isStored() {
-    return SealedRecords.found(records.get(KEY)).isPresent();
+    return SealedRecords.valueIfFound(records.get(KEY)).isPresent();
   }
 
-  /** Returns false if another server was faster. */
+  /** Writes the keyring. Returns false if another server changed it first. */
   private boolean store(Set<String> all, StoredRecord stored) {
     Opener[] openers = configured.stream().map(Keyring::opener).toArray(Opener[]::new);
     NewRecord record = new NewRecord(KEY).value(records.seal(KEY, Json.write(all), openers));

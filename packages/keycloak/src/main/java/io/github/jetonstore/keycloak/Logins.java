@@ -9,7 +9,10 @@ import org.keycloak.common.util.Base64Url;
 import org.keycloak.models.KeycloakSession;
 import org.keycloak.models.RealmModel;
 
-/** Finds, creates and ends the stored logins of one request. Each is verified once. */
+/**
+ * Finds, creates and ends stored logins for one request. An active login is checked for expiry and
+ * revocation only the first time that the request reads it.
+ */
 final class Logins {
   static final Kind<UserSessionData> ONLINE = new Kind<>("keycloak:session", UserSessionData.class);
   static final Kind<UserSessionData> OFFLINE =
@@ -29,59 +32,66 @@ final class Logins {
     return offline ? OFFLINE : ONLINE;
   }
 
-  /** An active login, or null. */
+  /** Returns an active login, or null. */
   Login find(RealmModel realm, String id, boolean offline) {
-    return active(realm, document(realm, id, offline));
+    return loginIfActive(realm, document(realm, id, offline));
   }
 
   private Document<UserSessionData> document(RealmModel realm, String id, boolean offline) {
-    // A sweep may move the login between our look at the cluster and that at the database.
+    // The background migration may move the login after the read of the cluster, but before the
+    // read of the database. Both reads then miss it, so the cluster must be read again.
     boolean mayMove = migration.isPending();
     Document<UserSessionData> document = store.find(kind(offline), realm, id);
     if (document == null
-        && (migration.move(session, it -> Stream.ofNullable(it.loadUserSession(realm, id, offline)))
+        && (migration.move(
+                session,
+                database -> Stream.ofNullable(database.loadUserSession(realm, id, offline)))
             || mayMove)) {
       return store.find(kind(offline), realm, id);
     }
     return document;
   }
 
-  /** The active logins with an index key of one user. */
+  /** Returns the active logins under a per-user index key. */
   Stream<Login> findAll(RealmModel realm, String index, boolean offline) {
     return store.findAll(kind(offline), realm, index).stream()
-        .map(document -> active(realm, document))
+        .map(document -> loginIfActive(realm, document))
         .filter(Objects::nonNull)
         .toList()
         .stream();
   }
 
-  private Login active(RealmModel realm, Document<UserSessionData> document) {
+  private Login loginIfActive(RealmModel realm, Document<UserSessionData> document) {
     if (document == null || verified.containsKey(document)) {
       return verified.get(document);
     }
     Login login = new Login(store, realm, document);
     if (!login.verify()) {
-      boolean isTimedOut = document.last().end(realm) <= Entity.now();
+      boolean isTimedOut = document.lastValue().end(realm) <= Entity.now();
       login
           .mirrors()
-          .explainEnd(isTimedOut ? "timed out" : LoginMirrors.REVOKED, isLast(realm, document));
+          .setEndReason(
+              isTimedOut ? "timed out" : LoginMirrors.REVOKED, isLastLoginWithSid(realm, document));
       return null;
     }
     verified.put(document, login);
     return login;
   }
 
-  /** An online and an offline session share their sid, whose end would end the tokens of both. */
-  private boolean isLast(RealmModel realm, Document<UserSessionData> document) {
-    UserSessionData data = document.last();
+  /**
+   * Returns whether no other login uses this sid. An online and an offline session share a sid, and
+   * ending it revokes the tokens of both.
+   */
+  private boolean isLastLoginWithSid(RealmModel realm, Document<UserSessionData> document) {
+    UserSessionData data = document.lastValue();
     if (document.origin() == 0) {
       return false;
     }
-    Document<UserSessionData> twin = document(realm, data.id, !data.offline);
-    return twin == null || twin.value().isDeserted();
+    Document<UserSessionData> counterpart = document(realm, data.id, !data.offline);
+    return counterpart == null || counterpart.value().isEmptyOfflineSession();
   }
 
-  /** The active ones among logins from a listing. They can't be changed. */
+  /** Filters a listing down to its active logins, and makes them read-only. */
   Stream<Login> readOnly(RealmModel realm, Stream<Document<UserSessionData>> documents) {
     return documents.mapMulti(
         (document, active) -> {
@@ -95,17 +105,19 @@ final class Logins {
 
   Login create(RealmModel realm, UserSessionData data) {
     data.origin = store.origin();
-    Document<UserSessionData> document = store.place(kind(data.offline), realm, data.id);
-    return verified.computeIfAbsent(document.create(data), it -> new Login(store, realm, it));
+    Document<UserSessionData> document = store.documentFor(kind(data.offline), realm, data.id);
+    return verified.computeIfAbsent(
+        document.create(data), created -> new Login(store, realm, created));
   }
 
   /**
-   * Keycloak names a login after its browser's cookie, which may outlast an earlier login. An ended
-   * sid must stay ended, so all tabs of that browser derive the same new one.
+   * Returns the requested sid, or a replacement if that sid belongs to an ended login. Keycloak
+   * takes the sid from a browser cookie, which can outlast a login. The replacement is a hash of
+   * the old sid, so that all tabs of the browser get the same new sid.
    */
-  String freeSid(RealmModel realm, String wanted) {
-    String id = wanted;
-    while (SealedRecords.found(store.following().sessions().get(id)).isPresent()
+  String availableSid(RealmModel realm, String requestedSid) {
+    String id = requestedSid;
+    while (SealedRecords.valueIfFound(store.monotonicReader().sessions().get(id)).isPresent()
         && find(realm, id, false) == null) {
       id = Base64Url.encode(store.records().key(ONLINE.name(), "after:" + id).digest().expose());
     }
@@ -115,22 +127,26 @@ final class Logins {
   void remove(RealmModel realm, String id, boolean offline) {
     Login login = find(realm, id, offline);
     if (login != null) {
-      boolean isLast = isLast(realm, login.document());
-      String reason = isLast || offline ? "logout" : "only its offline session continues";
-      login.mirrors().explainEnd(reason, isLast);
+      boolean isLastLoginWithSid = isLastLoginWithSid(realm, login.document());
+      String reason =
+          isLastLoginWithSid || offline ? "logout" : "only its offline session continues";
+      login.mirrors().setEndReason(reason, isLastLoginWithSid);
       login.document().remove();
     }
   }
 
-  /** Removes the logins with an index key at once, and revokes their mirrors. */
-  void removeAll(String index, RevokeWhere mirrors, String reason) {
+  /**
+   * Deletes all logins with the index key, and revokes the Jeton sessions and families that match
+   * {@code criteria}.
+   */
+  void removeAll(String index, RevokeWhere criteria, String reason) {
     store.removeAll(ONLINE, index);
     store.removeAll(OFFLINE, index);
-    revoke(mirrors, reason);
+    revoke(criteria, reason);
   }
 
-  void revoke(RevokeWhere mirrors, String reason) {
-    mirrors.reason(LoginMirrors.BY_KEYCLOAK + reason);
-    store.removeAtCommit(tenant -> tenant.revocations().revoke(mirrors));
+  void revoke(RevokeWhere criteria, String reason) {
+    criteria.reason(LoginMirrors.KEYCLOAK_REASON_PREFIX + reason);
+    store.removeAtCommit(tenant -> tenant.revocations().revoke(criteria));
   }
 }

@@ -4,8 +4,8 @@ import com.fasterxml.jackson.annotation.JsonIgnoreProperties;
 import java.time.Duration;
 
 /**
- * A session or family in Jeton that stands for a login of Keycloak, or for one OAuth client's part
- * of it. Jeton fixes its lifetimes at its creation, so it is replaced if Keycloak's grow.
+ * The Jeton session or family that represents a Keycloak user session or client session. Its
+ * lifetimes are fixed at creation, so it is replaced if Keycloak's timeouts grow.
  */
 @JsonIgnoreProperties(ignoreUnknown = true)
 final class Mirror {
@@ -21,19 +21,24 @@ final class Mirror {
   public long renewedAt;
   public long endsAt;
 
-  /** One that begins now, and outlasts what it stands for by a little. */
+  /**
+   * Describes a Jeton session or family that starts now. It expires shortly after the Keycloak
+   * session that it represents, unless the tenant's maximum lifetime is shorter.
+   */
   static Mirror of(String id, Timeouts timeouts) {
     Mirror mirror = new Mirror();
     mirror.id = id;
     mirror.renewedAt = Entity.now();
     mirror.idleS = idleS(timeouts);
-    long left = Math.max(0, timeouts.endsAt() - mirror.renewedAt);
-    mirror.endsAt = mirror.renewedAt + Math.min(left + Entity.SLACK_S, lifetimeMaxS());
+    long remainingS = Math.max(0, timeouts.endsAt() - mirror.renewedAt);
+    mirror.endsAt =
+        mirror.renewedAt + Math.min(remainingS + Entity.EXPIRY_MARGIN_S, lifetimeMaxS());
     return mirror;
   }
 
   private static long idleS(Timeouts timeouts) {
-    return Math.min(timeouts.idleS() + Entity.SLACK_S, SealedRecords.LIFETIME_MAX.toSeconds());
+    return Math.min(
+        timeouts.idleS() + Entity.EXPIRY_MARGIN_S, SealedRecords.LIFETIME_MAX.toSeconds());
   }
 
   private static long lifetimeMaxS() {
@@ -48,7 +53,7 @@ final class Mirror {
     return Duration.ofSeconds(idleS);
   }
 
-  /** When Jeton lets it expire, in seconds since 1970. */
+  /** Returns when the Jeton session or family expires unless it is renewed, in Unix seconds. */
   long end() {
     return Math.min(endsAt, renewedAt + idleS);
   }
@@ -62,8 +67,12 @@ final class Mirror {
     return idleS > idleS(timeouts);
   }
 
-  /** Not every use renews it, because Jeton limits how fast a family rotates. */
+  /**
+   * Returns whether the idle timeout in Jeton should be reset because the Keycloak session was
+   * used. Uses soon after the last reset are skipped, because each reset of a family is a rotation,
+   * which Jeton rate-limits.
+   */
   boolean needsRenewal(Timeouts timeouts) {
-    return Math.min(timeouts.usedAt(), Entity.now()) - renewedAt >= Entity.SLACK_S / 2;
+    return Math.min(timeouts.usedAt(), Entity.now()) - renewedAt >= Entity.EXPIRY_MARGIN_S / 2;
   }
 }

@@ -24,11 +24,12 @@ import org.springframework.security.oauth2.server.authorization.client.Registere
 import tools.jackson.databind.json.JsonMapper;
 
 /**
- * What Spring's logout needs to know of an ID token that was replaced, or whose login has ended. It
- * must never grant anything.
+ * The data that Spring needs to accept an ID token as {@code id_token_hint} in a logout, after the
+ * token was replaced or its login has ended. This data must never grant access.
  *
- * <p>Its record belongs only to the user, so it outlives the family, but not an erasure. Only the
- * ID token opens it. The names of the components are stored, so they must not change.
+ * <p>The record's only root is the user, so it survives the family's revocation, but is deleted
+ * when the user's data is erased. It is encrypted with the ID token. The component names are stored
+ * as JSON, so they must not change.
  */
 record LogoutHint(
     String id,
@@ -40,10 +41,13 @@ record LogoutHint(
   static final String KIND = "spring:logout-hint";
 
   /** How long a login's newest ID token is kept after all its tokens have expired. */
-  static final Duration AFTER_LOGIN = Duration.ofDays(30);
+  static final Duration RETENTION_AFTER_LOGIN = Duration.ofDays(30);
 
-  /** How long any ID token is kept after its expiry. It is short, as each refresh adds one. */
-  static final Duration AFTER_TOKEN = Duration.ofDays(1);
+  /**
+   * How long the logout hint for an ID token is kept after the token expires. The period is short,
+   * because every refresh stores another hint.
+   */
+  static final Duration RETENTION_AFTER_TOKEN = Duration.ofDays(1);
 
   /** Stores the hint for an authorization's ID token. {@code login} is the authorization's key. */
   static Step<Long> put(
@@ -74,7 +78,7 @@ record LogoutHint(
         .map(text -> JsonMapper.shared().readValue(text, LogoutHint.class));
   }
 
-  /** An authorization with only an expired ID token, which nothing but a logout accepts. */
+  /** Returns an authorization with only an expired ID token, which nothing but a logout accepts. */
   OAuth2Authorization toAuthorization(RegisteredClient registered, String idToken) {
     return new ReadMark(ReadMark.By.LOGOUT_HINT, 0, 0, null, family)
         .addTo(OAuth2Authorization.withRegisteredClient(registered))

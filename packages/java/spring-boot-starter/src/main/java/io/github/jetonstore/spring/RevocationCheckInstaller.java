@@ -8,11 +8,12 @@ import org.springframework.security.oauth2.jwt.JwtDecoder;
 import org.springframework.security.oauth2.server.resource.authentication.JwtAuthenticationProvider;
 
 /**
- * Adds the check for revoked tokens to the application's own decoders. It changes only providers
- * for access tokens, so a decoder that also reads ID tokens treats those as before.
+ * Adds the revocation check to JWT decoders that the application creates itself. It wraps the
+ * decoder inside each {@link JwtAuthenticationProvider} and leaves the decoder bean unchanged, so
+ * the decoding of ID tokens is not affected.
  */
 final class RevocationCheckInstaller implements BeanPostProcessor, SmartInitializingSingleton {
-  private static final String UNCHECKED =
+  private static final String UNCHECKED_DECODER_WARNING =
       "This server may accept revoked tokens: jeton.check-access-tokens can't reach all its"
           + " decoders. Add the bean RevocationValidator to each JWT decoder that you create";
 
@@ -24,17 +25,21 @@ final class RevocationCheckInstaller implements BeanPostProcessor, SmartInitiali
     this.validator = validator;
   }
 
-  /** Spring Security also passes the parts of its filter chains through this method. */
+  /**
+   * Adds the revocation check to each JWT authentication provider, and counts the bearer token
+   * filters. Spring Security passes both to this method when it builds a filter chain.
+   */
   @Override
   public Object postProcessAfterInitialization(Object bean, String name) {
     if (bean instanceof JwtAuthenticationProvider) {
-      // The class is final, and has no accessor. If the field is renamed, the start fails.
+      // Use reflection, because Spring's class is final and has no accessor. If Spring renames the
+      // field, the application fails at startup.
       DirectFieldAccessor fields = new DirectFieldAccessor(bean);
       JwtDecoder decoder = (JwtDecoder) fields.getPropertyValue("jwtDecoder");
       fields.setPropertyValue("jwtDecoder", RevocationValidator.after(decoder, validator));
       providers++;
     } else if (bean.getClass().getSimpleName().equals("BearerTokenAuthenticationFilter")) {
-      // Applications without servlets can't load that class.
+      // Compare by name, because applications without servlets can't load the filter's class.
       filters++;
     }
     return bean;
@@ -43,7 +48,7 @@ final class RevocationCheckInstaller implements BeanPostProcessor, SmartInitiali
   @Override
   public void afterSingletonsInstantiated() {
     if (providers == 0 || providers < filters) {
-      System.getLogger("jeton").log(System.Logger.Level.WARNING, UNCHECKED);
+      System.getLogger("jeton").log(System.Logger.Level.WARNING, UNCHECKED_DECODER_WARNING);
     }
   }
 }

@@ -20,32 +20,45 @@ import org.springframework.security.oauth2.jwt.JwtDecoder;
 import org.springframework.security.oauth2.jwt.JwtValidationException;
 
 /**
- * Rejects revoked access tokens at a resource server, from memory. If the view can't decide, it
- * asks the cluster; if that fails, too, the request fails.
+ * Rejects revoked access tokens at a resource server, from memory. If the view can't decide, the
+ * validator calls the cluster. If that call fails, the request fails.
  */
 public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
-  /** A token that claims a later issue would escape all revocations until then. */
+  /**
+   * How many seconds {@code iat} may be in the future. Without this limit, a postdated token would
+   * escape every revocation made before its {@code iat}.
+   */
   private static final long ISSUED_AHEAD_S_MAX = 5;
 
-  /** The cluster forgets a revoked token so long after its expiry. Spring tolerates a minute. */
+  /**
+   * How many seconds after its expiry a token is still accepted. Spring would allow a minute, but
+   * the cluster forgets the token's revocation after this time.
+   */
   private static final long EXPIRED_S_MAX = 5;
 
-  private static final List<Class<?>> NO_NAMES =
+  private static final List<Class<?>> INVALID_CLAIM_TYPES =
       List.of(Collection.class, Map.class, Boolean.class, Double.class);
 
-  private static final Pattern DOUBLE = Pattern.compile("-?\\d+\\.\\d+(E-?\\d+)?");
+  private static final Pattern FLOATING_POINT_PATTERN = Pattern.compile("-?\\d+\\.\\d+(E-?\\d+)?");
 
   /** Whether a validator has accepted the token that this thread is decoding. */
   private static final ThreadLocal<Boolean> IS_ACCEPTED = new ThreadLocal<>();
 
   private final RevocationView view;
 
-  /** The validator. */
+  /**
+   * Creates the validator.
+   *
+   * @param view the view of the tenant's revocations
+   */
   public RevocationValidator(RevocationView view) {
     this.view = Objects.requireNonNull(view, "view");
   }
 
-  /** Validates the tokens of a decoder, unless the decoder does that itself, as Boot's does. */
+  /**
+   * Wraps a decoder to reject revoked tokens. The wrapper skips its check if the decoder has
+   * already run the validator, as Spring Boot's default decoder does.
+   */
   static JwtDecoder after(JwtDecoder decoder, ObjectProvider<RevocationValidator> validator) {
     return text -> {
       IS_ACCEPTED.set(false);
@@ -65,6 +78,7 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
     if (expiry != null && expiry.isBefore(Instant.now().minusSeconds(EXPIRED_S_MAX))) {
       return invalid("The token has expired");
     }
+
     AccessClaims claims;
     try {
       claims = claimsOf(token);
@@ -80,7 +94,8 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
     String client = text(token, text(token, "client_id").isEmpty() ? "azp" : "client_id");
     AccessClaims claims =
         AccessClaims.of(text(token, "sub"), client)
-            // A jti is revoked together with its client, and the cluster refuses one without it.
+            // Omit the jti if the client is unknown, because the cluster accepts a jti only
+            // together with its client.
             .withId(client.isEmpty() ? "" : text(token, "jti"))
             .withSession(text(token, "sid"))
             .withFamily(text(token, "jeton_family"))
@@ -91,42 +106,50 @@ public final class RevocationValidator implements OAuth2TokenValidator<Jwt> {
     } else if (!position.isEmpty()) {
       throw new IllegalArgumentException("The claim jpos has the wrong form");
     }
+
     Instant issued = token.getIssuedAt();
-    // Spring makes up an iat for a token without one: a second before its expiry.
+    // If a token has no iat, Spring sets iat to one second before the expiry. Treat that value as
+    // missing.
     if (issued == null || issued.plusSeconds(1).equals(token.getExpiresAt())) {
       return claims;
     }
+
     if (issued.isBefore(Instant.EPOCH)
         || issued.isAfter(Instant.now().plusSeconds(ISSUED_AHEAD_S_MAX))) {
-      throw new IllegalArgumentException("The claim iat is no time in the past");
+      throw new IllegalArgumentException("The claim iat is not a time in the past");
     }
     return claims.withIssuedAt(issued);
   }
 
-  /** Some issuers write ids as numbers. A claim that is null or empty counts as absent. */
+  /** Returns a claim as a string, or an empty string if it is absent. Integer ids are accepted. */
   private static String text(Jwt token, String claim) {
     Object value = Objects.requireNonNullElse(token.getClaims().get(claim), "");
-    if (NO_NAMES.stream().anyMatch(kind -> kind.isInstance(value))
+    if (INVALID_CLAIM_TYPES.stream().anyMatch(kind -> kind.isInstance(value))
         || wasDouble(token, claim, value.toString())) {
       throw new IllegalArgumentException("The claim " + claim + " has the wrong form");
     }
     return value.toString();
   }
 
-  /** Decoders turn a numeric sub into a text, even a rounded one. Only the payload shows that. */
+  /**
+   * Returns whether the claim is a floating-point number in the raw payload. Decoders convert a
+   * numeric {@code sub} to a string even if it was rounded, and a rounded id would not match the
+   * user's revocations.
+   */
   private static boolean wasDouble(Jwt token, String claim, String value) {
     try {
-      return DOUBLE.matcher(value).matches()
+      return FLOATING_POINT_PATTERN.matcher(value).matches()
           && JWSObject.parse(token.getTokenValue()).getPayload().toJSONObject().get(claim)
               instanceof Double;
     } catch (ParseException e) {
-      // The payload is encrypted.
+      // An encrypted payload can't be inspected, so assume a floating-point number and reject the
+      // token.
       return true;
     }
   }
 
-  private static OAuth2TokenValidatorResult invalid(String why) {
+  private static OAuth2TokenValidatorResult invalid(String description) {
     return OAuth2TokenValidatorResult.failure(
-        new OAuth2Error(OAuth2ErrorCodes.INVALID_TOKEN, why, null));
+        new OAuth2Error(OAuth2ErrorCodes.INVALID_TOKEN, description, null));
   }
 }

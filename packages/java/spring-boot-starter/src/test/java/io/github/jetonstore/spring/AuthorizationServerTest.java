@@ -22,45 +22,43 @@ import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.security.oauth2.jwt.Jwt;
 import org.springframework.security.oauth2.jwt.JwtDecoder;
 
-/**
- * Clients of a real Spring authorization server, with the starter and with Spring's own storage.
- */
+/** Tests a real Spring authorization server, with the starter and with Spring's own storage. */
 @Timeout(300)
 @EnabledIfEnvironmentVariable(named = "JETON", matches = ".+")
 class AuthorizationServerTest {
   private static DevNode node;
   private static ConfigurableApplicationContext server;
   private static Tenant tenant;
-  private static ConfigurableApplicationContext stock;
+  private static ConfigurableApplicationContext serverWithoutStarter;
 
   @BeforeAll
   static void start() throws Exception {
     node = new DevNode();
     server = TestServer.start(List.of(node.address()), "default");
     tenant = server.getBean(Tenant.class);
-    stock = TestServer.startStock();
+    serverWithoutStarter = TestServer.startStock();
   }
 
   @AfterAll
   static void stop() throws Exception {
-    stock.close();
+    serverWithoutStarter.close();
     server.close();
     node.close();
   }
 
   @Test
-  void someStoriesDifferOnlyAsTheManualSays() throws Exception {
-    Transcript expected = new Stories(stock).slice();
-    Map<String, String> listed = Transcript.differencesInTheManual();
-    listed.keySet().retainAll(expected.situations());
-    assertThat(expected.differences(new Stories(server).slice()))
-        .containsExactlyInAnyOrderEntriesOf(listed);
+  void quickScenariosDifferFromSpringOnlyAsDocumented() throws Exception {
+    Transcript expected = new Stories(serverWithoutStarter).runQuickScenarios();
+    Map<String, String> documentedDifferences = Transcript.differencesInTheManual();
+    documentedDifferences.keySet().retainAll(expected.situations());
+    assertThat(expected.differences(new Stories(server).runQuickScenarios()))
+        .containsExactlyInAnyOrderEntriesOf(documentedDifferences);
   }
 
   @Test
   @Tag("slow")
-  void allStoriesDifferExactlyAsTheManualSays() throws Exception {
-    FutureTask<Transcript> expected = new FutureTask<>(new Stories(stock)::all);
+  void allScenariosDifferFromSpringExactlyAsDocumented() throws Exception {
+    FutureTask<Transcript> expected = new FutureTask<>(new Stories(serverWithoutStarter)::all);
     new Thread(expected, "stories without the starter").start();
     Transcript actual = new Stories(server).all();
     assertThat(expected.get().differences(actual))
@@ -70,7 +68,7 @@ class AuthorizationServerTest {
   @Test
   void resourceServersSeeARevocationAtOnce() throws Exception {
     Login login = new Login(server, "alice", "web");
-    Login.Answer tokens = login.tokens();
+    Login.Response tokens = login.tokens();
     Jwt jwt = server.getBean(JwtDecoder.class).decode(tokens.text("access_token"));
     AccessClaims claims =
         AccessClaims.of("alice", "web").withId(jwt.getId()).withPosition(tenant.position());
@@ -80,12 +78,12 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void anOperatorEndsTheLoginsOfOneUserAndSeesWhy() throws Exception {
+  void operatorRevokesOneUserAndCanReadTheReason() throws Exception {
     Login carol = new Login(server, "carol", "reference");
     Login dave = new Login(server, "dave", "reference");
-    Login.Answer tokens = carol.tokens();
-    Login.Answer code = carol.authorize();
-    Login.Answer others = dave.tokens();
+    Login.Response tokens = carol.tokens();
+    Login.Response code = carol.authorize();
+    Login.Response others = dave.tokens();
     jeton("revoke", "--subject", "carol", "--reason", "lost laptop");
     assertEquals("invalid_grant", carol.refresh(tokens).text("error"));
     assertEquals("invalid_grant", carol.exchange(code).text("error"));
@@ -102,16 +100,17 @@ class AuthorizationServerTest {
   }
 
   @Test
-  void whatEndsDuringASuspensionStaysEnded() throws Exception {
+  void revocationDuringSuspensionPersistsAfterResume() throws Exception {
     Login login = new Login(server, "heidi", "web");
-    Login.Answer revoked = login.tokens();
-    Login.Answer kept = login.tokens();
-    Login.Answer code = login.authorize();
+    Login.Response revoked = login.tokens();
+    Login.Response kept = login.tokens();
+    Login.Response code = login.authorize();
     Jwt jwt = server.getBean(JwtDecoder.class).decode(revoked.text("access_token"));
     jeton("suspend", "--subject", "heidi");
     assertEquals("false", login.introspect(kept, "access_token").text("active"));
     assertEquals(200, login.revoke(revoked, "access_token").status());
     assertEquals(200, login.revoke(code, "code").status());
+
     Login otherClient = new Login(server, "dave", "reference");
     assertEquals("invalid_client", otherClient.revoke(kept, "access_token").text("error"));
     assertEquals("302, logged out", login.logOut(kept));
@@ -132,17 +131,19 @@ class AuthorizationServerTest {
       "client_id", "asking", "scope", "notes", "state", login.authorize().text("state")
     };
     int logins = 0;
-    for (Login.Answer answer : Crowd.all(2, () -> login.submit("/oauth2/authorize", form))) {
+    for (Login.Response answer :
+        ConcurrentClients.all(2, () -> login.submit("/oauth2/authorize", form))) {
       assertThat(answer.status()).isIn(302, 400);
+
       logins += answer.status() == 302 && login.exchange(answer).status() == 200 ? 1 : 0;
     }
     assertEquals(1, logins);
   }
 
   @Test
-  void anErasureRemovesTheHintsOfEndedLogins() throws Exception {
+  void erasingUserRemovesLogoutHintsOfEndedLogins() throws Exception {
     Login login = new Login(server, "erin", "web");
-    Login.Answer tokens = login.tokens();
+    Login.Response tokens = login.tokens();
     login.revoke(tokens, "refresh_token");
     assertThat(jeton("subject", "export", "erin")).contains(LogoutHint.KIND);
     jeton("subject", "erase", "erin");

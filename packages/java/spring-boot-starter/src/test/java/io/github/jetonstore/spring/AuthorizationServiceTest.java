@@ -58,7 +58,7 @@ import org.springframework.security.oauth2.server.authorization.client.InMemoryR
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
 import tools.jackson.databind.json.JsonMapper;
 
-/** What Spring expects of every authorization service and consent service. */
+/** Tests the contracts of Spring's authorization service and consent service. */
 @Timeout(120)
 @EnabledIfEnvironmentVariable(named = "JETON", matches = ".+")
 class AuthorizationServiceTest {
@@ -125,7 +125,7 @@ class AuthorizationServiceTest {
 
   @Test
   @Tag("slow")
-  void aLostRefreshCanBeRepeatedAfterAnOutageThatOutlastsTheGrace() throws Exception {
+  void refreshCanBeRetriedAfterOutageLongerThanGracePeriod() throws Exception {
     var clients = new InMemoryRegisteredClientRepository(CLIENT);
     var brief =
         new JetonOAuth2AuthorizationService(tenant, clients, SECRET, Duration.ofSeconds(10));
@@ -143,7 +143,7 @@ class AuthorizationServiceTest {
 
   @Test
   @Tag("slow")
-  void aRefreshOutlastsAnOutageThatBeginsBeforeItsWrite() throws Exception {
+  void refreshSucceedsIfOutageBeginsBeforeItsWrite() throws Exception {
     String first = random();
     String second = random();
     service.save(authorization().token(new OAuth2RefreshToken(first, now, later)).build());
@@ -155,7 +155,7 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void anAuthorizationIsFoundByItsIdAndAllThatItHas() {
+  void authorizationIsFoundByIdStateAndEachToken() {
     String[] value = {random(), random(), random(), random(), random(), random(), random()};
     Map<String, Object> claims = new HashMap<>(Map.of("sub", "alice", "iat", now));
     OAuth2Authorization all =
@@ -174,6 +174,7 @@ class AuthorizationServiceTest {
             .build();
     service.save(all);
     assertEquals(all, withoutMark(service.findById(all.getId())));
+
     List<String> types =
         List.of(
             "state",
@@ -183,6 +184,7 @@ class AuthorizationServiceTest {
             "id_token",
             "device_code",
             "user_code");
+
     for (int type = 0; type < value.length; type++) {
       assertFound(all, value[type], types.get(type));
     }
@@ -200,22 +202,25 @@ class AuthorizationServiceTest {
     OAuth2Authorization second = OAuth2Authorization.from(first).attribute("step", "2").build();
     service.save(second);
     assertEquals(second, withoutMark(service.findById(first.getId())));
+
     OAuth2Authorization read = service.findById(first.getId());
     OAuth2Authorization third = OAuth2Authorization.from(read).attribute("step", "3").build();
     service.save(third);
     service.save(OAuth2Authorization.from(third).attribute("step", "4").build());
     assertEquals("4", service.findById(first.getId()).getAttribute("step"));
-    assertThrows(OAuth2AuthenticationException.class, () -> service.save(stale(read)));
+    assertThrows(OAuth2AuthenticationException.class, () -> service.save(asConcurrentlyRead(read)));
   }
 
-  /** As another request has it that read the authorization at the same time. */
-  private static OAuth2Authorization stale(OAuth2Authorization read) {
+  /**
+   * Returns a copy that appears to have been read at version 1, as by a slow concurrent request.
+   */
+  private static OAuth2Authorization asConcurrentlyRead(OAuth2Authorization read) {
     ReadMark mark = new ReadMark(ReadMark.By.ID, 0, 1, null, service.familyId(read));
     return mark.addTo(OAuth2Authorization.from(read)).build();
   }
 
   @Test
-  void aSlowRequestUndoesNoRevocation() {
+  void slowRequestDoesNotUndoRevocation() {
     for (RevokeWhere where :
         List.of(new RevokeWhere().subject("alice"), Revocations.wholeTenant())) {
       String access = random();
@@ -232,6 +237,7 @@ class AuthorizationServiceTest {
               service.findByToken(access, null),
               service.findByToken(refresh, null));
       tenant.revocations().revoke(where).orElseThrow();
+
       for (OAuth2Authorization read : reads) {
         assertThrows(OAuth2AuthenticationException.class, () -> service.save(read));
       }
@@ -240,25 +246,28 @@ class AuthorizationServiceTest {
     }
   }
 
-  /** Saves it with a refresh token and an ID token whose values begin with {@code name}. */
+  /** Saves an authorization with a refresh token and an ID token that begin with {@code name}. */
   private void saveWithTokens(OAuth2Authorization.Builder login, String name) {
     Map<String, Object> claims = Map.of("sub", "alice");
     login.token(
         new OidcIdToken(name + "id", now, later, claims),
-        it -> it.put(OAuth2Authorization.Token.CLAIMS_METADATA_NAME, claims));
+        metadata -> metadata.put(OAuth2Authorization.Token.CLAIMS_METADATA_NAME, claims));
     service.save(login.token(new OAuth2RefreshToken(name, now, later)).build());
   }
 
   @Test
-  void replacedTokensGrantNothingButAHintCanEndItsLogin() {
+  void replacedIdTokenIsValidOnlyAsLogoutHint() {
     String first = random();
     String second = random();
     saveWithTokens(authorization(), first);
     saveWithTokens(OAuth2Authorization.from(service.findByToken(first, null)), second);
-    // This OAuth client reuses its tokens, so no rotation would refuse the spent one.
+
+    // This OAuth client doesn't rotate refresh tokens, so the lookup itself must reject the spent
+    // token.
     assertNull(service.findByToken(first, OAuth2TokenType.REFRESH_TOKEN));
-    assertEquals(List.of(1L), daysOfHints(first + "id"));
-    assertEquals(List.of(1L, 30L), daysOfHints(second + "id"));
+    assertEquals(List.of(1L), logoutHintLifetimesInDays(first + "id"));
+    assertEquals(List.of(1L, 30L), logoutHintLifetimesInDays(second + "id"));
+
     OAuth2TokenType idToken = new OAuth2TokenType("id_token");
     OAuth2Authorization hint = service.findByToken(first + "id", idToken);
     assertFalse(hint.getToken(OidcIdToken.class).isActive());
@@ -266,13 +275,14 @@ class AuthorizationServiceTest {
         OAuth2AuthenticationException.class,
         () -> saveWithTokens(OAuth2Authorization.from(hint), random()));
     assertTrue(tenant.tokens().validate(second).toOptional().isPresent());
+
     service.remove(hint);
     assertTrue(tenant.tokens().validate(second).toOptional().isEmpty());
     assertNull(service.findByToken(first + "id", idToken));
     assertNull(service.findByToken(second + "id", idToken));
   }
 
-  private List<Long> daysOfHints(String idToken) {
+  private List<Long> logoutHintLifetimesInDays(String idToken) {
     return tenant
         .records()
         .find(RecordKey.of(LogoutHint.KIND, idToken))
@@ -281,13 +291,17 @@ class AuthorizationServiceTest {
         .toList();
   }
 
-  /** An authorization with only an access token, whose value is also its id. */
+  /**
+   * Returns an authorization with only an access token. {@code value} is both the token's text and
+   * its {@code jti}.
+   */
   private OAuth2Authorization withAccessToken(String value, Instant end) {
     OAuth2AccessToken token =
         new OAuth2AccessToken(OAuth2AccessToken.TokenType.BEARER, value, now, end);
     Map<String, Object> claims = new HashMap<>(Map.of("jti", value));
     return authorization()
-        .token(token, it -> it.put(OAuth2Authorization.Token.CLAIMS_METADATA_NAME, claims))
+        .token(
+            token, metadata -> metadata.put(OAuth2Authorization.Token.CLAIMS_METADATA_NAME, claims))
         .build();
   }
 
@@ -298,7 +312,7 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void noSaveBringsBackARevokedAccessToken() {
+  void saveDoesNotRestoreRevokedAccessToken() {
     String access = random();
     OAuth2Authorization login = withAccessToken(access, later);
     service.save(login);
@@ -312,13 +326,14 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void resourceServersDenyWhatWasRemovedOrLastsTooLong() {
+  void removedAndLongLivedRevokedTokensAreDenied() {
     String removed = random();
     service.save(withAccessToken(removed, later));
     service.remove(service.findByToken(removed, null));
     String lasting = random();
     service.save(withAccessToken(lasting, now.plus(2, ChronoUnit.DAYS)));
     revoke(lasting);
+
     for (String id : List.of(removed, lasting, "another")) {
       AccessClaims claims =
           AccessClaims.of("bob", "web").withId(id).withIssuedAt(now.plusSeconds(60));
@@ -328,7 +343,7 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void whatIsMissingOrUnknownIsNotFound() {
+  void unknownTokensReturnNullAndMissingArgumentsThrow() {
     assertNull(service.findById("unknown"));
     assertNull(service.findByToken("unknown", null));
     assertNull(service.findByToken(random(), OAuth2TokenType.REFRESH_TOKEN));
@@ -357,15 +372,15 @@ class AuthorizationServiceTest {
   }
 
   @Test
-  void whatIsUsedOutlastsTheSecretThatItWasStoredWith() {
+  void usedRecordsMigrateToTheNewSecret() {
     Pepper fresh = Pepper.of("the secret that replaces it");
     List<List<Pepper>> secrets = List.of(List.of(fresh), List.of(fresh, SECRET));
     List<JetonOAuth2AuthorizationService> services =
         secrets.stream()
             .map(
-                them ->
+                peppers ->
                     new JetonOAuth2AuthorizationService(
-                        tenant, new InMemoryRegisteredClientRepository(CLIENT), them, null))
+                        tenant, new InMemoryRegisteredClientRepository(CLIENT), peppers, null))
             .toList();
     String[] value = {random(), random()};
     OAuth2Authorization stored =
@@ -376,6 +391,7 @@ class AuthorizationServiceTest {
     service.save(stored);
     assertThrows(IllegalStateException.class, () -> services.get(0).findById(stored.getId()));
     assertNotNull(services.get(1).findByToken(value[1], new OAuth2TokenType("user_code")));
+
     OAuth2Authorization found =
         services.get(1).findByToken(value[0], OAuth2TokenType.REFRESH_TOKEN);
     services.get(1).save(found);
@@ -383,7 +399,7 @@ class AuthorizationServiceTest {
 
     List<JetonOAuth2AuthorizationConsentService> consents =
         secrets.stream()
-            .map(them -> new JetonOAuth2AuthorizationConsentService(tenant, them))
+            .map(peppers -> new JetonOAuth2AuthorizationConsentService(tenant, peppers))
             .toList();
     OAuth2AuthorizationConsent consent =
         OAuth2AuthorizationConsent.withId("registration", "carol").scope("notes").build();
@@ -395,9 +411,9 @@ class AuthorizationServiceTest {
     assertNull(consents.get(1).findById("registration", "carol"));
   }
 
-  /** Before secrets could be replaced, all keys and the family's id were made with the secret. */
+  /** Older releases derived all record keys and the family id from the secret. */
   @Test
-  void whatOlderVersionsHaveStoredStays() {
+  void authorizationsOfOlderReleasesStayUsable() {
     String[] value = {random(), random(), random(), random(), random()};
     OAuth2Authorization stored =
         authorization()
@@ -449,7 +465,8 @@ class AuthorizationServiceTest {
     service.save(refreshed);
     assertFound(withoutMark(refreshed), value[4], "refresh_token");
     assertFound(withoutMark(refreshed), value[1], "code");
-    // Processes of the older version still find it.
+
+    // Processes of the older release still find the authorization.
     assertEquals(family, service.familyId(service.findById(stored.getId())));
     assertEquals(2, tenant.records().get(key).orElseThrow().version());
     Pepper fresh = Pepper.of("the secret that replaces it");
@@ -460,6 +477,7 @@ class AuthorizationServiceTest {
       replaced.save(replaced.findByToken(value[4], OAuth2TokenType.REFRESH_TOKEN));
       assertNotNull(replaced.findByToken(value[2], OAuth2TokenType.ACCESS_TOKEN));
     }
+
     tenant.families().revoke(family, "a test").orElseThrow();
     assertNull(service.findByToken(value[2], OAuth2TokenType.ACCESS_TOKEN));
     assertNull(service.findByToken(value[4], OAuth2TokenType.REFRESH_TOKEN));

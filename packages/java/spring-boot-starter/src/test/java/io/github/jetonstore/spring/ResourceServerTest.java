@@ -50,7 +50,7 @@ import org.springframework.web.servlet.function.RouterFunction;
 import org.springframework.web.servlet.function.RouterFunctions;
 import org.springframework.web.servlet.function.ServerResponse;
 
-/** The setting check-access-tokens, with each way to configure a decoder. */
+/** Tests the setting check-access-tokens with each way to configure a decoder. */
 @EnabledIfEnvironmentVariable(named = "JETON", matches = ".+")
 @ExtendWith(OutputCaptureExtension.class)
 class ResourceServerTest {
@@ -123,15 +123,17 @@ class ResourceServerTest {
       api.getBean(RevocationView.class).awaitFresh(position, Duration.ofSeconds(30));
       assertEquals(401, status(api, token));
       assertFalse(log.getAll().contains(WARNING));
+
       if (form.equals("bean")) {
-        // The bean itself is unchanged: it may decode ID tokens, too.
+        // The decoder bean still accepts the revoked token. The starter leaves the bean unchanged,
+        // because the application may also use it for ID tokens.
         assertEquals(form, api.getBean(JwtDecoder.class).decode(token).getSubject());
       }
     }
   }
 
   @Test
-  void aChainWithoutTheCheckIsReported(CapturedOutput log) {
+  void filterChainWithoutRevocationCheckLogsWarning(CapturedOutput log) {
     start("resolver").close();
     assertTrue(log.getAll().contains(WARNING));
   }
@@ -147,9 +149,10 @@ class ResourceServerTest {
       assertEquals(401, status(api, token("\"sub\":\"a\\ud83d\"")));
       assertEquals(401, status(api, token("\"iat\":" + (Instant.now().getEpochSecond() + 45))));
 
-      // A second check would need the validator, which is null here.
-      JwtDecoder boots = RevocationValidator.after(api.getBean(JwtDecoder.class), null);
-      Jwt decoded = boots.decode(token("\"sub\":\"once\""));
+      // Spring Boot's decoder already checks revocations, so the wrapper must not check again. The
+      // wrapper gets a null validator, which would make a second check throw.
+      JwtDecoder bootDecoder = RevocationValidator.after(api.getBean(JwtDecoder.class), null);
+      Jwt decoded = bootDecoder.decode(token("\"sub\":\"once\""));
       assertEquals("once", decoded.getSubject());
     }
   }

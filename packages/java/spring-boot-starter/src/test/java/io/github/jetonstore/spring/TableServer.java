@@ -15,7 +15,10 @@ import org.springframework.security.core.authority.FactorGrantedAuthority;
 import org.springframework.security.core.context.SecurityContextImpl;
 import org.springframework.security.web.context.HttpSessionSecurityContextRepository;
 
-/** The server of conformance/adapters/providers, whose README names the variables. */
+/**
+ * The authorization server that conformance/adapters/providers tests. The README there lists its
+ * environment variables.
+ */
 class TableServer {
   public static void main(String[] arguments) {
     Map<String, Object> settings = new HashMap<>();
@@ -36,6 +39,7 @@ class TableServer {
       settings.put(client + "token.access-token-time-to-live", System.getenv("LIFETIME_S") + "s");
       settings.put(client + "token.refresh-token-time-to-live", System.getenv("LIFETIME_S") + "s");
     }
+
     SpringApplication application = new SpringApplication(TestServer.class, TableServer.class);
     application.setDefaultProperties(settings);
     application.run();
@@ -46,7 +50,10 @@ class TableServer {
     return JetonClient.builder(System.getenv("NODE")).onlyEndpoints(true).build();
   }
 
-  /** Logs in the user whom the parameter {@code user} names. */
+  /**
+   * Creates a filter that logs in a user without a password. The request parameter {@code user}
+   * contains the user's name.
+   */
   @Bean
   FilterRegistrationBean<Filter> logIn() {
     Filter filter =

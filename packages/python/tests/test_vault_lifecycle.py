@@ -1,4 +1,4 @@
-"""A vault whose process ends while upstream answers: that answer is the user's login there."""
+"""Vault refreshes during process exit, key rotation and revocation."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ import jeton.sync
 
 pytestmark = [pytest.mark.always, pytest.mark.xdist_group("nodes")]
 KEY = bytes(range(32))
-ENDS = ("sigterm", "exception", "loop", "closed", "worker")
+EXIT_MODES = ("sigterm", "exception", "loop", "closed", "worker")
 
 
 class Upstream:
@@ -28,7 +28,8 @@ class Upstream:
 
     def __init__(self) -> None:
         self.newest: str | None = "r0"
-        self.asked, self.may_answer = threading.Event(), threading.Event()
+        self.asked = threading.Event()
+        self.may_answer = threading.Event()
         self._numbers = count(1)
 
     def __call__(self, _: str, body: bytes) -> bytes:
@@ -44,19 +45,20 @@ class Upstream:
 
 @pytest.fixture
 def client(nodes: Cluster) -> Iterator[jeton.sync.Client]:
-    with jeton.sync.Client(nodes.endpoints, timeout=60) as made:
-        yield made
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as created:
+        yield created
 
 
 @pytest.mark.parametrize("way", ["asyncio", "threads"])
-@pytest.mark.parametrize("end", ENDS)
-def test_the_user_stays_logged_in_upstream(
+@pytest.mark.parametrize("end", EXIT_MODES)
+def test_process_exit_during_a_refresh_loses_no_token(
     client: jeton.sync.Client, rounds: Callable[[int, int], int], way: str, end: str
 ) -> None:
     endpoint = str(client._core.settings.addresses[0])
     vault = client.tenant("acme").vault(KEY)
     for turn in range(rounds(7, 1)):
-        name, upstream = f"{way}/{end}/{turn}", Upstream()
+        name = f"{way}/{end}/{turn}"
+        upstream = Upstream()
         vault.put(name, {"access_token": "a0", "refresh_token": "r0", "expires_in": 0})
         with answering(upstream) as url:
             command = [
@@ -68,12 +70,14 @@ def test_the_user_stays_logged_in_upstream(
                 url,
                 name,
             ]
+
             process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
             assert upstream.asked.wait(60), process.communicate()
             if end == "sigterm":
                 process.send_signal(signal.SIGTERM)
             else:
                 assert process.stdout is not None and process.stdout.readline() == b"ending\n"
+
             upstream.may_answer.set()
             _, errors = process.communicate(timeout=60)
             expected = {"sigterm": -signal.SIGTERM, "exception": 1}.get(end, 0)
@@ -89,7 +93,8 @@ def test_the_user_stays_logged_in_upstream(
 def test_a_key_is_replaced_while_processes_refresh(
     client: jeton.sync.Client, rounds: Callable[[int, int], int]
 ) -> None:
-    acme, fresh = client.tenant("acme"), KEY[::-1]
+    acme = client.tenant("acme")
+    new_key = KEY[::-1]
     numbers: dict[str, int] = {}
 
     def get(keys: Any, name: str) -> None:
@@ -100,12 +105,14 @@ def test_a_key_is_replaced_while_processes_refresh(
 
         acme.vault(keys).get(name, refresh)
 
+    # Each phase of the key rotation lists the keys of the callers that refresh concurrently.
     phases: list[list[Any]] = [
-        [KEY, [KEY, fresh]],
-        [[KEY, fresh], [fresh, KEY]],
-        [[fresh, KEY]],
-        [[fresh, KEY], fresh],
+        [KEY, [KEY, new_key]],
+        [[KEY, new_key], [new_key, KEY]],
+        [[new_key, KEY]],
+        [[new_key, KEY], new_key],
     ]
+
     with ThreadPoolExecutor(2) as pool:
         for _ in range(rounds(20, 3)):
             name = jeton.OpaqueToken().expose()
@@ -116,16 +123,18 @@ def test_a_key_is_replaced_while_processes_refresh(
                 list(pool.map(get, together, [name] * len(together)))
             jeton.unwrap(acme.revoke_where(grant=name))
             with pytest.raises(jeton.RefreshFailed):
-                get([fresh, KEY], name)
+                get([new_key, KEY], name)
 
 
 def test_an_entry_ends_with_its_owner(
     client: jeton.sync.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # How long late callers receive the failure of a refresh.
+    # Shorten the time for which a failed refresh is cached.
     monkeypatch.setattr("jeton.vault._ERROR_TTL", 0.001)
     acme = client.tenant("acme")
-    vault, name, agent = acme.vault(KEY), jeton.OpaqueToken().expose(), jeton.OpaqueToken().expose()
+    vault = acme.vault(KEY)
+    name = jeton.OpaqueToken().expose()
+    agent = jeton.OpaqueToken().expose()
     old = {"access_token": "a0", "refresh_token": "r0", "expires_in": 0}
 
     def refresh(shown: jeton.Grant | None) -> Any:
@@ -137,13 +146,15 @@ def test_an_entry_ends_with_its_owner(
         return refresh(shown)
 
     vault.put(name, old, roots=jeton.Roots(subject="alice", grant=agent))
-    # A refresh leaves the owner as it is, and brings nothing back that has ended meanwhile.
+    # A refresh keeps the entry's roots, and does not restore a revoked entry.
     assert vault.get(name, refresh).refresh_token == "r1"
+
     with pytest.raises(jeton.RefreshFailed) as error:
         vault.get(name, end)
     assert error.value.unsaved is not None
-    asked: list[jeton.Grant | None] = []
-    while not asked:
+
+    request: list[jeton.Grant | None] = []
+    while not request:
         with pytest.raises(jeton.RefreshFailed):
-            vault.get(name, lambda shown: asked.append(shown) or {})
-    assert asked == [None]
+            vault.get(name, lambda shown: request.append(shown) or {})
+    assert request == [None]

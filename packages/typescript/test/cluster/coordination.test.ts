@@ -1,4 +1,4 @@
-/** What several callers do together: locks, work that one does for all, shared upstream tokens. */
+/** Tests coordination between callers: locks, single flights and the vault. */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -29,7 +29,7 @@ async function tenants(name: string): Promise<[Tenant, Tenant, Tenant, Tenant]> 
   return [a, b, c, d];
 }
 
-async function granted(acquiring: ReturnType<Tenant["locks"]["acquire"]>): Promise<Lease> {
+async function expectLease(acquiring: ReturnType<Tenant["locks"]["acquire"]>): Promise<Lease> {
   const acquired = accepted(await acquiring);
   assert(acquired.outcome === "granted");
   return acquired.lease;
@@ -37,17 +37,19 @@ async function granted(acquiring: ReturnType<Tenant["locks"]["acquire"]>): Promi
 
 test("a lock has one holder, its queue is served in order, and fences grow", async () => {
   const [one, two, three] = await tenants("queue");
-  const first = await granted(one.locks.acquire("l", { holder: "one" }));
+  const first = await expectLease(one.locks.acquire("l", { holder: "one" }));
   const refused = await two.locks.acquire("l");
   assert(refused.outcome === "held" && refused.holder === "one");
+
   const order: string[] = [];
   const wait = async (tenant: Tenant, holder: string): Promise<bigint> => {
-    const lease = await granted(tenant.locks.acquire("l", { holder, waitMs: 30_000 }));
+    const lease = await expectLease(tenant.locks.acquire("l", { holder, waitMs: 30_000 }));
     order.push(holder);
     const { fence } = lease;
     assert.equal(await lease.release(), true);
     return fence;
   };
+
   const waiters = async (): Promise<number> => accepted(await one.locks.get("l")).waiters;
   const second = wait(two, "two");
   await until("two waits", async () => (await waiters()) === 1);
@@ -56,22 +58,24 @@ test("a lock has one holder, its queue is served in order, and fences grow", asy
   assert.equal(first.isHeld, true);
   assert.equal(await first.release(), true);
   assert.equal(first.isHeld, false);
+
   const fences = [first.fence, await second, await third];
   assert.deepEqual(order, ["two", "three"]);
   assert(
-    fences.every((fence, place) => place === 0 || fence > (fences[place - 1] ?? 0n)),
+    fences.every((fence, index) => index === 0 || fence > (fences[index - 1] ?? 0n)),
     "fences grow",
   );
   assert.equal(accepted(await one.locks.get("l")).held, undefined);
 });
 
-test("who has waited for longer than a lease lasts gets a whole one", async () => {
+test("a waiter gets a full lease even after waiting longer than the TTL", async () => {
   const [one, two] = await tenants("long-waits");
-  const first = await granted(one.locks.acquire("l", { ttlMs: 400 }));
-  const waiting = granted(two.locks.acquire("l", { ttlMs: 400, waitMs: 30_000 }));
+  const first = await expectLease(one.locks.acquire("l", { ttlMs: 400 }));
+  const waiting = expectLease(two.locks.acquire("l", { ttlMs: 400, waitMs: 30_000 }));
   const began = performance.now();
   await until("its time is over twice", () => performance.now() - began > 900);
   assert.equal(await first.release(), true);
+
   const second = await waiting;
   assert(second.isHeld && !second.signal.aborted && second.leftMs > 200);
   const grantedAt = performance.now();
@@ -80,9 +84,9 @@ test("who has waited for longer than a lease lasts gets a whole one", async () =
   assert.equal(await second.release(), true);
 });
 
-test("a lease is renewed beyond its time, and over the death of the leader", async () => {
+test("a lease is renewed beyond its TTL and across a leader failure", async () => {
   const [one, two] = await tenants("renewing");
-  const lease = await granted(one.locks.acquire("l", { ttlMs: 2_000, holder: "one" }));
+  const lease = await expectLease(one.locks.acquire("l", { ttlMs: 2_000, holder: "one" }));
   await cluster.kill(await cluster.leader());
   const began = performance.now();
   let lost = false;
@@ -90,13 +94,15 @@ test("a lease is renewed beyond its time, and over the death of the leader", asy
   await until("its time is over twice", () => lost || performance.now() - began > 4_500);
   assert.equal(lost, false);
   assert.equal(lease.isHeld, true);
+
   const other = await two.locks.acquire("l");
   assert(other.outcome === "held" && other.holder === "one");
   assert.equal(await lease.release(), true);
+
   await cluster.revive();
 });
 
-test("of all who want the same, one does the work, and all get its result", async () => {
+test("a single flight runs once, and all callers get its result", async () => {
   const all = await tenants("flights");
   let flights = 0;
   const options = { secret: "the expired token that all hold" };
@@ -109,6 +115,7 @@ test("of all who want the same, one does the work, and all get its result", asyn
       });
       return "the new one";
     });
+
   const landed = await Promise.all(Array.from({ length: 40 }, (_, n) => fly(all[n % 4] ?? all[0])));
   assert.equal(flights, 1);
   assert.equal(landed.filter(({ shared }) => !shared).length, 1);
@@ -116,7 +123,7 @@ test("of all who want the same, one does the work, and all get its result", asyn
 
   const [first] = landed;
   assert(first);
-  // Who finds it stale wants a later one.
+  // With `after`, the caller rejects the cached result, so the work runs again.
   const later = await all[0].locks.singleFlight("refresh", { ...options, after: first.fence }, () =>
     Promise.resolve("newer"),
   );
@@ -126,11 +133,12 @@ test("of all who want the same, one does the work, and all get its result", asyn
     Promise.reject(new Error("upstream says no")),
   );
   await assert.rejects(failing, /upstream says no/u);
+
   const next = await all[1].locks.singleFlight("other", options, () => Promise.resolve("yes"));
   assert.equal(next.shared, false, "the lock was given back");
 });
 
-/** An upstream server that rotates its refresh tokens, and kills a grant whose token comes twice. */
+/** An upstream server that rotates refresh tokens, and revokes the grant on reuse. */
 class Upstream {
   refreshes = 0;
   dead = false;
@@ -141,20 +149,22 @@ class Upstream {
     refreshToken: string;
     expiresAt: Date;
   }> {
-    // A caller that comes meanwhile finds the token spent.
+    // Any token other than the newest counts as reuse, and revokes the grant permanently.
     this.dead ||= refreshToken !== this.#refreshToken;
     if (this.dead) {
       throw new Error("invalid_grant");
     }
+
     this.refreshes++;
     this.#refreshToken = `r${String(this.refreshes)}`;
-    const answer = {
+    const response = {
       accessToken: `a${String(this.refreshes)}`,
       refreshToken: this.#refreshToken,
       expiresAt: new Date(Date.now() + 3_600_000),
     };
+
     await new Promise((resolve) => setImmediate(resolve));
-    return answer;
+    return response;
   }
 }
 
@@ -165,17 +175,18 @@ test("many callers share one upstream token, and one of them refreshes it", asyn
   const vaults = all.map((tenant) => tenant.vault({ secret }));
   const [first, second] = vaults;
   assert(first && second);
+
   const expired = { accessToken: "a0", refreshToken: "r0", expiresAt: new Date(0) };
   await first.put("github/alice", expired);
   const refresh = async (current: { refreshToken?: string | undefined } | undefined) =>
     await upstream.refresh(current?.refreshToken);
-  const get = async (place: number): Promise<string> =>
-    (await (vaults[place % 4] ?? first).get("github/alice", refresh)).expose();
-  const got = await Promise.all(Array.from({ length: 100 }, async (_, n) => await get(n)));
-  assert.deepEqual(new Set(got), new Set(["a1"]));
+  const get = async (index: number): Promise<string> =>
+    (await (vaults[index % 4] ?? first).get("github/alice", refresh)).expose();
+  const received = await Promise.all(Array.from({ length: 100 }, async (_, n) => await get(n)));
+  assert.deepEqual(new Set(received), new Set(["a1"]));
   assert.equal(upstream.refreshes, 1);
 
-  // The upstream server refuses it before its time: all who say so get the same newer one.
+  // All callers that report the unexpired token as rejected get the same new token.
   const refused = await first.get("github/alice", refresh);
   const newer = await Promise.all(
     vaults.map(async (vault) => await vault.get("github/alice", refresh, { not: refused })),
@@ -183,37 +194,39 @@ test("many callers share one upstream token, and one of them refreshes it", asyn
   assert.deepEqual(new Set(newer.map((token) => token.expose())), new Set(["a2"]));
   assert.deepEqual([upstream.refreshes, upstream.dead], [2, false]);
 
-  // A process that begins later finds it in the store.
+  // A new process reads the token from the cluster.
   const late = clients[0]?.tenant("vault").vault({ secret });
   assert.equal((await late?.get("github/alice", refresh))?.expose(), "a2");
   const stranger = all[0].vault({ secret: randomBytes(32) });
   const nothing: (string | undefined)[] = [];
-  const made = await stranger.get("github/alice", (current) => {
+  const created = await stranger.get("github/alice", (current) => {
     nothing.push(current?.accessToken);
     return Promise.resolve({ accessToken: "another's" });
   });
-  assert.deepEqual([made.expose(), nothing], ["another's", [undefined]]);
+  assert.deepEqual([created.expose(), nothing], ["another's", [undefined]]);
 });
 
-test("all who wait for a refresh that fails get its error", async () => {
+test("all callers that wait for a failed refresh get its error", async () => {
   const all = await tenants("vault-failing");
   const secret = randomBytes(32);
   let refreshes = 0;
-  const asked = all.map(async (tenant) => {
+  const requests = all.map(async (tenant) => {
     const vault = tenant.vault({ secret, failureMs: 60_000 });
     return await vault.get("t", () => {
       refreshes++;
-      const words = "POST /token with refresh_token=secret";
-      return Promise.reject(Object.assign(new Error(words), { error: "invalid_grant" }));
+      const message = "POST /token with refresh_token=secret";
+      return Promise.reject(Object.assign(new Error(message), { error: "invalid_grant" }));
     });
   });
-  for (const outcome of await Promise.allSettled(asked)) {
+
+  for (const outcome of await Promise.allSettled(requests)) {
     assert(outcome.status === "rejected");
     const { reason, message } = outcome.reason as { reason: string; message: string };
     assert.equal(reason, "REFRESH_FAILED");
-    // The text of an error may hold a token: other callers receive its kind.
+    // An error message may contain a token, so other callers receive only the error's type.
     assert.match(message, /invalid_grant/u);
     assert.doesNotMatch(message, /secret/u);
   }
+
   assert.equal(refreshes, 1);
 });
