@@ -176,21 +176,24 @@ mod tests {
     fn every_command_and_argument_has_help() {
         fn visit(command: &clap::Command, path: &str) {
             let path = format!("{path} {}", command.get_name());
-            assert!(command.get_about().is_some(), "{path} says nothing about itself");
+            assert!(command.get_about().is_some(), "{path} has no description");
             for argument in command.get_arguments() {
                 assert!(argument.get_help().is_some(), "{path} {} has no help", argument.get_id());
             }
             command.get_subcommands().for_each(|sub| visit(sub, &path));
         }
+
         visit(&Cli::command(), "");
     }
 
-    /// Every command that the reference pages of operations name must exist.
+    /// The API reference names a CLI command for each operation. Each such command and its flags
+    /// must exist.
     #[test]
     fn commands_in_api_reference_exist() {
         let mut checked = 0;
         let folder =
             concat!(env!("CARGO_MANIFEST_DIR"), "/../server/examples/reference/operations");
+
         for file in std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()) {
             let Ok(entries) = std::fs::read_to_string(&file) else { continue };
             let lines =
@@ -198,8 +201,9 @@ mod tests {
             for line in lines.flat_map(|line| line.split(", ")) {
                 let mut words = line.split(' ');
                 assert_eq!(words.next(), Some("jeton"), "{}: {line}", file.display());
+
                 let mut command = Cli::command();
-                // Global flags also apply to subcommands.
+                // Building copies the global flags into the subcommands.
                 command.build();
                 for word in words {
                     let exists = match word.strip_prefix("--") {
@@ -216,10 +220,12 @@ mod tests {
                     };
                     assert!(exists, "{}: `{line}` is not a command: {word}?", file.display());
                 }
-                assert!(!command.is_subcommand_required_set(), "{line} is only half a command");
+
+                assert!(!command.is_subcommand_required_set(), "{line} lacks a subcommand");
                 checked += 1;
             }
         }
+
         assert!(checked > 40, "the reference names {checked} commands only");
     }
 
@@ -238,12 +244,13 @@ mod tests {
         for time in ["1800000000", "1800000000000", "2027-01-15T08:00:00Z"] {
             let Command::Revoke(revoke) = parse(&format!("{revoke} {time}")).unwrap().command
             else {
-                panic!("no revocation")
+                panic!("expected the revoke command")
             };
             let Command::Record(record) = parse(&format!("{seen} {time}")).unwrap().command else {
-                panic!("no record")
+                panic!("expected the record command")
             };
-            let record::RecordCommand::SeenOnce(seen) = record.command else { panic!("no proof") };
+            let record::RecordCommand::SeenOnce(seen) = record.command else { panic!("expected seen-once") };
+
             assert_eq!(revoke.expires_at, Some(seen.expires_at), "{time}");
             assert_eq!(seen.expires_at.0, 1_800_000_000_000, "{time}");
         }
@@ -372,7 +379,7 @@ mod tests {
 
     #[test]
     fn missing_or_conflicting_criteria_are_rejected() {
-        assert!(parse("jeton revoke --jti abc").is_err(), "an access token has a client");
+        assert!(parse("jeton revoke --jti abc").is_err(), "--jti requires --client");
         assert!(parse("jeton revoke --jti abc --client web --subject alice").is_err());
         assert!(parse("jeton check").is_err());
         assert!(parse("jeton revoke").is_err());

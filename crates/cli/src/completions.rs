@@ -14,13 +14,13 @@ pub struct CompletionsArgs {
     pub shell: Shell,
 }
 
-/// Prints the script for the command line that `root` defines.
+/// Prints the completion script for `root` and all of its subcommands.
 pub fn run(args: &CompletionsArgs, root: clap::Command) -> anyhow::Result<Exit> {
     output::write(&String::from_utf8_lossy(&script(args.shell, root)))?;
     Ok(Exit::Ok)
 }
 
-/// Generates the script.
+/// Generates the completion script of the command `root` for `shell`.
 pub fn script(shell: Shell, mut root: clap::Command) -> Vec<u8> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut root, "jeton", &mut script);

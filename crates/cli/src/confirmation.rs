@@ -1,4 +1,4 @@
-//! Prompts for confirmation before a command that ends many logins or can't be undone. Without a
+//! Prompts for confirmation before a command that revokes many logins or can't be undone. Without a
 //! terminal, as in scripts, there is no prompt.
 
 use std::io::{self, IsTerminal as _, Write as _};
@@ -17,11 +17,13 @@ use jeton_cli_base::input::flags::{ClusterScoped, Connection};
 use jeton_cli_base::output::numbers::format_count;
 use jeton_cli_base::output::{escape, print_stderr};
 
-/// The number of logins from which revoking a single user, session or grant needs confirmation.
+/// Revoking a single user, session or grant needs confirmation if it affects at least this many
+/// logins.
 const CONFIRMATION_THRESHOLD: u64 = 25;
 
-/// Warning templates for commands that need no login count. A name in braces is replaced by that
-/// argument's value. If the argument is absent, there is no prompt.
+/// Commands with a fixed confirmation warning, which needs no data from the cluster. A name in
+/// braces is replaced by that argument's value. If the user didn't give the argument, there is no
+/// prompt.
 const WARNINGS: [(&str, &str); 10] = [
     ("access delete", "This deletes the identity {name}, with its roles and keys."),
     ("access key remove", "This ends key {number} of the identity {name}."),
@@ -40,6 +42,7 @@ pub async fn confirm(cli: &Cli, matches: &ArgMatches) -> Result<bool> {
     if cli.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(true);
     }
+
     let warning = match &cli.command {
         Command::Tenant(ClusterScoped {
             connection,
@@ -81,6 +84,7 @@ pub async fn confirm(cli: &Cli, matches: &ArgMatches) -> Result<bool> {
         }
         _ => templated_warning(matches),
     };
+
     let Some(warning) = warning else { return Ok(true) };
     print_stderr(&escape::line(&warning));
     Ok(matches!(prompt("Go on? [y/N] ")?.to_lowercase().as_str(), "y" | "yes"))
@@ -93,13 +97,15 @@ fn prompt(question: &str) -> Result<String> {
     Ok(line.trim().to_owned())
 }
 
-/// Returns the number of matching logins, and a description that names the tenant and cluster.
+/// Counts the logins that match `criteria`. Returns the count, or `u64::MAX` if the cluster is too
+/// busy to count, and a description that also names the tenant and the cluster.
 async fn count_logins(connection: &Connection, tenant: &str, cut: &Cut) -> Result<(u64, String)> {
     let tenant_client = connect::client(connection).await?.tenant(tenant)?;
     let (logins, description) =
         match tenant_client.count_all_matching(cut, connection.timeout).await {
             Ok(found) => (found.families + found.sessions, revoke::describe_matches(&found)),
-            // A busy cluster may still accept the command itself.
+            // A cluster that is too busy to count may still accept the actual command, so prompt
+            // without a count instead of failing.
             Err(Error::DeadlineExceeded { .. } | Error::RateLimited { .. }) => {
                 print_stderr(
                     "warning: the cluster has not counted the logins in time: see jeton status",
@@ -108,6 +114,7 @@ async fn count_logins(connection: &Connection, tenant: &str, cut: &Cut) -> Resul
             }
             Err(error) => return Err(error.into()),
         };
+
     Ok((logins, format!("{description} in {}", describe_tenant(connection, tenant))))
 }
 
@@ -123,6 +130,7 @@ async fn revocation_warning(args: &RevokeArgs) -> Result<Option<String>> {
     if args.dry_run || criteria.family.is_some() || criteria.jti.is_some() {
         return Ok(None);
     }
+
     revoke::validate_criteria(criteria)?;
     let (found, description) =
         count_logins(&args.connection, &args.tenant.tenant, &revoke::build_cut(args)).await?;
@@ -131,6 +139,7 @@ async fn revocation_warning(args: &RevokeArgs) -> Result<Option<String>> {
     if criteria.is_narrow() && found < CONFIRMATION_THRESHOLD && sentences.is_empty() {
         return Ok(None);
     }
+
     sentences.push(format!(
         "You are revoking {}. This ends {description}, counting suspended ones. It can't be \
          undone.",
@@ -145,12 +154,14 @@ async fn node_removal_warning(connection: &Connection, node: u64) -> Result<Stri
     let Some(removed) = status.members.iter().find(|member| member.node_id == node) else {
         return Ok(format!("jeton status lists no node {node}. A removal can't be undone."));
     };
+
     let voters =
         status.members.iter().filter(|member| member.voter && member.node_id != node).count();
     let margin = match voters.saturating_sub(1) / 2 {
         0 => "the cluster stops if one fails".to_owned(),
         spare => format!("the cluster survives the loss of {spare}"),
     };
+
     Ok(format!(
         "This removes node {node} at {} from its cluster. With {} left, {margin}. It can't be \
          undone.",
@@ -168,6 +179,7 @@ async fn tenant_deletion_warning(connection: &Connection, tenant: &str) -> Resul
             format_count(active.sessions, "session")
         )
     });
+
     Ok(format!(
         "This deletes {}, with {}all of its data. It can't be undone.",
         describe_tenant(connection, tenant),
@@ -175,6 +187,7 @@ async fn tenant_deletion_warning(connection: &Connection, tenant: &str) -> Resul
     ))
 }
 
+/// Returns the command's warning from `WARNINGS`, with its placeholders filled in.
 fn templated_warning(mut matches: &ArgMatches) -> Option<String> {
     let mut path = Vec::new();
     while let Some((name, next)) = matches.subcommand() {
@@ -182,10 +195,13 @@ fn templated_warning(mut matches: &ArgMatches) -> Option<String> {
         matches = next;
     }
     let (_, warning) = WARNINGS.iter().find(|(command, _)| *command == path.join(" "))?;
+
     let value = |id| {
         let values = matches.try_get_raw(id).ok()??.map(|value| value.to_string_lossy());
         Some(values.collect::<Vec<_>>().join(", "))
     };
+
+    // After a split at braces, the parts with an odd index are argument names.
     let parts = warning.split(['{', '}']).enumerate();
     let parts =
         parts.map(|(index, part)| if index % 2 == 0 { Some(part.to_owned()) } else { value(part) });
@@ -212,6 +228,7 @@ mod tests {
                 );
             }
         }
+
         let warning_for =
             |line: &str| templated_warning(&help::command().get_matches_from(line.split(' ')));
         assert!(warning_for("jeton access remove web").unwrap().contains("the identity web,"));

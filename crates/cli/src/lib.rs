@@ -1,10 +1,12 @@
-//! `jeton`: the program. Every command is a module of this crate, of `jeton-cli-import` or of
-//! `jeton-cli-lab`. This file parses the command line, starts the runtime, and turns errors into
-//! messages and exit codes.
+//! The `jeton` command-line program. Every command is a module of this crate, of `jeton-cli-import`
+//! or of `jeton-cli-lab`. This file parses the command line, starts the runtime, and turns errors
+//! into messages and exit codes.
 //!
-//! The modules are declared from the lowest layer up. Each may import only from those before it.
+//! The modules are declared from the lowest layer up. A module may import only from the modules
+//! declared before it.
 //!
-//! It is a library so that it is compiled in parallel with the server, and not after it.
+//! The code is in a library because Cargo can compile a library in parallel with the server crates,
+//! whereas a binary has to wait for them.
 
 #![forbid(unsafe_code)]
 
@@ -43,22 +45,28 @@ use args::{Cli, Command};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs the command line of this process.
+/// Parses this process's arguments, runs the command, and returns its exit code.
 pub fn main() -> ExitCode {
     release::set_build_commit(env!("JETON_COMMIT"));
+
+    // `jeton lock run` starts this executable again for its helper processes.
     if let Some(exit) = data::lock::guard::run_if_requested() {
         return exit;
     }
+
     jeton_server::waiting::print_with(print_stderr);
     let definition = Cli::command();
     let mut root = definition.clone();
     root.build();
     let mut arguments = Arguments::read(&root, std::env::args_os());
+
+    // Determine the output format before parsing, so that parse errors use it too.
     let format = arguments.format.clone().or_else(|| std::env::var("JETON_OUTPUT").ok());
     let format = match format.as_deref() {
         Some("json") => Format::Json,
         _ => Format::Table,
     };
+
     // A typo in `cluster check` must exit with UNKNOWN, or monitoring reports the cluster as down.
     let usage_exit_code = |exit: ExitCode| {
         if admin::cluster::is_check_command(std::env::args_os()) {
@@ -67,11 +75,14 @@ pub fn main() -> ExitCode {
             exit
         }
     };
+
     let prepared = precedence::apply(&root, &mut arguments);
     if let Err(error) = prepared.and_then(|()| environment::check(&root, &arguments)) {
         return usage_exit_code(print_error(&error, format));
     }
-    // Laying out the help takes longer than most commands, so do it only for help and errors.
+
+    // Building the styled help takes longer than most commands run. So parse without it first, and
+    // parse again with it only if help or an error must be printed.
     let parse = |command| arguments.parser(command).try_get_matches_from(&arguments.words);
     let matches = parse(definition).or_else(|_| parse(args::help::command()));
     let parsed = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
@@ -83,11 +94,14 @@ pub fn main() -> ExitCode {
         }
         Err(error) => return print_parse_error(&error, format),
     };
+
     let warnings = environment::warnings(&root);
-    // A node logs these warnings, and `config` includes them in its result.
+    // Print the warnings about the environment, except that `jeton server` logs them itself, and
+    // `jeton config` includes them in its result.
     if !matches!(cli.command, Command::Server(_) | Command::Config(_) | Command::Completions(_)) {
         warnings.iter().for_each(|warning| errors::warn(warning, format));
     }
+
     // Leave a core for the consensus and log threads. More threads than cores cause needless
     // wake-ups.
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().max(2) - 1);
@@ -99,6 +113,7 @@ pub fn main() -> ExitCode {
             return Exit::Failed.into();
         }
     };
+
     match runtime.block_on(confirm_and_run(cli, &matches, warnings)) {
         Ok(exit) => exit.into(),
         Err(error) => print_error(&add_tenant_context(error, &matches), format),
@@ -114,7 +129,9 @@ async fn confirm_and_run(
         print_stderr("Nothing was changed.");
         return Ok(Exit::Refused);
     }
-    // A spinner would overwrite what the user types.
+
+    // Show no spinner if an argument is read from standard input, because it would overwrite what
+    // the user types.
     let reads_input = std::env::args_os().any(|arg| arg == "-");
     let label = cli.command.spinner_label();
     let work = Box::pin(run(cli, warnings));

@@ -1,5 +1,5 @@
-//! The program's entry point. It only calls the library, which compiles in parallel with the
-//! server.
+//! The entry point of `jeton`. All other code is in the library, which Cargo can compile in
+//! parallel with the server crates.
 
 fn main() -> std::process::ExitCode {
     jeton_cli::main()

@@ -92,7 +92,7 @@ pub enum ClusterCommand {
     SetClockBack,
 }
 
-/// Runs the command.
+/// Runs a `jeton cluster` subcommand and prints its result.
 pub async fn run(args: ClusterScoped<ClusterCommand>, format: Format) -> anyhow::Result<Exit> {
     if matches!(args.command, ClusterCommand::Init { .. }) && args.connection.endpoints.len() > 1 {
         return Err(Usage::error(
@@ -100,6 +100,7 @@ pub async fn run(args: ClusterScoped<ClusterCommand>, format: Format) -> anyhow:
              call could form a second cluster",
         ));
     }
+
     let admin = async || connect::client(&args.connection).await.map(|client| client.admin());
     let timeout = args.connection.timeout;
     let printout = match args.command {
@@ -145,6 +146,7 @@ pub async fn run(args: ClusterScoped<ClusterCommand>, format: Format) -> anyhow:
                 .row("by", format!("{} s", by_ms / 1_000))
         }
     };
+
     format.print(&printout)?;
     Ok(Exit::Ok)
 }

@@ -1,5 +1,5 @@
-//! `jeton health`: checks whether one node serves. For environments without an HTTP client for
-//! `/readyz`, such as a container that contains only this program.
+//! `jeton health`: checks whether one node is ready to serve calls. It replaces `/readyz` where no
+//! HTTP client is available, such as in a container that contains only this program.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -23,6 +23,8 @@ pub struct HealthArgs {
 /// Checks the readiness of the first endpoint only.
 pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
     let mut connection = args.connection;
+    // With the default endpoint, assume that this command shares the node's environment, and take
+    // the address and the TLS settings from there.
     if connection.endpoints == [default_endpoint()] {
         if let Some(listen_address) =
             std::env::var(LISTEN_ENV_VAR).ok().and_then(|text| text.parse().ok())
@@ -31,20 +33,24 @@ pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
         }
         apply_node_tls(&mut connection, |name| std::env::var(name).ok())?;
     }
+
     let has_others = connection.endpoints.len() > 1;
     connection.endpoints.truncate(1);
     let client = connect::client(&connection).await.map_err(|error| {
         let scope = "only the first address was tried (jeton status shows the whole cluster)";
         if has_others { error.context(scope) } else { error }
     })?;
+
     let mut is_ready = client.admin().serves(connection.timeout).await?;
     let mut not_ready_reason = None;
-    // The status is more current than the load balancers' health check, and includes the reason. A
-    // caller that may not read the status gets the health check's result.
+    // If the health check fails, fetch the node's status, which is more recent and includes the
+    // reason. If that fails too, for example for lack of permission, the health check's result is
+    // reported.
     if !is_ready && let Ok(status) = client.admin().status(connection.timeout).await {
         is_ready = status.not_ready.is_none();
         not_ready_reason = status.not_ready;
     }
+
     let message = match (is_ready, &not_ready_reason) {
         (true, _) => "the node serves".to_owned(),
         (false, Some(reason)) => format!("the node is not ready: {reason}"),
@@ -59,8 +65,9 @@ pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(if is_ready { Exit::Ok } else { Exit::Refused })
 }
 
-/// If the node requires TLS, connects with TLS and the name in the node's certificate, unless flags
-/// configure it otherwise.
+/// Enables TLS on `connection` if the local node's settings require it, and expects a host name
+/// from the node's own certificate. Does nothing if the user has given TLS flags. `setting` reads
+/// an environment variable.
 fn apply_node_tls(
     connection: &mut Connection,
     setting: impl Fn(&str) -> Option<String>,
@@ -70,11 +77,13 @@ fn apply_node_tls(
     if has_tls_flags || setting("JETON_CLIENT_TLS").as_deref() != Some("require") {
         return Ok(());
     }
+
     let file = |name| setting(name).filter(|file| !file.is_empty());
     connection.tls = true;
     connection.tls_ca = file("JETON_CLIENT_TLS_AUTHORITIES").map(PathBuf::from);
     if let Some(certificate) = file("JETON_CLIENT_TLS_CERTIFICATE") {
-        // Neither a URI nor a wildcard is the name of a host.
+        // The expected name must be a concrete host name: skip URIs, and replace a wildcard with an
+        // arbitrary label.
         let mut names = jeton_pki::read_names(Path::new(&certificate))?.into_iter();
         connection.tls_name =
             names.find(|name| !name.contains("://")).map(|name| name.replacen('*', "node", 1));
@@ -103,6 +112,7 @@ mod tests {
         assert_eq!(resolve("[::]:7401"), "[::1]:7401");
         assert_eq!(resolve("10.0.0.1:7401"), "10.0.0.1:7401");
     }
+
     #[test]
     fn required_tls_uses_name_from_node_certificate() {
         let dir = tempfile::tempdir().unwrap();
@@ -112,6 +122,7 @@ mod tests {
         let issued = authority.issue(jeton_pki::Purpose::Node, &names, day).unwrap();
         let file = dir.path().join("cert.pem");
         jeton_pki::write(&file, &issued.certificate, true, "").unwrap();
+
         let resolve = |mode: &str| {
             let mut connection = Connection {
                 profile: None,
@@ -133,9 +144,10 @@ mod tests {
             apply_node_tls(&mut connection, setting).unwrap();
             (connection.tls, connection.tls_ca, connection.tls_name)
         };
+
         let (tls, authorities, name) = resolve("require");
         assert_eq!((tls, name.as_deref()), (true, Some("node.example")));
         assert_eq!(authorities.as_deref(), Some(Path::new("ca.pem")));
-        assert!(!resolve("prefer").0, "it is called without, as before");
+        assert!(!resolve("prefer").0, "TLS must stay off unless the node requires it");
     }
 }

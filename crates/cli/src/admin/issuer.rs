@@ -67,10 +67,11 @@ pub struct KeyArgs {
     algorithm: String,
 }
 
-/// Runs the command.
+/// Runs a `jeton issuer` subcommand and prints its result.
 pub async fn run(args: ClusterScoped<IssuerCommand>, format: Format) -> anyhow::Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
+
     match args.command {
         IssuerCommand::List => {
             let issuers = admin.issuers(timeout).await?.into_iter().map(printout);
@@ -96,10 +97,12 @@ pub async fn run(args: ClusterScoped<IssuerCommand>, format: Format) -> anyhow::
     Ok(Exit::Ok)
 }
 
+/// Adds the algorithm to `change`, and the private key if `--key` names a file.
 fn with_key(change: IssuerChange, new: KeyArgs) -> anyhow::Result<IssuerChange> {
     let KeyArgs { key, key_id: id, algorithm } = new;
     let change = change.algorithm(&algorithm);
     let Some(file) = key else { return Ok(change) };
+
     let unreadable = |error| Usage::error(format!("cannot read {}: {error}", file.display()));
     let bytes = jeton_server::text::read_bytes(&file).map_err(unreadable)?;
     // Text around the key, such as the names that `openssl pkcs12` writes, may be in any encoding.
@@ -120,12 +123,14 @@ fn printout(issuer: Issuer) -> Printout {
         _ => key.id.clone(),
     });
     let key_descriptions = key_descriptions.collect::<Vec<_>>().join(", ");
+
     let keys = issuer.keys.into_iter().map(|key| {
         Printout::default()
             .json("id", key.id)
             .json("signs_from_unix_ms", key.signs_from.0)
             .json_if("ends_at_unix_ms", key.ends_at.map(|ends_at| ends_at.0))
     });
+
     Printout::default()
         .field("tenant", issuer.tenant)
         .labelled("url", "issuer", issuer.url)

@@ -19,13 +19,15 @@ pub struct KeyOptions {
     /// Let the existing ones expire after this time, which leaves time to replace them.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     others_end_in: Option<Duration>,
-    /// Write it to this file, readable by its owner only, instead of standard output.
+    /// Write the key or secret to this file, readable by its owner only, instead of standard
+    /// output.
     #[arg(long, value_name = "FILE")]
     pub to: Option<PathBuf>,
 }
 
 impl KeyOptions {
-    /// Sets when the other keys expire, and removes expired ones. Returns when the new key expires.
+    /// Applies `--others-end-in` to the existing `keys`, and removes those that have expired.
+    /// Returns the new key's expiry, or `None` if its lifetime is unlimited.
     pub fn apply_expiry(&self, keys: &mut Vec<HeldKey>) -> Option<UnixMs> {
         let now = now();
         if let Some(others_end_in) = self.others_end_in {
@@ -34,14 +36,17 @@ impl KeyOptions {
                 key.ends_at = Some(key.ends_at.map_or(end, |ends_at| ends_at.min(end)));
             }
         }
+
         // Expired keys would only take up space.
         keys.retain(|key| key.ends_at.is_none_or(|ends_at| ends_at > now));
+
         self.lifetime.map(|lifetime| add_duration(now, lifetime))
     }
 }
 
-/// Writes a key to the file first, and then sends it to the cluster: a key that only the cluster
-/// has would be useless. Deletes the file if the cluster rejects the key.
+/// Writes a new key to `file`, if one is given, and then awaits its `registration` with the
+/// cluster. In this order, a failed write can't leave a registered key that nobody knows. Deletes
+/// the file if the registration fails.
 pub async fn store_then_register<T, E>(
     file: Option<&Path>,
     text: &str,
@@ -54,6 +59,7 @@ where
         let advice = "choose another file, or remove it";
         jeton_pki::write(path, &format!("{text}\n"), false, advice)?;
     }
+
     let registration = registration.await;
     if registration.is_err()
         && let Some(path) = file
@@ -63,8 +69,9 @@ where
     Ok(registration?)
 }
 
-/// Adds the new key or secret (the last of `keys`) to its owner's printout. Shows either its text,
-/// which is never displayed again, or the file that holds it.
+/// Adds the new key or secret, which is the last of `keys`, to the printout of its owner. The
+/// printout shows either the key's `text`, which can't be retrieved later, or the path of the
+/// `file` that contains it.
 pub fn add_new_key(
     owner: Printout,
     keys: &[HeldKey],
@@ -90,7 +97,7 @@ pub fn list(keys: &[HeldKey]) -> Json {
     keys.iter().map(key).collect()
 }
 
-/// Formats the keys' numbers and expiries for people.
+/// Formats the keys' numbers and expiries for a table cell.
 pub fn describe_keys(keys: &[HeldKey]) -> String {
     let now = now().0;
     let key = |key: &HeldKey| match key.ends_at {

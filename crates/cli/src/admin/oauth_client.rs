@@ -119,10 +119,11 @@ fn parse_sha256(text: &str) -> Result<KeyHash, String> {
     hash.ok_or_else(|| "a SHA-256 has 64 hexadecimal digits".to_owned())
 }
 
-/// Runs the command.
+/// Runs a `jeton oauth-client` subcommand and prints its result.
 pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
+
     match args.command {
         OauthClientCommand::List => {
             let clients = admin.oauth_clients(timeout).await?;
@@ -140,6 +141,8 @@ pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Res
             access_token_kind,
         } => {
             let mut client = find_or_new_client(&admin, &named, timeout).await?;
+
+            // Each kind of client has default permissions, which explicit flags override below.
             if public {
                 client.kind = OauthKind::Public;
                 client.revoke = OauthReach::Own;
@@ -152,16 +155,20 @@ pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Res
                 client.kind = OauthKind::ResourceServer { audience: audience.into() };
                 client.introspect = OauthReach::Any;
             }
+            // Version 0 means that the cluster doesn't store the client yet.
             let is_new = client.version == 0 && client.kind == OauthKind::Confidential;
             if is_new {
                 client.revoke = OauthReach::Own;
             }
+
             client.revoke = revoke.unwrap_or(client.revoke);
             client.introspect = introspect.unwrap_or(client.introspect);
             client.access_token_kind = access_token_kind.or(client.access_token_kind);
+
             let set = admin.set_oauth_client(&client, None, timeout).await?;
             let can_authenticate = set.kind == OauthKind::Public || !set.secrets.is_empty();
             format.print(&printout(set))?;
+
             if !can_authenticate {
                 let ClientArgs { id, tenant } = named;
                 print_stderr(&format!(
@@ -196,8 +203,10 @@ async fn run_secret_command(
             let ends_at = options.apply_expiry(&mut client.secrets);
             let secret = OauthSecret::random(&OsEntropy)?;
             let hash = sha256.unwrap_or_else(|| secret.hash());
+
             let set = admin.set_oauth_client(&client, Some((hash, ends_at)), timeout);
             let set = store_then_register(options.to.as_deref(), secret.reveal(), set).await?;
+
             let owner = Printout::default().field("client", named.id);
             let file = options.to.as_deref();
             let displayed = (file.is_none() && sha256.is_none()).then(|| secret.reveal());
@@ -208,13 +217,15 @@ async fn run_secret_command(
             if client.secrets.iter().all(|secret| secret.number != number) {
                 return Err(Usage::error(format!("{} has no secret {number}", named.id)));
             }
+
             client.secrets.retain(|secret| secret.number != number);
             format.print(&printout(admin.set_oauth_client(&client, None, timeout).await?))
         }
     }
 }
 
-/// Returns the client with this name, or a new one.
+/// Fetches a client from the cluster. If the client doesn't exist, returns a new, unsaved client
+/// with version 0.
 async fn find_or_new_client(
     admin: &Admin,
     named: &ClientArgs,
@@ -226,6 +237,7 @@ async fn find_or_new_client(
     Ok(existing.unwrap_or_else(|| OauthClient::new(&named.tenant, &named.id)))
 }
 
+/// Fetches a client from the cluster. Fails with a usage error if the client doesn't exist.
 async fn get_client(admin: &Admin, named: &ClientArgs, timeout: Duration) -> Result<OauthClient> {
     let client = find_or_new_client(admin, named, timeout).await?;
     if client.version == 0 {
@@ -248,6 +260,7 @@ fn printout(client: OauthClient) -> Printout {
     let audience_suffix =
         audience.as_ref().map(|audience| format!(" of {audience}")).unwrap_or_default();
     let access_tokens = client.access_token_kind.clone().map(|kind| ("access tokens", kind));
+
     Printout::default()
         .field("client", client.id)
         .field("tenant", client.tenant)

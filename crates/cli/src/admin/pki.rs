@@ -80,7 +80,7 @@ pub struct CertificateArgs {
     pub renew: bool,
 }
 
-/// Runs the command.
+/// Runs a `jeton pki` subcommand. It works on local files, and needs no cluster.
 pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
     let report = match &args.command {
         PkiCommand::Revoke { certificates, authority } => {
@@ -101,6 +101,7 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
         PkiCommand::Node(issue) => issue.issue_certificate(Purpose::Node)?,
         PkiCommand::Client(issue) => issue.issue_certificate(Purpose::Client)?,
     };
+
     format.print(&report)?;
     Ok(Exit::Ok)
 }
@@ -118,17 +119,21 @@ impl CertificateArgs {
             let path = display_path(&output_path(CERTIFICATE_FILE));
             return Err(Usage::error(format!("the certificate in {path} has no names to copy")));
         }
+
         let issued = authority.issue(purpose, &names, self.lifetime)?;
         let advice = "add --renew to replace it, or name another directory";
         jeton_pki::write(&output_path(KEY_FILE), &issued.key, self.renew, advice)?;
         jeton_pki::write(&output_path(CERTIFICATE_FILE), &issued.certificate, self.renew, advice)?;
-        // Append the authority: it may be new, and nodes may have to trust the old one for a while.
+
+        // Add the authority's certificate to ca.pem instead of replacing the file. If the authority
+        // is new, the nodes may have to trust the previous authority for a while, too.
         let authorities = output_path(CA_CERTIFICATE_FILE);
         let existing = std::fs::read_to_string(&authorities).unwrap_or_default();
         if !existing.contains(authority.certificate().trim()) {
             let bundle = format!("{}{existing}", authority.certificate());
             jeton_pki::write(&authorities, &bundle, true, advice)?;
         }
+
         let certificate = output_path(CERTIFICATE_FILE);
         let key = output_path(KEY_FILE);
         let ends_at = issued.ends_at_unix_ms;

@@ -1,4 +1,4 @@
-//! `jeton profile`: saves how to reach a cluster under a name.
+//! `jeton profile`: manages profiles, which are named sets of connection flags for a cluster.
 
 use std::path::PathBuf;
 
@@ -76,7 +76,8 @@ pub struct ProfileArgs {
     api_key_file: Option<String>,
 }
 
-/// Makes a file's path absolute. Doesn't resolve symlinks, since renewals replace their targets.
+/// Returns the absolute path of an existing file. Doesn't resolve symlinks, because renewing a
+/// certificate may point a symlink to a new file.
 fn parse_file_path(path: &str) -> Result<String> {
     let absolute: PathBuf = std::path::absolute(path)?;
     anyhow::ensure!(absolute.is_file(), "there is no such file");
@@ -106,7 +107,7 @@ impl ProfileArgs {
     }
 }
 
-/// Runs the command.
+/// Runs a `jeton profile` subcommand, and saves the changed profiles.
 pub fn run(command: ProfileCommand, format: Format) -> Result<Exit> {
     let mut store = Profiles::load()?;
     let printout = match command {
@@ -119,6 +120,7 @@ pub fn run(command: ProfileCommand, format: Format) -> Result<Exit> {
             Printout::result("SAVED").field("profile", name).note(hint)
         }
         ProfileCommand::Use { name, .. } => {
+            // Fail if the profile doesn't exist.
             name.as_deref().map(|name| store.get(name)).transpose()?;
             store.default.clone_from(&name);
             Printout::result("SAVED").field("default", name).notes(
@@ -128,12 +130,14 @@ pub fn run(command: ProfileCommand, format: Format) -> Result<Exit> {
             )
         }
         ProfileCommand::Delete { name } => {
+            // Fail if the profile doesn't exist.
             store.get(&name)?;
             store.profiles.remove(&name);
             store.default.take_if(|default| *default == name);
             Printout::result("DELETED").field("profile", name)
         }
     };
+
     format.print(&printout.field("file", store.save()?.display().to_string()))?;
     Ok(Exit::Ok)
 }

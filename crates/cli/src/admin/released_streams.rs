@@ -1,14 +1,16 @@
-//! Formats the streams that lost their owner through a command.
+//! Formats the Shared Signals streams that a command has left without an owner, for example by
+//! deleting the OAuth client that owned them.
 
 use jeton_client::admin::ReleasedStream;
 
 use jeton_cli_base::output::Printout;
 
-/// Formats the released streams. Returns an empty printout if there are none.
+/// Formats the streams that have lost their owner. Returns an empty printout if there are none.
 pub(super) fn printout(streams: Vec<ReleasedStream>) -> Printout {
     if streams.is_empty() {
         return Printout::default();
     }
+
     let format_stream = |ReleasedStream { tenant, id, disabled, .. }| {
         let outcome = if disabled { "disabled" } else { "stays, since an operator created it" };
         Printout::default()
@@ -17,6 +19,7 @@ pub(super) fn printout(streams: Vec<ReleasedStream>) -> Printout {
             .json("stream", id)
             .json("disabled", disabled)
     };
+
     Printout::default().parts("streams", streams.into_iter().map(format_stream)).note(
         "\nThese streams have no owner now. Delete one with `jeton stream delete`, or hand it over \
          with `jeton stream set STREAM --owner NAME --status enabled`.",

@@ -1,4 +1,4 @@
-//! `jeton status`: the cluster at a glance, once or live.
+//! `jeton status`: prints a summary of the cluster, either once or continuously with `--watch`.
 
 use std::io;
 use std::time::Duration;
@@ -35,33 +35,40 @@ pub struct StatusArgs {
     pub watch: bool,
 }
 
-/// Runs the command.
+/// Prints the cluster's summary. With `--watch`, repeats that until interrupted or until standard
+/// output is closed.
 pub async fn run(args: StatusArgs, format: Format) -> Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     if !args.watch {
         return format.print(&fetch_report(&admin, timeout).await?).map(|()| Exit::Ok);
     }
+
     let is_redrawn = format == Format::Table && Screen::detect(io::stdout()).can_redraw();
     loop {
         let report = fetch_report(&admin, timeout.min(WATCH_INTERVAL)).await;
         let report =
             report.unwrap_or_else(|error| Printout::default().field("error", full_message(&error)));
         let report = report.note(format!("\nAs of {}", time::format(time::now().0)));
+
         let text = format.render_for(&report, Screen::detect(io::stdout()))?;
+        // The escape sequences move the cursor to the top and clear the screen.
         if !output::write(&if is_redrawn { format!("\x1b[H\x1b[J{text}") } else { text })? {
             return Ok(Exit::Ok);
         }
+
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
 }
 
 async fn fetch_report(admin: &Admin, timeout: Duration) -> Result<Printout> {
     let status = admin.status(timeout).await?;
+
     // A node has no overview while it is starting, or if it runs an older release.
     Ok(match admin.overview(timeout.min(WATCH_INTERVAL)).await {
         Ok(overview) => {
-            // The overview has waited for silent members, and an election may have ended meanwhile.
+            // If a member didn't respond, the overview request has waited for it. An election may
+            // have finished during that wait, so fetch the status again.
             let has_waited = overview.members.iter().any(|member| !member.counted);
             let status = if has_waited { admin.status(timeout).await? } else { status };
             overview_printout(&status, &overview).and(status::printout(status).json_only())
@@ -92,6 +99,7 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
             or_dash(member.version.as_ref()),
         ])
     });
+
     let active = overview.active_logins.zip(overview.active_sessions).map(|(logins, sessions)| {
         format!(
             "The latest count found {} and {}.",
@@ -99,6 +107,7 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
             format_count(sessions, "session")
         )
     });
+
     let sample = overview.samples.last();
     let traffic = sample.filter(|sample| sample.calls > 0).map(|sample| {
         let calls = format_count(sample.calls, "call");
@@ -109,9 +118,11 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
              failed."
         )
     });
+
     let problems =
         status.problems.iter().map(|problem| ProblemReport::from(problem.clone()).sentence());
-    // Nodes report an unresponsive member only after a few seconds.
+    // The status lists an unresponsive member as a problem only after a few seconds. Add a note for
+    // each such member that so far only the overview shows.
     let unreported = overview.members.iter().filter(|member| {
         UNRESPONSIVE_STATES.contains(&&*member.state)
             && status
@@ -121,6 +132,7 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
     });
     let unreported = unreported
         .map(|member| format!("Node {} has not answered. Check whether it runs.", member.node_id));
+
     let election = (status.problems.is_empty()
         && !status.members.iter().any(|member| member.leader))
     .then_some("The nodes are electing a leader, and calls wait for that. Ask again in a moment.");
@@ -128,6 +140,7 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
         "A node has two addresses: the table shows the one for clients, and a report the peer \
          address, which other nodes use.",
     );
+
     table
         .note(format!("\n{}", overview.summary))
         .notes(unreported)

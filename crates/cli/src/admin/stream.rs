@@ -17,7 +17,7 @@ their setting receiver_hosts.";
 #[derive(Debug, Subcommand)]
 #[command(after_help = NOTES)]
 pub enum StreamCommand {
-    /// List the streams, and how far each receiver is.
+    /// List the streams, and each receiver's progress.
     List,
     /// Create or change a stream.
     Set {
@@ -66,7 +66,7 @@ pub enum StreamCommand {
         #[arg(value_name = "STREAM")]
         id: String,
     },
-    /// Send another event than a revocation to all receivers.
+    /// Send an event other than a revocation to all receivers.
     Send {
         /// credential-change, token-claims-change, assurance-level-change, device-compliance-change
         /// or risk-level-change (OpenID CAEP).
@@ -107,12 +107,13 @@ pub enum DeliveryStatus {
     Disabled,
 }
 
-/// Runs the command.
+/// Runs a `jeton stream` subcommand and prints its result.
 pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::Result<Exit> {
     let client = connect::client(&args.connection).await?;
     let admin = client.admin();
     let tenant = args.tenant.tenant;
     let timeout = args.connection.timeout;
+
     match args.command {
         StreamCommand::List => {
             let streams = admin.streams(&tenant, timeout).await?;
@@ -137,6 +138,7 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
                 (.., Some(url)) => Some(Delivery::Logout(url)),
                 _ => None,
             };
+
             let existing = admin.streams(&tenant, timeout).await?;
             let existing = existing.into_iter().find(|stream| stream.id == id);
             let mut stream = match (existing, delivery) {
@@ -153,6 +155,7 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
                     return Err(Usage::error(message));
                 }
             };
+
             stream.audience = audience;
             stream.events = events;
             stream.owner = owner;
@@ -164,6 +167,7 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
                 Some(DeliveryStatus::Disabled) => StreamStatus::Disabled,
                 None => stream.status,
             };
+
             let authorization = authorization_from.map(|name| {
                 let unset = |_| {
                     Usage::error(format!("the environment variable {name} is not set, or not text"))
@@ -201,6 +205,7 @@ fn printout(stream: Stream) -> Printout {
         _ => ("poll", None),
     };
     let url_suffix = url.as_ref().map(|url| format!(" {url}")).unwrap_or_default();
+
     // The time of the oldest event that the receiver has not acknowledged.
     let behind_since = stream.behind_since.map(|at| at.0);
     let acknowledged = match behind_since {
@@ -210,6 +215,7 @@ fn printout(stream: Stream) -> Printout {
             format!("nothing of the last {}", duration::format_rounded(ago))
         }
     };
+
     let owner = Some(&stream.owner).filter(|owner| !owner.is_empty());
     let problem = stream.problem.as_ref().map(|problem| {
         let refused = match (problem.all_wait, problem.refused) {
@@ -229,6 +235,7 @@ fn printout(stream: Stream) -> Printout {
             .json("reason", problem.reason)
             .json("at_unix_ms", problem.at.0)
     });
+
     Printout::default()
         .field("stream", stream.id)
         .json("tenant", stream.tenant)

@@ -13,7 +13,8 @@ use jeton_cli_base::output::{Format, Json, Printout, duration, or_dash};
 use jeton_cli_base::with;
 
 const PAGE_SIZE: u32 = 500;
-/// The maximum number of clients in a tenant's table. Those with the most logins are listed.
+/// The maximum number of OAuth clients that `jeton tenant show` lists. It lists the clients with
+/// the most logins.
 const TOP_CLIENTS_MAX: usize = 10;
 
 /// Works with tenants.
@@ -133,10 +134,11 @@ impl SettingsFlags {
     }
 }
 
-/// Runs the command.
+/// Runs a `jeton tenant` subcommand and prints its result.
 pub async fn run(args: ClusterScoped<TenantCommand>, format: Format) -> anyhow::Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
+
     let report = match args.command {
         TenantCommand::List => list(&admin, timeout).await?,
         TenantCommand::Create { tenant, settings, reuse_name: true } => printout(
@@ -166,6 +168,7 @@ pub async fn run(args: ClusterScoped<TenantCommand>, format: Format) -> anyhow::
             key_printout("MARKED", tenant, Kid(kid))
         }
     };
+
     format.print(&report)?;
     Ok(Exit::Ok)
 }
@@ -177,8 +180,9 @@ async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<Printout> {
         let page = admin.list_tenants(PAGE_SIZE, cursor.as_deref(), timeout).await?;
         tenants.extend(page.tenants);
         cursor = page.next;
+
         if cursor.is_none() {
-            // The cluster returns shorter names first.
+            // The cluster orders names by length first, so sort them alphabetically here.
             tenants.sort_by(|left, right| left.tenant.as_str().cmp(right.tenant.as_str()));
             let tenants: Vec<_> = tenants.into_iter().map(printout).collect();
             let headings =
@@ -206,6 +210,7 @@ fn printout(view: TenantView) -> Printout {
         0 => "no limit".to_owned(),
         rate => format!("{rate}/s, burst {}", settings.rotation_burst),
     };
+
     Printout::default()
         .field("tenant", view.tenant.to_string())
         .field("version", view.version)
@@ -246,6 +251,7 @@ fn logins(logins: ActiveLogins) -> Printout {
     let clients = clients.map(|(client, families)| {
         Printout::default().json("client", client.as_str()).json("families", *families)
     });
+
     Printout::default()
         .labelled("families", "logins", logins.families)
         .field("sessions", logins.sessions)

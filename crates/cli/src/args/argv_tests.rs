@@ -39,6 +39,8 @@ fn id_with_leading_dash_is_accepted() {
             let json = words.iter().any(|word| word.ends_with("json") && *word != id);
             assert_eq!(cli.output == Format::Json, json, "{words:?}");
         }
+
+        // The id is also accepted as the value of a flag.
         let words = ["token", "create", "--subject", id, "--client", id, "--session", id];
         let (_, cli) = parse_args(&words);
         let Parsed::Token(args) = cli.expect(id).command else { panic!("{id}") };
@@ -61,6 +63,8 @@ fn flags_and_typos_are_not_parsed_as_ids() {
         let (_, cli) = parse_args(&words);
         assert!(cli.is_err(), "{words:?}: {cli:?}");
     }
+
+    // The short flags for help and version still work.
     for (words, kind) in [
         (vec!["-h"], clap::error::ErrorKind::DisplayHelp),
         (vec!["session", "get", "-h"], clap::error::ErrorKind::DisplayHelp),
@@ -75,8 +79,9 @@ fn arguments_after_double_dash_are_unchanged() {
     let (words, cli) =
         parse_args(&["lock", "run", "-n1ghtly", "--", "ls", "-la", "--output", "json"]);
     assert_eq!(words.format, None);
-    let Parsed::Lock(args) = cli.expect("good").command else { panic!("no lock") };
-    let crate::data::lock::LockCommand::Run(run) = args.command else { panic!("no run") };
+
+    let Parsed::Lock(args) = cli.expect("valid arguments").command else { panic!("expected lock") };
+    let crate::data::lock::LockCommand::Run(run) = args.command else { panic!("expected run") };
     assert_eq!(run.ask.lock, "-n1ghtly");
     assert_eq!(run.command, ["ls", "-la", "--output", "json"]);
 }
@@ -93,10 +98,11 @@ fn flag_overrides_its_environment_variable() {
     let (words, _) = parse_args(&["token", "list", "--tenant", "acme", "--subject", "a"]);
     let mut root = Cli::command();
     root.build();
+
     let variables: BTreeSet<_> = words.variables(&root).collect();
     for name in ["JETON_ENDPOINTS", "JETON_OUTPUT", "JETON_TIMEOUT", "JETON_TLS_CA"] {
         assert!(variables.contains(name), "{name}");
     }
-    assert!(!variables.contains("JETON_TENANT"), "a flag replaces it");
+    assert!(!variables.contains("JETON_TENANT"), "--tenant must override the variable");
     assert!(all_variables(&root).contains("JETON_CONFIG"));
 }

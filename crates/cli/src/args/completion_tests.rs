@@ -18,6 +18,7 @@ fn every_shell_completes_every_command_and_flag() {
             command.get_subcommands().for_each(|sub| visit(sub, script, &path, levels));
         }
     }
+
     for shell in Shell::value_variants() {
         let script = String::from_utf8(script(*shell, Cli::command())).unwrap();
         // The generator for fish supports only two levels of commands.

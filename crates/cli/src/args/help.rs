@@ -13,7 +13,7 @@ use jeton_cli_base::output::terminal::{
 /// Usage examples, separated by blank lines. Each has a comment and one command.
 const EXAMPLES: &str = include_str!("examples.txt");
 
-/// The commands under each heading.
+/// The headings of the top-level help, each with the space-separated names of its commands.
 pub(super) const GROUPS: [(&str, &str); 6] = [
     ("Get started", "dev demo status profile completions"),
     ("Help and protect users", "why revoke revocation suspend resume reauthenticate subject"),
@@ -31,10 +31,12 @@ pub fn command() -> Command {
     let styles = styles.error(BAD.bold()).valid(GOOD).invalid(CAUTION);
     let root = Cli::command().styles(styles).max_term_width(DEFAULT_COLUMNS);
     let root = root.mut_subcommands(|command| with_examples(command, ""));
+
     let groups: String =
         GROUPS.iter().map(|(title, names)| render_group(&root, title, names)).collect();
     let examples =
         render_examples(FEATURED_COMMANDS.iter().filter_map(|path| find_examples(path).next()));
+
     root.help_template(format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}{STRONG}Options:{STRONG:#}\n\
          {{options}}{{after-help}}"
@@ -45,10 +47,12 @@ pub fn command() -> Command {
 
 /// Adds the usage line of `command`, and a tip for common mistakes, to a parse error.
 pub fn add_advice(error: &mut clap::Error, command: &Command) {
-    // clap's usage line shows every given flag as required, including flags from a profile.
+    // The usage line that clap generates for an error shows every given flag as required, even a
+    // flag from a profile. Replace it with the command's general usage line.
     if error.get(ContextKind::Usage).is_some() {
         error.insert(ContextKind::Usage, ContextValue::StyledStr(command.clone().render_usage()));
     }
+
     let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let tip = match error.kind() {
         ErrorKind::InvalidSubcommand if context(ContextKind::InvalidSubcommand) == "logout" => {
@@ -63,6 +67,7 @@ pub fn add_advice(error: &mut clap::Error, command: &Command) {
         }
         _ => return,
     };
+
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
 }
 
@@ -96,6 +101,8 @@ fn render_examples<'a>(examples: impl Iterator<Item = &'a str>) -> String {
     format!("{STRONG}Examples:{STRONG:#}{lines}")
 }
 
+/// Adds examples to the help of `command` and, recursively, of its subcommands. `parent` is the
+/// path of the parent command with a trailing space, or empty at the top level.
 fn with_examples(command: Command, parent: &str) -> Command {
     let path = format!("{parent}{}", command.get_name());
     let first = |sub: &Command| find_examples(&format!("{path} {}", sub.get_name())).next();
@@ -104,6 +111,7 @@ fn with_examples(command: Command, parent: &str) -> Command {
     } else {
         render_examples(find_examples(&path))
     };
+
     text.extend(command.get_after_help().map(|note| format!("\n\n{}", reflow(&note.to_string()))));
     command.after_help(text).mut_subcommands(|sub| with_examples(sub, &format!("{path} ")))
 }
@@ -112,6 +120,7 @@ fn with_examples(command: Command, parent: &str) -> Command {
 fn reflow(note: &str) -> String {
     let is_prose =
         |line: &str| line.starts_with(|first: char| first != ' ' && !first.is_ascii_digit());
+
     let mut lines: Vec<String> = Vec::new();
     for line in note.lines() {
         match lines.last_mut() {
@@ -119,6 +128,7 @@ fn reflow(note: &str) -> String {
             _ => lines.push(line.to_owned()),
         }
     }
+
     lines.iter().map(|line| wrap_hanging(line, DEFAULT_COLUMNS)).collect::<Vec<_>>().join("\n")
 }
 
@@ -140,6 +150,7 @@ mod tests {
     fn each_help_has_an_example_and_fits_80_columns() {
         let mut root = command().term_width(DEFAULT_COLUMNS);
         root.build();
+
         let mut pending = vec![root];
         let mut long_lines = Vec::new();
         while let Some(mut command) = pending.pop() {
@@ -153,6 +164,8 @@ mod tests {
             let subcommands = command.get_subcommands().filter(|sub| sub.get_name() != "help");
             pending.extend(subcommands.filter(|sub| !sub.is_hide_set()).cloned());
         }
+
+        // The help indents each example by two columns.
         long_lines.extend(
             EXAMPLES
                 .lines()
@@ -167,9 +180,11 @@ mod tests {
         let mut root = command();
         for example in EXAMPLES.split("\n\n") {
             let words = example[example.find("jeton ").expect(example)..].split_whitespace();
+            // Drop the shell syntax: pipes, redirections and line continuations.
             let words =
                 words.take_while(|word| !["|", ">"].contains(word)).filter(|word| *word != "\\");
-            // A profile's files must exist.
+            // `jeton profile set` checks that its files exist, so replace them with a file that
+            // does.
             let words =
                 words.map(|word| if word.starts_with("ops/") { "Cargo.toml" } else { word });
             if let Err(error) =

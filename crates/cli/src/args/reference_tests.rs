@@ -24,6 +24,8 @@ fn escape_markdown(text: &impl ToString) -> String {
         let special = ['\\', '<', '*', '[', '|'];
         special.iter().fold(part.to_owned(), |part, c| part.replace(*c, &format!("\\{c}")))
     };
+
+    // After a split at backticks, the parts with an odd index are code spans.
     let text = text.to_string();
     let parts = text.split('`').enumerate();
     let parts = parts
@@ -36,6 +38,7 @@ fn render_argument(arg: &Arg) -> String {
     let short = arg.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
     let help = arg.get_long_help().or(arg.get_help()).map(escape_markdown).unwrap_or_default();
     let mut text = format!("- {short}`{arg}`: {}", help.replace("\n\n", " ").replace('\n', " "));
+
     let defaults: Vec<_> =
         arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
     if arg.get_action().takes_values() && !arg.is_hide_default_value_set() && !defaults.is_empty() {
@@ -46,6 +49,8 @@ fn render_argument(arg: &Arg) -> String {
     if let Some(variable) = arg.get_env().filter(|_| !arg.is_hide_env_set()) {
         text += &format!(" Variable: `{}`.", variable.to_string_lossy());
     }
+
+    // List the possible values, except for boolean flags.
     let values = arg.get_possible_values();
     if values.iter().all(|value| value.get_name() != "true") {
         for value in values.iter().filter(|value| !value.is_hide_set()) {
@@ -70,14 +75,17 @@ fn render_notes(command: &Command) -> String {
     notes.map(|notes| format!("\n```text\n{}\n```\n", notes.to_string().trim())).unwrap_or_default()
 }
 
-/// Returns the section of a command, followed by those of its subcommands.
+/// Renders a command's Markdown section with a heading of level `depth`, followed by the sections
+/// of its subcommands.
 fn render_section(root: &Command, command: &Command, depth: usize) -> String {
-    let name = command.get_bin_name().expect("a built command has its whole name");
+    let name = command.get_bin_name().expect("`Command::build` sets the full name");
     let about = command.get_long_about().or(command.get_about()).expect("each command has help");
     let mut text = format!("{} {name}\n\n{}\n", "#".repeat(depth), escape_markdown(about));
+
     if subcommands(command).next().is_none() {
         let usage = command.clone().render_usage().to_string();
         text += &format!("\n```text\n{}\n```\n", usage.trim_start_matches("Usage: "));
+
         let is_global =
             |arg: &Arg| root.get_arguments().any(|global| global.get_id() == arg.get_id());
         let local_args = command.get_arguments().filter(|arg| !arg.is_hide_set());
@@ -93,6 +101,7 @@ fn render_section(root: &Command, command: &Command, depth: usize) -> String {
                 "\nIt also takes the [flags of the connection](README.md#connect-to-a-cluster).\n";
         }
     }
+
     text += &render_notes(command);
     subcommands(command).fold(text, |text, sub| text + "\n" + &render_section(root, sub, depth + 1))
 }
@@ -108,10 +117,12 @@ fn render_index(root: &Command) -> String {
         format!("## {title}\n\n| command | what it does |\n|---|---|\n{rows}\n")
     };
     let commands: String = help::GROUPS.iter().map(group).collect();
+
     let global_flags: String = root.get_arguments().map(render_argument).collect();
     let connected = root.find_subcommand("revoke").expect("a command that calls a cluster");
     let connection = connected.get_arguments().filter(|arg| is_connection_flag(arg));
     let connection: String = connection.map(render_argument).collect();
+
     format!(
         "# Command line\n\n\
          The program `jeton` runs a node, and calls a cluster for you. These pages have the same \
@@ -134,11 +145,13 @@ fn cli_reference_matches_help() {
         .chain([("README", render_index(&root))])
         .map(|(name, text)| (format!("{name}.md"), format!("{text}\n{GENERATED_MARKER}\n")))
         .collect();
+
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/cli");
     if std::env::var("JETON_GOLDEN").is_ok_and(|mode| mode == "write") {
         std::fs::create_dir_all(&folder).unwrap();
         pages.iter().for_each(|(name, text)| std::fs::write(folder.join(name), text).unwrap());
     }
+
     for (name, text) in &pages {
         let written = std::fs::read_to_string(folder.join(name)).unwrap_or_default();
         assert!(written == *text, "{name} is out of date: run this test with JETON_GOLDEN=write");

@@ -81,13 +81,15 @@ impl ClaimArgs {
     }
 }
 
-/// Runs the command.
+/// Checks the claims against the tenant's revocations. Returns `Exit::Refused` if the token is
+/// denied.
 pub async fn run(args: CheckArgs, format: Format) -> anyhow::Result<Exit> {
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let consistency = args.max_age.map_or(Consistency::Linearizable, Consistency::Bounded);
     let claims = [args.claims.as_claims()];
     let read = tenant.check_access(&claims, consistency, args.connection.timeout).await?;
-    let access = read.value.first().copied().context("the node gave no answer for the token")?;
+    let access = read.value.first().copied().context("the node sent no result for the token")?;
+
     format.print(&printout(access, read.position))?;
     Ok(if access == Access::Active { Exit::Ok } else { Exit::Refused })
 }
@@ -116,6 +118,7 @@ fn printout(access: Access, position: Position) -> Printout {
              token or user exists",
         ),
     };
+
     printout.labelled("position", "as of position", position.to_string())
 }
 
@@ -134,7 +137,8 @@ fn explain_denial(basis: Basis) -> &'static str {
     }
 }
 
-/// Returns a basis's name in the API.
+/// Returns the API's name for the basis of a denial, such as `JTI` for an individually revoked
+/// token.
 fn basis_name(basis_name: Basis) -> &'static str {
     match basis_name {
         Basis::Jti => "JTI",
@@ -161,10 +165,12 @@ mod tests {
             position: Position(1 << 60),
             at: UnixMs(5),
         };
+
         let json = serde_json::to_value(printout(Access::Denied(denied), Position(9))).unwrap();
         assert_eq!(json["result"], "DENIED");
         assert_eq!((&json["basis"], &json["cause"]), (&"IAT".into(), &"CUTOFF".into()));
         assert_eq!(json["revoked_position"], "1152921504606846976");
+
         let json = serde_json::to_value(printout(Access::Active, Position(9))).unwrap();
         assert_eq!((json["result"].as_str(), json.get("basis")), (Some("ACTIVE"), None));
     }

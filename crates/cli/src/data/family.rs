@@ -1,5 +1,5 @@
-//! Families on the command line: the flags that create one, and `jeton family`, which shows one.
-//! Never prints a secret, digest or seal.
+//! `jeton family`, which lists and shows families, and the flags with which `jeton token create`
+//! creates a family. Never prints a secret, digest or seal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -143,6 +143,7 @@ impl CreateArgs {
             code = self.consumption()?,
             ip = &self.ip
         );
+
         if self.grace_until_used {
             request = request.grace_until_used();
         }
@@ -155,6 +156,7 @@ impl CreateArgs {
             .fold(request, |request, (name, value)| request.attribute(name, value)))
     }
 
+    /// Builds the request to consume the authorization code, if `--code` is given.
     fn consumption(&self) -> anyhow::Result<Option<Consumption>> {
         let Some(code) = &self.code else { return Ok(None) };
         let mut code = Consumption::new(&self.code_kind, code.digest()?);
@@ -177,10 +179,11 @@ impl CreateArgs {
     }
 }
 
-/// Runs the command.
+/// Runs a `jeton family` subcommand and prints its result.
 pub async fn run(args: TenantScoped<FamilyCommand>, format: Format) -> anyhow::Result<Exit> {
     let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
     let timeout = args.connection.timeout;
+
     format.print(&match &args.command {
         FamilyCommand::List(filter) => list::list(filter, tenant, timeout).await?,
         FamilyCommand::Count(filter) => list::count(filter, tenant, timeout).await?,
@@ -199,6 +202,7 @@ pub fn printout(view: FamilyView) -> Printout {
     let until_used = if view.grace_until_used { ", and until the successor is used" } else { "" };
     let ends = view.dead.is_none().then(|| time::format(view.idle_expires_at.0));
     let end_reason = view.dead.as_ref().map(describe_end);
+
     Printout::default()
         .field("family", view.family.to_string())
         .field("subject", view.subject.to_string())

@@ -1,4 +1,5 @@
-//! `jeton lock`: locks that expire by themselves, for scripts and operators.
+//! `jeton lock`: distributed locks for scripts and operators. A lock is a lease, which expires
+//! unless it is renewed.
 
 pub mod guard;
 mod list;
@@ -101,10 +102,12 @@ pub struct RunArgs {
     pub command: Vec<OsString>,
 }
 
-/// Runs the command.
+/// Runs a `jeton lock` subcommand. Returns `Exit::Refused` if another holder has the lock, or if
+/// the lease to renew or release is already lost.
 pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit> {
     let timeout = args.connection.timeout;
     let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
+
     match &args.command {
         LockCommand::List => {
             format.print(&list::list(&args.connection, &args.tenant).await?).map(|()| Exit::Ok)
@@ -130,6 +133,7 @@ pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit
         }
         LockCommand::Renew(name) => {
             let name = name.lease_name()?;
+            // The call returns the leases that could not be renewed.
             if tenant().await?.renew_leases(&[name], timeout).await?.is_empty() {
                 format.print(&Printout::result("RENEWED")).map(|()| Exit::Ok)
             } else {
@@ -188,7 +192,8 @@ impl LeaseArgs {
     }
 }
 
-/// Runs the user's command, and ends this process with the same exit code.
+/// Runs the user's command while holding `lease`, and stops the command if the lease is lost. Then
+/// releases the lease, and exits this process with the command's exit code.
 async fn run_with_lease(
     run: &RunArgs,
     lease: Lease,
@@ -200,6 +205,7 @@ async fn run_with_lease(
     let kill_after = run.kill_after;
     let ttl = run.ask.ttl;
     let mut command = GuardedCommand::start(&run.command, variables, kill_after, ttl, format)?;
+
     let mut lost = false;
     let exit_status = loop {
         tokio::select! {
@@ -213,23 +219,26 @@ async fn run_with_lease(
                 command.stop();
             }
             signal = signals.next() => match signal {
-                // A terminal sends this signal to the command itself.
+                // On Ctrl-C, the terminal sends SIGINT to the command too, so don't forward it.
                 "SIGINT" => {}
-                // The command gets the signal and decides what to do.
+                // Forward any other signal as SIGTERM. The command decides whether to exit.
                 _ => command.terminate(),
             },
         }
     };
+
     if lease.is_held()
         && let Err(error) = lease.release(timeout).await
     {
         print_stderr(&format!("warning: the lock was not released, and will expire: {error}"));
     }
-    // This process has nothing left to do, so it ends with the command's exit code.
+
+    // Exit directly, to pass on the command's own exit code.
     std::process::exit(shell_exit_code(exit_status))
 }
 
-/// Waits until the lease is lost or within `margin` of expiry. Renewals normally happen earlier.
+/// Waits until the lease is lost, or has less than `margin` left before it expires. As long as
+/// renewals succeed, the lease never gets that close to its expiry.
 async fn wait_for_lease_loss(lease: &Lease, margin: Duration) {
     while let Some(remaining) = lease.until().checked_duration_since(Instant::now() + margin) {
         if remaining.is_zero() || timeout(remaining, lease.lost()).await.is_ok() {
@@ -243,7 +252,8 @@ fn status_printout(LockView { held, waiters }: LockView) -> Printout {
     Printout::default()
         .field("state", if held.is_some() { "HELD" } else { "FREE" })
         .field("holder", held.map(|held| held.holder.to_string()))
-        // A string, since not every JSON reader can represent the number.
+        // The fence is printed as a string, because some JSON parsers lose precision on 64-bit
+        // integers.
         .field("fence", held.map(|held| held.fence.to_string()))
         .duration("ttl_ms", "ttl", held.map(|held| held.ttl.0))
         .json("remaining_ms", held.map(|held| held.remaining.0))

@@ -1,4 +1,4 @@
-//! `jeton record`: one-time and keyed records.
+//! `jeton record`: reads and writes records, such as authorization codes and consents.
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -279,7 +279,8 @@ pub struct SeenOnceArgs {
     pub issued_at: Option<UnixMs>,
 }
 
-/// Runs the command. Describes refusals in terms of records.
+/// Runs a `jeton record` subcommand. Replaces the generic message of a refusal with wording that is
+/// specific to records.
 pub async fn run(args: TenantScoped<RecordCommand>, format: Format) -> Result<Exit> {
     execute(args, format).await.map_err(|error| {
         if let Some(Error::Refused(refusal)) = error.downcast_ref()
@@ -295,6 +296,7 @@ async fn execute(args: TenantScoped<RecordCommand>, format: Format) -> Result<Ex
     let client = connect::client(&args.connection).await?;
     let timeout = args.connection.timeout;
     let tenant = client.tenant(&args.tenant.tenant)?;
+
     match args.command {
         RecordCommand::Put(put) => {
             format.print(&put_printout(tenant.put_record(new_record(&put)?, timeout).await?))?;
@@ -335,10 +337,12 @@ async fn execute(args: TenantScoped<RecordCommand>, format: Format) -> Result<Ex
         }
         RecordCommand::SeenOnce(seen) => {
             let SeenOnceArgs { kind, issuer, id, expires_at, issued_at } = seen;
-            // A proof without a time of issue may be of any age.
+            // Without `--issued-at`, the proof (such as a DPoP proof) could be arbitrarily old, so
+            // assume the Unix epoch.
             let issued_at = issued_at.unwrap_or_default();
             let seen =
                 tenant.seen_once_issued(&kind, &issuer, id, issued_at, expires_at, timeout).await?;
+
             let (result, exit) = match seen {
                 Seen::Fresh => ("FRESH", Exit::Ok),
                 Seen::Replay => ("REPLAY", Exit::Refused),
@@ -372,8 +376,8 @@ fn put_printout(put: Updated) -> Printout {
         .field("position", put.position.to_string())
 }
 
-/// Returns `text` as bytes, or reads standard input for `-`. Fails if a key is also read from
-/// there.
+/// Returns `text` as bytes, or reads standard input if `text` is `-`. Fails if both the value and a
+/// key would have to be read from standard input.
 fn read_value(text: &str, key: &KeyArg, index: &[KeyArg]) -> Result<Vec<u8>> {
     if text != "-" {
         return Ok(text.as_bytes().to_vec());
@@ -381,6 +385,7 @@ fn read_value(text: &str, key: &KeyArg, index: &[KeyArg]) -> Result<Vec<u8>> {
     if *key == KeyArg::Stdin || index.contains(&KeyArg::Stdin) {
         return Err(Usage::error("key and value can't both come from standard input"));
     }
+
     let mut value = Vec::new();
     std::io::stdin().read_to_end(&mut value)?;
     Ok(value)
@@ -397,6 +402,7 @@ fn build_update(args: &UpdateArgs) -> Result<RecordUpdate> {
         at_version = args.if_version,
         created_at = args.if_created.map(Position)
     );
+
     if !args.index.is_empty() {
         let keys = args.index.iter().map(KeyArg::digest).collect::<Result<Vec<_>, _>>()?;
         change = change.index_keys(keys);
@@ -421,6 +427,7 @@ fn new_record(args: &PutArgs) -> Result<NewRecord> {
         family_root = args.family_root,
         family = args.family
     );
+
     if let [kind, key] = &args.made_from[..] {
         record = record.made_from(kind, KeyArg::parse(key).map_err(Usage::error)?.digest()?);
     }
@@ -445,12 +452,14 @@ async fn run_delete(tenant: &Tenant, args: DeleteArgs, timeout: Duration) -> Res
         );
         return Ok(Printout::result("DELETED").json("position", position.to_string()).note(note));
     }
+
     let Some(key) = args.key else { return Err(Usage::error("name a key")) };
     let key = key.digest()?;
     if let Some(position) = args.if_created {
         tenant.delete_record_created_at(&args.kind, key, Position(position), timeout).await?;
         return Ok(Printout::result("DELETED"));
     }
+
     let existed = tenant.delete_record(&args.kind, key, args.if_version, timeout).await?;
     Ok(revoke::result_printout(
         if existed { Revocation::Revoked } else { Revocation::Unknown },
@@ -478,6 +487,7 @@ async fn run_consume(
     if args.keep_value {
         consumption = consumption.keep_value();
     }
+
     match tenant.consume(consumption, timeout).await? {
         jeton_client::Consumed::First { record, position } => {
             let printout = Printout::result("FIRST")

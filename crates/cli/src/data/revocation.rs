@@ -29,7 +29,7 @@ pub enum RevocationCommand {
     },
 }
 
-/// Runs the command.
+/// Runs a `jeton revocation` subcommand and prints its result.
 pub async fn run(args: TenantScoped<RevocationCommand>, format: Format) -> anyhow::Result<Exit> {
     let TenantScoped { connection, tenant, command } = args;
     format.print(&match command {
@@ -41,8 +41,9 @@ pub async fn run(args: TenantScoped<RevocationCommand>, format: Format) -> anyho
     Ok(Exit::Ok)
 }
 
-/// Fetches the revocation at `position`. Only revocations by criteria have their own row, so the
-/// others are looked up in the event lists.
+/// Fetches the revocation at `position`. Only a revocation by criteria can be read directly by its
+/// position. For any other revocation, such as that of a single family, this function searches the
+/// event lists.
 async fn show(
     position: Position,
     connection: &Connection,
@@ -51,6 +52,7 @@ async fn show(
     let client = connect::client(connection).await?;
     let name = &tenant.tenant;
     let timeout = connection.timeout;
+
     match client.tenant(name)?.revocation(position, Consistency::Linearizable, timeout).await {
         Err(error @ Error::Refused(Refusal::NotFound)) => {
             let message = match list::find(&client.admin(), name, position, timeout).await {
@@ -83,6 +85,7 @@ fn printout(view: RevocationProgress) -> Printout {
     let attributes =
         matching.attributes.iter().map(|(name, value)| format!("attribute {name}={value}"));
     let criteria: Vec<String> = fields.chain(attributes).collect();
+
     let state = match &view.sweep {
         None => "CUTOFF",
         Some(SweepProgress { done_at: None, .. }) => "SWEEPING",
@@ -90,6 +93,7 @@ fn printout(view: RevocationProgress) -> Printout {
     };
     let description =
         if criteria.is_empty() { "the whole tenant".to_owned() } else { criteria.join(" ") };
+
     Printout::default()
         .labelled("revocation", "position", view.revocation.to_string())
         .time("at_unix_ms", "time", view.at.0)
@@ -110,6 +114,7 @@ fn sweep(sweep: SweepProgress) -> Printout {
         rows if rows <= looked || done_at.is_some() => String::new(),
         rows => format!(" of about {rows}"),
     };
+
     let progress = Printout::default()
         .row("looked at", format!("{looked} rows{estimate_suffix}"))
         .row(

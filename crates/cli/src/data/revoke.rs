@@ -1,4 +1,5 @@
-//! `jeton revoke`: revokes everything that matches, in one step.
+//! `jeton revoke`: revokes all tokens, sessions and records that match the criteria, in a single
+//! write.
 
 pub mod exceptions;
 
@@ -16,8 +17,9 @@ use jeton_cli_base::output::numbers::format_count;
 use jeton_cli_base::output::{Format, Printout, duration, time};
 use jeton_cli_base::with;
 
-/// The lower bound for `--expires-at`. The client would reject an earlier time as a mix-up of
-/// units, but the flag accepts both seconds and milliseconds.
+/// The earliest plausible timestamp (September 2001). An earlier `--expires-at` is raised to this
+/// value, because the client library would reject it as seconds passed for milliseconds, although
+/// the flag has already converted the unit. An earlier `--created-before` is a usage error.
 const EXPIRY_MIN: UnixMs = UnixMs(1_000_000_000_000);
 
 const NOTES: &str = "\
@@ -26,12 +28,12 @@ All criteria must match. Logins that begin afterwards stay active.
 moment, with everything that belongs to those sessions.";
 
 /// The note on the data that `--all-users` leaves intact.
-pub const ALL_USERS_NOTE: &str = "Records that are no logins stay, such as registered clients. \
+pub const ALL_USERS_NOTE: &str = "Records that aren't logins stay, such as registered clients. \
     Redis sessions stay active unless the setting redis_subjects has found their user: delete \
     those keys yourself.";
 
 /// The warning that `--tenant-wide` destroys more than logins.
-pub const TENANT_WIDE_WARNING: &str = "--tenant-wide also destroys the records that are no logins, \
+pub const TENANT_WIDE_WARNING: &str = "--tenant-wide also destroys the records that aren't logins, \
     such as registered clients, consents and lockouts. --all-users keeps them.";
 
 /// The arguments of `jeton revoke`.
@@ -122,7 +124,7 @@ pub struct RevokeCriteria {
     #[arg(conflicts_with_all = ["subject", "client", "device", "session", "family", "jti"])]
     #[arg(conflicts_with_all = ["region", "ip", "attribute", "created_before", "grant"])]
     pub all_users: bool,
-    /// Everything of the tenant, also the records that are no logins, such as registered clients.
+    /// Everything of the tenant, also the records that aren't logins, such as registered clients.
     #[arg(long)]
     #[arg(conflicts_with_all = ["subject", "client", "device", "session", "family", "jti"])]
     #[arg(conflicts_with_all = ["region", "ip", "attribute", "created_before", "grant"])]
@@ -140,6 +142,7 @@ impl RevokeCriteria {
         if self.all_users {
             return "the logins of all users".to_owned();
         }
+
         let before = self.created_before.map(|at| time::format(at.0));
         let clauses = [
             ("of the user", &self.subject),
@@ -156,6 +159,7 @@ impl RevokeCriteria {
             .filter_map(|(phrase, value)| Some(format!("{phrase} {}", value.as_ref()?)));
         let attributes = self.attribute.iter().map(|(name, value)| format!("with {name}={value}"));
         let all = (!self.is_narrow()).then(|| "for all users".to_owned());
+
         format!(
             "everything {}",
             clauses.chain(attributes).chain(all).collect::<Vec<_>>().join(", ")
@@ -168,12 +172,14 @@ fn parse_attribute(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Rejects criteria that would revoke less than they seem to.
+/// Rejects criteria that would silently revoke less than intended: a `--created-before` that is
+/// decades ago, or two different values for one attribute.
 pub fn validate_criteria(criteria: &RevokeCriteria) -> anyhow::Result<()> {
     if criteria.created_before.is_some_and(|before| before < EXPIRY_MIN) {
         let message = "--created-before is decades ago: give a time like 2030-01-31T12:00:00Z";
         return Err(Usage::error(message));
     }
+
     for (name, value) in &criteria.attribute {
         if criteria.attribute.iter().any(|other| other.0 == *name && other.1 != *value) {
             let message = format!("--attribute has two values for {name:?}: revoke once for each");
@@ -183,17 +189,20 @@ pub fn validate_criteria(criteria: &RevokeCriteria) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the command.
+/// Revokes one family, one access token, or everything that matches the criteria. With `--dry-run`,
+/// only counts the matches.
 pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
     validate_criteria(&args.what)?;
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
     let timeout = args.connection.timeout;
+
     let no_match_note = format!(
         "Nothing matched, but the revocation is recorded. If you expected logins, jeton why USER \
          shows whether they had ended. Also check the spelling, and the tenant: it is {}.",
         tenant.id()
     );
+
     let (mut printout, position, note) = if let Some(family) = args.what.family {
         outcome_parts(tenant.revoke_family(family, args.reason.as_deref(), timeout).await?)
     } else if let (Some(jti), Some(client)) = (&args.what.jti, &args.what.client) {
@@ -215,28 +224,33 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
         let RevokedMatching { revocation, predicate, kept: except, .. } = revoked;
         let printout = Printout::result("REVOKED")
             .field("position", revocation.to_string())
-            // For a predicate, a sweep will mark the matching rows.
+            // True if the revocation is a predicate, whose matching rows a background sweep marks
+            // later.
             .json("predicate", predicate)
             .and(found.map(matches_printout).unwrap_or_default())
             .and(scope_printout(&args))
             .and(exceptions_printout(&except))
             .rows(unapplied_exceptions(&args, &except).map(|id| ("not kept", id)));
+
         if found.as_ref().is_some_and(matches_nothing) {
             (printout.at_terminal("result", "NOTHING TO END"), revocation, &*no_match_note)
         } else {
             (printout, revocation, REVOKED_NOTE)
         }
     };
+
     printout = printout.note(note);
     if args.wait_all {
         printout = printout
             .and(confirmations_printout(client.admin().wait_for_all(position, timeout).await?));
     }
+
     format.print(&printout)?;
     Ok(Exit::Ok)
 }
 
-/// Echoes the criteria and the tenant, since a profile or variable may have selected the tenant.
+/// Formats the revocation's criteria and tenant. The tenant is shown because it may come from a
+/// profile or an environment variable, unnoticed by the user.
 fn scope_printout(args: &RevokeArgs) -> Printout {
     let addresses = args.what.ip.as_ref().map(
         |_| "A login's address is that of its last accepted request. Refused requests don't count.",
@@ -264,6 +278,7 @@ pub fn build_cut(args: &RevokeArgs) -> Cut {
         created_before = criteria.created_before,
         reason = &args.reason
     );
+
     for (name, value) in &criteria.attribute {
         cut = cut.attribute(name, value);
     }
@@ -293,6 +308,7 @@ fn outcome_parts(revoked: Revoked) -> (Printout, Position, &'static str) {
             "Nothing to revoke: no such token or family is known, or it has expired."
         }
     };
+
     let position = revoked.position;
     (
         result_printout(revoked.outcome, "REVOKED").field("position", position.to_string()),
@@ -301,7 +317,8 @@ fn outcome_parts(revoked: Revoked) -> (Printout, Position, &'static str) {
     )
 }
 
-/// Formats the outcome of ending a single item, with `success_label` as the result on success.
+/// Formats the outcome of revoking or deleting a single item. `success_label` is printed if this
+/// call did so.
 pub fn result_printout(outcome: Revocation, success_label: &'static str) -> Printout {
     match outcome {
         Revocation::Revoked => Printout::result(success_label),
@@ -362,7 +379,8 @@ fn matches_printout(count: FullMatchCount) -> Printout {
     Printout::default().part("matched", counts)
 }
 
-/// Returns the requested exceptions that the cluster did not apply.
+/// Returns the ids from `--except-family` and `--except-session` that the cluster did not exempt
+/// from the revocation.
 fn unapplied_exceptions(args: &RevokeArgs, kept: &Except) -> impl Iterator<Item = String> {
     let families = args.except_family.iter().filter(|family| !kept.families.contains(family));
     let is_kept = |id: &str| kept.sessions.iter().any(|session| session.as_str() == id);
@@ -370,7 +388,7 @@ fn unapplied_exceptions(args: &RevokeArgs, kept: &Except) -> impl Iterator<Item 
     families.map(ToString::to_string).chain(sessions.cloned())
 }
 
-/// Formats the exceptions.
+/// Formats the families and sessions that were exempted from a revocation.
 pub fn exceptions_printout(Except { families, sessions }: &Except) -> Printout {
     let families: Vec<String> = families.iter().map(ToString::to_string).collect();
     let sessions: Vec<String> = sessions.iter().map(ToString::to_string).collect();
@@ -390,6 +408,7 @@ fn confirmations_printout(pending: Option<Pending>) -> Printout {
     let safe_ms = jeton_core::ids::millis(safe_after);
     let nodes: Vec<_> =
         nodes.iter().map(|(node, address)| format!("{node} at {address}")).collect();
+
     let note = if nodes.is_empty() {
         "Every member has applied it.".to_owned()
     } else {
@@ -400,6 +419,7 @@ fn confirmations_printout(pending: Option<Pending>) -> Printout {
             duration::format(safe_ms)
         )
     };
+
     let everywhere = Printout::default()
         .json("all", nodes.is_empty())
         .rows(nodes.iter().map(|node| ("pending", format!("node {node}"))))

@@ -1,4 +1,4 @@
-//! `jeton session`: single sign-on sessions, and what is bound to them.
+//! `jeton session`: creates, renews, revokes and lists single sign-on sessions.
 
 use std::time::Duration;
 
@@ -93,6 +93,7 @@ pub struct ProofArgs {
 }
 
 impl ProofArgs {
+    /// Returns the `amr` and `acr` values of the sign-in, or `None` if neither flag is given.
     fn proof(&self) -> Option<Proof> {
         let methods: Vec<_> = self.amr.iter().map(|method| method.as_str().into()).collect();
         let context = self.acr.as_deref().map(Into::into);
@@ -140,10 +141,11 @@ pub struct ListArgs {
     pub page: Option<String>,
 }
 
-/// Runs the command.
+/// Runs a `jeton session` subcommand and prints its result.
 pub async fn run(args: TenantScoped<SessionCommand>, format: Format) -> Result<Exit> {
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
+
     match args.command {
         SessionCommand::Create(args) => {
             let response = tenant.create_session(new_session(&args), timeout).await?;
@@ -164,6 +166,7 @@ pub async fn run(args: TenantScoped<SessionCommand>, format: Format) -> Result<E
             }
             let client = args.client.as_deref().map(ClientId::new).transpose()?;
             change = with!(change, client = client, proof = args.proof.proof());
+
             let response = tenant.touch_session(&args.session, change, timeout).await?;
             let touched = Printout::default()
                 .field("version", response.version)
@@ -193,6 +196,7 @@ fn new_session(args: &CreateArgs) -> NewSession {
         authenticated_at = args.authenticated_at.map(Position),
         proof = args.proof.proof()
     );
+
     for (name, value) in [("ip", &args.ip), ("region", &args.region)] {
         if let Some(value) = value {
             request = request.attribute(name, value);
@@ -201,8 +205,8 @@ fn new_session(args: &CreateArgs) -> NewSession {
     args.attributes.iter().fold(request, |request, (name, value)| request.attribute(name, value))
 }
 
-/// Formats an ended session with all clients to notify. Fetches further pages if the clients didn't
-/// fit in the first response.
+/// Formats the result of `jeton session end`, including all OAuth clients that should be notified
+/// of the logout. Fetches further pages if the clients didn't fit in the first response.
 async fn ended_printout(
     tenant: &Tenant,
     session: &str,
@@ -216,6 +220,7 @@ async fn ended_printout(
         clients.extend(page.rows);
         next = page.next;
     }
+
     let note = match ended.outcome {
         Revocation::Revoked => "The session and its logins have ended on every node.",
         Revocation::Already => "The session had ended before.",
@@ -239,9 +244,11 @@ async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Forma
         if args.ended {
             query = query.include_ended();
         }
+
         let read = tenant.list_sessions(&query, next.as_deref(), timeout).await?;
         rows.extend(read.value.rows.into_iter().map(printout));
         next = read.value.next;
+
         if next.is_none() || rows.len() >= args.limit as usize {
             let headings = ["SESSION", "DEVICE", "STATE", "CLIENTS", "VERSION"];
             let hint = (rows.is_empty() && !args.ended).then_some(
@@ -262,6 +269,7 @@ fn printout(view: SessionView) -> Printout {
     let methods: Vec<String> = proof.methods.iter().map(|method| method.to_string()).collect();
     let end_reason = view.dead.as_ref().map(describe_end);
     let authenticated_at = view.authenticated_at.to_string();
+
     Printout::default()
         .field("session", view.session.to_string())
         .field("subject", view.subject.to_string())

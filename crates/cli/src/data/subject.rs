@@ -1,4 +1,5 @@
-//! `jeton subject`: exports and erases the personal data of a user, and finds a key's user.
+//! `jeton subject`: exports or erases the personal data of a user, and looks up which user owns a
+//! Redis key.
 
 mod key_owner;
 
@@ -48,10 +49,11 @@ pub struct SubjectArgs {
     pub tenant: String,
 }
 
-/// Runs the command.
+/// Runs a `jeton subject` subcommand and prints its result.
 pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow::Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
+
     match args.command {
         SubjectCommand::OfKey(key) => {
             // Check that the tenant exists: the Redis protocol would fall back to "default".
@@ -74,17 +76,20 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
                         return Ok(Exit::Ok);
                     }
                 }
+
                 rows += page.rows.len();
                 if page.is_last() {
                     break;
                 }
                 previous_page = Some(page);
             }
+
             print_stderr(&format!("{rows} rows are about {subject}"));
         }
         SubjectCommand::Erase { named: SubjectArgs { subject, tenant } } => {
             let erased = admin.erase_subject(&tenant, &subject, timeout).await?;
             let gone_at = erased.gone_at.0;
+            // Round the time until the revocation itself is deleted up to whole hours.
             let hours = gone_at.saturating_sub(time::now().0).div_ceil(3_600_000);
             let suspension = erased.still_suspended.then(|| {
                 format!(
@@ -92,6 +97,7 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
                      suspension: jeton resume --subject {subject} --tenant {tenant}"
                 )
             });
+
             let printout = Printout::result("ERASED")
                 .field("subject", subject)
                 .field("tenant", tenant)

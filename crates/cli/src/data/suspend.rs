@@ -45,7 +45,7 @@ pub struct ResumeArgs {
     #[command(flatten)]
     pub tenant: TenantFlag,
     /// First end the logins, so that none of them returns. With --tenant-wide, this logs out all
-    /// users, and keeps the records that are no logins.
+    /// users, and keeps the records that aren't logins.
     #[arg(long, conflicts_with = "family")]
     pub log_out: bool,
     /// The suspension to end.
@@ -89,14 +89,15 @@ pub struct ReauthenticateArgs {
 }
 
 impl SuspensionRoot {
-    /// Returns whether the root is a client or the whole tenant.
+    /// Returns whether the suspension applies to an OAuth client or to the whole tenant.
     pub fn affects_many_users(&self) -> bool {
         self.tenant_wide || self.client.is_some()
     }
 
-    /// Selects the logins of the subject, client or tenant. Must not be called for a family.
+    /// Returns revocation criteria that match all logins of the suspended subject, client or
+    /// tenant. Panics for `--family`, which such criteria can't express.
     pub fn to_cut(&self) -> Cut {
-        assert!(self.family.is_none(), "no cut selects one family");
+        assert!(self.family.is_none(), "revocation criteria can't select a single family");
         match self {
             Self { subject: Some(subject), .. } => Cut::of_subject(subject),
             Self { client: Some(client), .. } => Cut::of_client(client),
@@ -104,7 +105,8 @@ impl SuspensionRoot {
         }
     }
 
-    /// Echoes the root and the tenant, since a profile or variable may have selected the tenant.
+    /// Formats the target of the suspension and its tenant. The tenant is shown because it may come
+    /// from a profile or an environment variable, unnoticed by the user.
     fn scope(&self, tenant: &TenantFlag) -> Printout {
         let (label, name) = match self {
             Self { subject: Some(subject), .. } => ("user", subject.clone()),
@@ -136,8 +138,11 @@ pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> 
     let target = args.what.into_suspendable()?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
+
     let response = tenant.suspend(target.clone(), args.reason.as_deref(), timeout).await?;
     let mut printout = printout("SUSPENDED", &response).and(scope);
+
+    // Any name can be suspended, so point out a possible typo if the user has no logins.
     if let Suspendable::Subject(subject) = target
         && let Ok(found) =
             tenant.count_all_matching(&Cut::of_subject(subject.as_str()), timeout).await
@@ -146,6 +151,7 @@ pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> 
         printout = printout
             .note("This user is logged in nowhere. Check the spelling if that surprises you.");
     }
+
     format.print(&printout)?;
     Ok(Exit::Ok)
 }
@@ -158,14 +164,18 @@ pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
     let target = args.what.into_suspendable()?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
+
     let Some(logout) = logout else {
         let response = tenant.resume(target, timeout).await?;
         format.print(&printout("RESUMED", &response).and(scope))?;
         return Ok(Exit::Ok);
     };
-    // No login begins during the suspension, so none can slip in between the two writes.
+
+    // Revoke first, then resume. The suspension still blocks new logins between the two writes, so
+    // no login can escape the revocation.
     let (revoked, count) = tenant.revoke_and_count_all(logout, timeout).await?;
     let response = tenant.resume(target, timeout).await?;
+
     let ended = count.as_ref().map_or_else(|| "all logins".to_owned(), describe_matches);
     let printout = Printout::result("RESUMED")
         .json("already", response.already)
@@ -185,6 +195,8 @@ pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow:
     let reason = args.reason.as_deref();
     let timeout = args.connection.timeout;
     let position = tenant.require_reauthentication(&args.subject, reason, timeout).await?;
+
+    // Logins without a session may stay active, so report how many are left.
     let remaining = tenant.count_all_matching(&Cut::of_subject(&args.subject), timeout).await;
     let remaining = match remaining {
         Ok(remaining) if matches_nothing(&remaining) => {
@@ -197,6 +209,7 @@ pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow:
         ),
         Err(error) => format!("What the user still has could not be counted: {error}."),
     };
+
     format.print(&printout("REQUIRED", &Held { already: false, position }).note(remaining))?;
     Ok(Exit::Ok)
 }
@@ -207,6 +220,7 @@ fn printout(result: &'static str, response: &Held) -> Printout {
         "REQUIRED" => "MUST LOG IN AGAIN",
         other => other,
     };
+
     Printout::default()
         .json("result", result)
         .row("result", label)

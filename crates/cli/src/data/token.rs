@@ -1,6 +1,7 @@
-//! `jeton token`: create, rotate, check and revoke refresh tokens.
+//! `jeton token`: creates, rotates, checks and revokes refresh tokens.
 //!
-//! These commands exist to print tokens. They print them to standard output only.
+//! These commands deliberately print tokens in plain text, but only to standard output, never in
+//! logs or error messages.
 
 mod issued;
 pub(super) mod list;
@@ -89,11 +90,12 @@ pub struct ValidateArgs {
     pub token: String,
 }
 
-/// Runs the command. Parses the token before connecting, so a malformed one fails without a
-/// cluster.
+/// Runs a `jeton token` subcommand. Parses the token before connecting, so that a malformed token
+/// is reported even if no cluster is reachable.
 pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Result<Exit> {
     let timeout = args.connection.timeout;
     let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
+
     let (printout, exit) = match args.command {
         TokenCommand::Create(create) => {
             let request = create.to_new_family()?;
@@ -114,6 +116,7 @@ pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Re
             if rotate.adopt {
                 context = context.adopt();
             }
+
             match TokenArgument::read(&rotate.presented.token)? {
                 TokenArgument::Native(token) => {
                     rotation_printout(tenant().await?.rotate(&token, context, timeout).await?)
@@ -131,6 +134,7 @@ pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Re
                 TokenArgument::Native(token) => tenant.validate(token, check, timeout).await?,
                 TokenArgument::Opaque(token) => tenant.validate(token, check, timeout).await?,
             };
+
             match validation {
                 Validation::Active(read) => {
                     let active = Printout::default()
@@ -157,6 +161,7 @@ pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Re
             (revoke::printout(revoked), Exit::Ok)
         }
     };
+
     format.print(&printout)?;
     Ok(exit)
 }

@@ -34,18 +34,21 @@ pub struct WatchArgs {
     pub events: Option<u64>,
 }
 
-/// Runs the command.
+/// Prints the tenant's revocations until `--events` is reached or standard output is closed.
 pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
-    // The watcher retries forever, so enable the log that reports its connection errors.
+    // The watcher retries forever instead of returning connection errors. Enable its warnings in
+    // the log, so that the user sees those errors.
     let mut config = Config::default();
     config.log_filter = "jeton_client=warn".to_owned();
     config.log_format = if format == Format::Json { LogFormat::Json } else { LogFormat::Text };
     jeton_server::logging::init(&config.log_filter, config.log_format)?;
+
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let begin = if args.snapshot { Begin::Snapshot } else { Begin::Now };
     let probe_interval = Duration::from_millis(500);
     let idle_timeout = Duration::from_secs(2);
     let mut watcher = tenant.watch(begin, probe_interval, idle_timeout);
+
     let mut remaining = args.events.unwrap_or(u64::MAX);
     let mut output_closed = std::pin::pin!(stdout_closed());
     while remaining > 0 {
@@ -58,10 +61,12 @@ pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
             Notice::Changed(entry) => vec![entry],
             Notice::Fresh { .. } => continue,
         };
+
         for line in entries.iter().flat_map(format_entry) {
             if remaining == 0 {
                 break;
             }
+            // `print_next` returns false once standard output is closed.
             remaining = if format.print_next(&line)? { remaining - 1 } else { 0 };
         }
     }
@@ -72,9 +77,9 @@ fn format_entry(entry: &FeedEntry) -> Vec<Printout> {
     entry.changes.iter().map(|change| format_change(entry, change)).collect()
 }
 
-/// Formats a change.
+/// Formats one change from the revocation feed as a line of output.
 fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
-    // The families and sessions that the revocation spares.
+    // The ids of the families and sessions that are exempt from the revocation.
     let mut except: Vec<String> = Vec::new();
     let (event, fields) = match change {
         Change::FamilyRevoked { family, cause: by } => {
@@ -105,6 +110,7 @@ fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
         Change::Resumed { what } => ("RESUMED", root_fields(what)),
         _ => ("OTHER", Vec::new()),
     };
+
     let mut details: Vec<String> =
         fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
     details.extend(except.iter().map(|name| format!("except={name}")));
@@ -119,7 +125,8 @@ fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
     printout.json_if("except", (!except.is_empty()).then_some(except))
 }
 
-/// Returns the fields that identify a suspended root. A whole tenant has none.
+/// Returns the output fields that identify the target of a suspension. The list is empty if the
+/// whole tenant is suspended.
 fn root_fields(target: &Suspendable) -> Vec<(&'static str, String)> {
     match target {
         Suspendable::Subject(subject) => vec![("subject", subject.to_string())],
@@ -143,6 +150,7 @@ mod tests {
         let position = Position(1 << 60);
         let at = UnixMs(5);
         let entry = FeedEntry { position, at, until: UnixMs(9), changes: vec![cut] };
+
         let line = format_entry(&entry).remove(0);
         let json = serde_json::to_value(&line).unwrap();
         assert_eq!(json["position"], "1152921504606846976");

@@ -62,26 +62,33 @@ pub struct LoginSelector {
 }
 
 impl LoginSelector {
-    /// Resolves the positional argument to a token, family or subject. A family id or a long
-    /// subject looks like an opaque token, so it is accepted only if a matching login exists. The
-    /// token lookup comes first, since a valid token must not leave this process.
+    /// Decides whether the positional argument is a token, a family id or a subject.
+    ///
+    /// A family id or a long subject can't be distinguished from an opaque token by its syntax, so
+    /// this function asks the cluster which of them exists. It tries the token first, because that
+    /// lookup sends only a digest. The other lookups would send a valid token in plain text.
     async fn resolve(self, tenant: &Tenant, timeout: Duration) -> Result<Self> {
         let is_token =
             |argument: &str| argument == "-" || argument.contains(jeton_core::token::PREFIX);
         let Some(argument) = self.token.clone().filter(|argument| !is_token(argument)) else {
             return Ok(self);
         };
+
         if let Ok(TokenArgument::Opaque(token)) = TokenArgument::parse(&argument) {
             let consistency = Consistency::Linearizable;
             if none_if_refused(tenant.get_family_of(&token, consistency, timeout).await)?.is_some()
             {
                 return Ok(self);
             }
+
             if let Ok(family) = family_id(&argument)
                 && none_if_refused(tenant.get_family(family, consistency, timeout).await)?.is_some()
             {
                 return Ok(Self { token: None, family: Some(family), ..self });
             }
+
+            // Treat the argument as an unknown token, unless it looks like an email address or
+            // names a user who has logins.
             if !argument.contains('@')
                 && (SubjectId::new(&argument).is_err()
                     || list_all_families(tenant, Families::of_subject(&argument), timeout)
@@ -91,6 +98,7 @@ impl LoginSelector {
                 return Ok(self);
             }
         }
+
         Ok(Self { token: None, subject: Some(argument), ..self })
     }
 }
@@ -104,10 +112,12 @@ fn none_if_refused<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     }
 }
 
-/// The criteria of revocations, by their positions.
+/// Maps the position of a revocation to its criteria, or to `None` if the cluster refused to return
+/// them.
 type CriteriaByPosition = BTreeMap<Position, Option<RevocationProgress>>;
 
-/// Fetches the revocations that ended `logins`. The cluster no longer has the older ones.
+/// Fetches the criteria of the cutoffs and predicates that revoked `logins`. An old revocation that
+/// the cluster has already removed maps to `None`.
 async fn fetch_criteria(
     tenant: &Tenant,
     logins: &[FamilyView],
@@ -126,11 +136,12 @@ async fn fetch_criteria(
     Ok(by_position)
 }
 
-/// Runs the command.
+/// Prints the state and the history of each selected login, and the suspensions that affect it.
 pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
     let timeout = args.connection.timeout;
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
+
     let selector = args.whose.resolve(&tenant, timeout).await?;
     let (lookup, query) = find_logins(&tenant, selector, timeout).await?;
     let history = client.admin().login_history(tenant.id().as_str(), &query, timeout).await;
@@ -138,10 +149,13 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
     let history_error =
         history.as_ref().err().map(|error| format!("The history can't be read: {error}."));
     let history = history.unwrap_or_default();
+
+    // The history may still describe a login that the cluster has removed or refuses to return.
     let logins = match lookup {
         Err(Error::Refused(_) | Error::Denied { .. }) if !history.events.is_empty() => Vec::new(),
         lookup => lookup?,
     };
+
     let subject = if let WhoseLogins::Subject(subject) = &query { Some(&**subject) } else { None };
     let notes =
         suspensions::notes(&client.admin(), tenant.id().as_str(), subject, &logins, timeout).await;
@@ -153,9 +167,11 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
             tenant.id()
         )
     });
+
     let criteria = fetch_criteria(&tenant, &logins, timeout).await;
     let criteria_error =
         criteria.as_ref().err().map(|error| format!("The criteria can't be read: {error}."));
+
     let report = build_report(logins, &history, &criteria.unwrap_or_default(), history_error);
     let report = report.notes(criteria_error).notes(hint);
     format.print(&Printout::default().notes(notes).and(report))?;
@@ -176,18 +192,22 @@ async fn find_logins(
             TokenArgument::Native(token) => tenant.get_family_of(token, consistency, timeout).await,
             TokenArgument::Opaque(token) => tenant.get_family_of(token, consistency, timeout).await,
         };
+
         let family = match (&lookup, &token) {
             (Ok(login), _) => login.value.family,
             (Err(_), TokenArgument::Native(token)) => token.family(),
-            // Only the cluster can find the login of such a token.
+            // An opaque token doesn't contain its family id, so use an id that matches nothing in
+            // the history.
             (Err(_), TokenArgument::Opaque(_)) => FamilyId([0; 16]),
         };
         return Ok((lookup.map(|login| vec![login.value]), WhoseLogins::Family(family)));
     }
+
     if let Some(family) = selector.family {
         let lookup = tenant.get_family(family, Consistency::Linearizable, timeout).await;
         return Ok((lookup.map(|login| vec![login.value]), WhoseLogins::Family(family)));
     }
+
     let (families, query) = match (selector.subject, selector.session) {
         (Some(subject), _) => (Families::of_subject(&subject), WhoseLogins::Subject(subject)),
         (None, session) => {
@@ -211,10 +231,12 @@ fn build_report(
         }
     }
     logins.sort_by_key(|login| login.created);
+
     let mut events = BTreeMap::<_, Vec<_>>::new();
     for event in &history.events {
         events.entry(event.family).or_default().push(event);
     }
+
     let mut entries = Vec::new();
     for login in &logins {
         let events = events.remove(&login.family).unwrap_or_default();
@@ -226,7 +248,8 @@ fn build_report(
             .part("dead", dead);
         entries.push((facts, describe_login(login, &events, criteria), events));
     }
-    // The remaining logins exist only in the history.
+
+    // The remaining events belong to logins that are known only from the history.
     for (family, events) in events {
         let facts = Printout::default()
             .json("family", family.to_string())
@@ -234,6 +257,8 @@ fn build_report(
             .json("active", false);
         entries.push((facts, describe_from_history(&events), events));
     }
+
+    // Warn unless some node has a complete history since the earliest login began.
     let earliest_login = logins.iter().map(|login| login.created_at).min();
     let is_partial =
         earliest_login.is_some_and(|at| !history.members.iter().any(|member| member.knows_all(at)));
@@ -241,12 +266,14 @@ fn build_report(
         "No node has the whole history of this, so events may be missing here.".to_owned();
     let missing = history_error.or(is_partial.then_some(partial));
     let empty_note = entries.is_empty().then_some("No login was found, active or ended.");
+
     let mut printout = Printout::default();
     for (index, (_, description, events)) in entries.iter().enumerate() {
         let description = if index == 0 { description.clone() } else { format!("\n{description}") };
         printout =
             printout.note(description).notes(events.iter().filter_map(|event| format_event(event)));
     }
+
     let logins = entries.into_iter().map(|(facts, description, events)| {
         facts.json("why", description).parts("history", events.into_iter().map(event_to_json))
     });
@@ -289,6 +316,7 @@ fn describe_login(
         0 => "It was never refreshed".to_owned(),
         _ => format!("It was last refreshed at {}", time::format(login.rotated_at.0)),
     };
+
     match &login.dead {
         None => format!(
             "{intro} is active. {last_refresh}, and ends at {} if it isn't refreshed before.",
@@ -327,7 +355,8 @@ fn describe_login(
     }
 }
 
-/// Describes the end of a login that exists only in the history.
+/// Describes when and why a login ended, using only its history events, because its family is no
+/// longer available.
 fn describe_from_history(events: &[&LoginEvent]) -> String {
     let intro = format!("A login at {} has ended", events[0].client);
     let end = events.iter().rev().find_map(|event| match &event.kind {
@@ -399,6 +428,7 @@ fn describe_cause(
                       give new logins more grace.";
         return (reason, advice.to_owned());
     }
+
     let advice = revocation
         .filter(|progress| !progress.matching.is_exact())
         .map(|_| format!(" See, with the same --tenant: jeton revocation show {}", by.position));

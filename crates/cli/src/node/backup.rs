@@ -1,5 +1,5 @@
-//! `jeton backup`: creates and verifies backups, and restores a new cluster, or a tenant's records,
-//! from one.
+//! `jeton backup`: creates and verifies backups. It also restores a backup, either as a new cluster
+//! or as one tenant's records in a running cluster.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,8 @@ use passphrase::PassphraseArgs;
 use source::{BackupSource, STDIO_PATH};
 use tenant::Selection;
 
-/// The text that an operator must write to skip the revocation of a tenant.
+/// The sentence that an operator must pass to `--keep`, so that a restore doesn't revoke that
+/// tenant's logins.
 const RISK_ACKNOWLEDGEMENT: &str =
     "I accept that what was revoked or used after this backup may come alive";
 
@@ -152,12 +153,12 @@ fn row_kind_label(kind: &str) -> Option<&'static str> {
     })
 }
 
-/// Runs the command.
+/// Runs a `jeton backup` subcommand and prints its result.
 pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::Result<Exit> {
     let printout = match args.command {
         BackupCommand::Create { to, under, keys } => {
             match create(&args.connection, &to, &under, &keys.read()?).await {
-                // Standard output contains the backup itself.
+                // The backup itself went to standard output, so print the report to standard error.
                 Ok(created) if to == Path::new(STDIO_PATH) => {
                     print_stderr(format.text(&created)?.trim_end());
                     return Ok(Exit::Ok);
@@ -197,6 +198,7 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
                 proof_lifetime: DurationMs(proof_lifetime_ms),
                 encryption_keys: keys.read()?,
             };
+
             let source = BackupSource::open(&file, &under)?;
             let passphrase = under.read()?;
             progress(&format!("reading all of {}", file.display()));
@@ -208,6 +210,7 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
                 jeton_cli_base::output::errors::warn(message, format);
             }
             owner.apply_to(&restore.data_dir)?;
+
             printout("RESTORED", &restored.backup)
                 .field("new_cluster", restored.cluster.to_string())
                 .json("new_node_id", restored.node)
@@ -223,15 +226,18 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
         BackupCommand::RestoreTenant { file, tenant, selection, under, keys } => {
             let client = connect::client(&args.connection).await?;
             let tenant = client.tenant(&tenant)?;
+
             let source = BackupSource::open(&file, &under)?;
             let open = |candidate: Option<&Passphrase>| {
                 TenantRecords::open(source.path(), candidate, tenant.id())
             };
             let records = under.read()?.open(&keys.read()?, open)?;
+
             let timeout = args.connection.timeout;
             tenant::restore(records, &client.admin(), &tenant, &selection, timeout).await?
         }
     };
+
     format.print(&printout)?;
     Ok(Exit::Ok)
 }
@@ -255,6 +261,7 @@ impl Destination {
             let out = Box::new(std::io::stdout());
             *self = Self::Pipe(BackupPipe::begin(out, STDIO_PATH, total, passphrase.as_ref())?);
         }
+
         match self {
             Self::File(incoming) => incoming.write(bytes).map(|()| incoming.bytes()),
             Self::Pipe(outgoing) => outgoing.write(bytes).map(|()| outgoing.bytes()),
@@ -270,7 +277,8 @@ async fn create(
     keys: &OperatorKeys,
 ) -> anyhow::Result<Printout> {
     let passphrase = passphrase_args.read()?.typed();
-    // Without a passphrase, encryption is left to the node.
+    // With a passphrase, this process encrypts the backup. Otherwise the node encrypts it, if the
+    // node has encryption keys.
     let is_encrypted_here = passphrase.is_some();
     let mut target = if to == Path::new(STDIO_PATH) {
         Destination::PendingPipe(passphrase)
@@ -278,6 +286,7 @@ async fn create(
         let _wait = Wait::for_file(to);
         Destination::File(BackupDownload::create(to, passphrase)?)
     };
+
     let admin = connect::client(connection).await?.admin();
     progress("a node makes the backup");
     let idle_timeout = connection.timeout.max(Duration::from_secs(30));
@@ -286,6 +295,7 @@ async fn create(
     } else {
         admin.encrypted_backup(BACKUP_START_TIMEOUT, idle_timeout).await?
     };
+
     let bar = ProgressBar::new("receiving the backup");
     while let Some(bytes) = stream.next().await? {
         let _wait = Wait::for_file(to);
@@ -293,6 +303,7 @@ async fn create(
         bar.show(written, stream.total());
     }
     drop(bar);
+
     let verified = match target {
         Destination::File(incoming) => {
             progress(&format!("{} bytes have arrived: verifying them", incoming.bytes()));
@@ -303,6 +314,7 @@ async fn create(
             anyhow::bail!("the node sent an empty backup: repeat the command")
         }
     };
+
     Ok(match verified {
         Some(verified) => printout("CREATED", &verified),
         None => Printout::result("CREATED")
@@ -313,6 +325,8 @@ async fn create(
     })
 }
 
+/// Parses the `--keep` arguments. Each must have the form `TENANT=`, followed by
+/// `RISK_ACKNOWLEDGEMENT`.
 fn parse_kept_tenants(keep: &[String]) -> anyhow::Result<BTreeSet<TenantId>> {
     let parse_entry = |text: &String| {
         let Some((tenant, phrase)) = text.split_once('=') else {
@@ -327,6 +341,7 @@ fn parse_kept_tenants(keep: &[String]) -> anyhow::Result<BTreeSet<TenantId>> {
         }
         TenantId::new(tenant).map_err(|error| Usage::error(format!("--keep {tenant}: {error}")))
     };
+
     keep.iter().map(parse_entry).collect()
 }
 
@@ -337,6 +352,7 @@ fn still_valid_printout(backup: &VerifiedBackup, keep: &BTreeSet<TenantId>) -> P
         kinds.map(|(tenant, kind, records)| (tenant.to_string(), kind.to_string(), records));
     let tenant_note =
         |tenant| format!("\nAll logins in {tenant} are valid again, also those ended since.");
+
     restore_report::records_printout(
         "These records have no end and no root. They are valid again, also if they were deleted \
          since:",
@@ -361,6 +377,7 @@ fn printout(result: &'static str, verified: &VerifiedBackup) -> Printout {
     };
     let tenants: Vec<String> = survey.tenants.iter().map(ToString::to_string).collect();
     let kinds = || survey.kinds.iter().map(|(kind, rows)| (*kind, *rows));
+
     Printout::result(result)
         .labelled("cluster", "of cluster", header.cluster.to_string())
         .labelled("position", "at position", header.meta.position.to_string())
@@ -392,6 +409,6 @@ mod tests {
         assert!(parse("yes").unwrap_err().to_string().contains(RISK_ACKNOWLEDGEMENT));
         assert!(parse(&RISK_ACKNOWLEDGEMENT.to_lowercase()).is_err());
         assert!(parse_kept_tenants(&["acme".to_owned()]).is_err());
-        assert!(RESTORE_NOTES.contains(RISK_ACKNOWLEDGEMENT), "the help shows them");
+        assert!(RESTORE_NOTES.contains(RISK_ACKNOWLEDGEMENT), "the help must quote the sentence");
     }
 }

@@ -52,7 +52,8 @@ impl ConfigSourceArgs {
     }
 }
 
-/// Runs the command. Its result includes the warnings about the environment.
+/// Runs a `jeton config` subcommand. `check` and `explain` also print `warnings`, which concern
+/// environment variables.
 pub fn run(args: &ConfigArgs, warnings: Vec<String>, format: Format) -> anyhow::Result<Exit> {
     match &args.command {
         ConfigCommand::Default => {
@@ -77,7 +78,7 @@ pub fn run(args: &ConfigArgs, warnings: Vec<String>, format: Format) -> anyhow::
 /// The effective settings of a configuration, and the result of validating them.
 struct Explanation {
     settings: Printout,
-    /// `GOOD` or `WRONG`.
+    /// The result label to print: `GOOD` for a valid configuration, otherwise `WRONG`.
     result: &'static str,
     exit: Exit,
     /// Errors that prevent the start of a server, and warnings about probable mistakes.
@@ -91,11 +92,14 @@ fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> Explanation {
     };
     let settings = explained.sources().into_iter().map(setting_printout);
     let settings = Printout::listing("settings", ["SETTING", "VALUE", "FROM"], settings);
+
     warnings.extend(explained.warnings());
     let problems: Vec<_> = explained.faults.into_iter().flat_map(error_messages).collect();
     let (result, exit) =
         if problems.is_empty() { ("GOOD", Exit::Ok) } else { ("WRONG", Exit::Configuration) };
-    // A syntax error quotes the line of the file, and points into it.
+
+    // The message of a syntax error has several lines, because it quotes the file. Label the first
+    // line, and indent the rest.
     let error_lines = problems.iter().flat_map(|(_, message)| {
         let margins = std::iter::once("Wrong: ").chain(std::iter::repeat("  "));
         margins.zip(message.lines()).map(|(margin, line)| format!("{margin}{line}"))
@@ -103,18 +107,21 @@ fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> Explanation {
     let diagnostics = Printout::default()
         .notes(error_lines)
         .notes(warnings.iter().map(|warning| format!("Note: {warning}")));
+
     let problem = |(key, message)| Printout::default().json("key", key).json("message", message);
     let problems: Json = problems.into_iter().map(problem).collect();
     let diagnostics = diagnostics.json("problems", problems).json("doubts", warnings);
     Explanation { settings, result, exit, diagnostics }
 }
 
-/// Returns a message for each error, with the setting if it concerns one.
+/// Splits a configuration error into messages. Each message comes with the key of the invalid
+/// setting, if it concerns a single setting.
 fn error_messages(error: ConfigError) -> Vec<(Option<String>, String)> {
     if let ConfigError::Invalid { faults } = error {
         let faults = faults.into_iter();
         return faults.map(|fault| (Some(fault.key.to_owned()), fault.to_string())).collect();
     }
+
     let key = match &error {
         ConfigError::UnknownKey { key, .. }
         | ConfigError::Value { key, .. }
@@ -124,8 +131,8 @@ fn error_messages(error: ConfigError) -> Vec<(Option<String>, String)> {
     vec![(key, full_message(&anyhow::Error::new(error)))]
 }
 
-/// Formats a setting as the file would contain it, with its source and the sources that it
-/// overrides.
+/// Formats a setting's effective value in TOML syntax, its source (such as a flag or the file), and
+/// the sources that it overrides.
 fn setting_printout(source: Source) -> Printout {
     let from = source.origin.map_or_else(|| "default".to_owned(), |origin| origin.to_string());
     let overruled: Vec<String> = source.overruled.iter().map(ToString::to_string).collect();
@@ -134,6 +141,7 @@ fn setting_printout(source: Source) -> Printout {
     } else {
         format!(", over {}", overruled.join(" and "))
     };
+
     Printout::default()
         .labelled("key", "setting", source.key)
         .field("value", source.value)

@@ -1,5 +1,6 @@
-//! Transfers a data directory that root has created to the service's user. If the command is
-//! interrupted before the transfer, root still owns the directory and the service can't start.
+//! Sets the owner of a data directory that root has restored or recovered, so that the service's
+//! user can open it. If the command is interrupted before this step, root still owns the directory
+//! and the service can't start.
 
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::Path;
@@ -8,8 +9,8 @@ use std::{fs, io};
 use anyhow::Context as _;
 use rustix::process::geteuid;
 
-/// The uid and gid that should own a data directory. `None` if the reference directory is missing,
-/// or if this process is not root and so can't change ownership.
+/// The uid and gid that should own a new data directory, copied from an existing directory. `None`
+/// if that directory is missing, or if this process is not root and so can't change ownership.
 #[derive(Debug)]
 pub struct DataOwner(Option<(u32, u32)>);
 
@@ -28,7 +29,8 @@ impl DataOwner {
     }
 }
 
-/// Changes the owner of a directory last, so that only root can modify it during the traversal.
+/// Changes the owner of `path` and everything below it. Each directory is changed after its
+/// contents, so that the new owner can't modify it during the traversal.
 fn chown_recursive(path: &Path, user: u32, group: u32) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() {
         for entry in fs::read_dir(path)? {
@@ -52,10 +54,13 @@ mod tests {
         // Only root can create a directory for another user.
         let user = if geteuid().is_root() { 7_401 } else { geteuid().as_raw() };
         lchown(&old, Some(user), None).unwrap();
+
         DataOwner::from_dir(&old).apply_to(&new).unwrap();
         for subdir in ["", "state", "state/1"] {
             assert_eq!(fs::metadata(new.join(subdir)).unwrap().uid(), user, "{subdir}");
         }
+
+        // A missing source directory is not an error.
         DataOwner::from_dir(&home.path().join("missing")).apply_to(&new).unwrap();
     }
 }

@@ -28,11 +28,12 @@ use jeton_cli_base::output::exit::{Exit, Usage};
 use jeton_cli_base::output::{Format, or_dash, print_stderr};
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
 
-/// The default tenant of all commands.
+/// The tenant that `jeton dev` creates. The other commands use it by default.
 const TENANT: &str = "default";
-/// The client for the OAuth endpoints. It gets a new secret at each start.
+/// The id of the preconfigured client of the OAuth endpoints. The client gets a new secret at each
+/// start.
 const OAUTH_CLIENT: &str = "dev";
-/// The `aud` of the client that is a resource server.
+/// The audience (`aud`) of the preconfigured resource server, `dev-api`.
 const AUDIENCE: &str = "https://api";
 /// Timeout for a node to become ready, and for the election of a leader.
 const NODE_READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -73,10 +74,12 @@ pub struct DevArgs {
     pub control: bool,
 }
 
-/// Runs the command.
+/// Starts a development node or cluster, and runs until it is stopped.
 pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
     // Install the signal handlers before creating anything that needs cleanup.
     let stop = UnixSignals::termination_except_sighup()?;
+
+    // Reject `--set` for the settings that have a flag of their own.
     for (key, _) in &args.settings {
         let flag = match key.replace('-', "_").as_str() {
             "client_listen" => "--listen",
@@ -85,11 +88,13 @@ pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
         };
         return Err(Usage::error(format!("--set {key}: use {flag}")));
     }
+
     let listen = if args.listen.ends_with(":0") {
         jeton_harness::ports::free_address()?.to_string()
     } else {
         args.listen.clone()
     };
+
     let secret = random_secret()?;
     let clients = gateway_clients(&secret);
     let keys = args.access_token_keys.iter();
@@ -105,6 +110,7 @@ pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
         ("log-filter", &args.log_filter),
     ];
     let flags = flags.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+
     let setup = DevSetup { args, format, listen, secret, flags };
     if setup.args.nodes == 1 && !setup.args.control {
         run_node(setup, stop).await
@@ -113,7 +119,7 @@ pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
     }
 }
 
-/// The configuration that a single node and a cluster share.
+/// The configuration of `jeton dev`, whether it runs a single node or a cluster.
 struct DevSetup {
     args: DevArgs,
     format: Format,
@@ -128,17 +134,21 @@ async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<E
     let DevSetup { args, format, listen, secret, flags } = setup;
     if args.data_dir.is_some() {
         return Err(Usage::error(
-            "--data-dir needs --nodes 1: a cluster that lasts uses jeton server",
+            "--data-dir needs --nodes 1: for a persistent cluster, use jeton server",
         ));
     }
+
     let first_address =
         listen.parse().map_err(|_| Usage::error("--listen needs an IP address and a port"))?;
-    // Check that the port is free, or a node that already uses it would be mistaken for ours.
+    // Check that the port is free. Otherwise another node that already listens there would be
+    // mistaken for the node started here.
     let bind_result = tokio::net::TcpListener::bind(first_address).await.map(drop);
     bind_result
         .map_err(|error| Usage::error(format!("{listen}: {error}: choose another --listen")))?;
+
     let flags =
         flags.into_iter().chain(args.settings).map(|(key, value)| (key.replace('_', "-"), value));
+    // The map keeps the last value of each key, so `--set` overrides the defaults.
     let flags = flags.collect::<BTreeMap<_, _>>().into_iter();
     let mut cluster = Cluster::start(ClusterSpec {
         flags: flags.map(|(key, value)| format!("--{key}={value}").into()).collect(),
@@ -146,12 +156,14 @@ async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<E
         first_client_address: Some(first_address),
         ..ClusterSpec::small(std::env::current_exe()?, args.nodes.into())
     })?;
+
     let serve = async {
         cluster.wait_ready(NODE_READY_TIMEOUT).await?;
         prepare_tenant(&listen, cluster.authorities(), args.example_data).await?;
         if args.control {
             return control::run_commands(&mut cluster, &secret).await;
         }
+
         print_stderr(&format!(
             "{} nodes serve. Kill one, and see jeton status. It stays down, since only jeton dev \
              --control restarts nodes. Ctrl-C stops all.",
@@ -170,8 +182,10 @@ async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<E
         if format == Format::Json {
             format.print(&control::describe_cluster(&mut cluster, &secret))?;
         }
+        // Keep the nodes running until a signal arrives.
         std::future::pending().await
     };
+
     tokio::select! {
         biased;
         _ = stop.next() => Ok(Exit::Ok),
@@ -179,7 +193,7 @@ async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<E
     }
 }
 
-/// Runs the only node in this process.
+/// Runs a single node inside this process.
 async fn run_node(setup: DevSetup, stop: UnixSignals) -> anyhow::Result<Exit> {
     let DevSetup { args, format, listen, secret, flags } = setup;
     let (data_dir, _temporary) = match &args.data_dir {
@@ -187,6 +201,7 @@ async fn run_node(setup: DevSetup, stop: UnixSignals) -> anyhow::Result<Exit> {
         None => Scratch::new().map(|scratch| (scratch.path().join("data"), Some(scratch)))?,
     };
     let data_dir = data_dir.display().to_string();
+
     let node_flags = [
         ("data-dir", data_dir.clone()),
         ("client-listen", listen.clone()),
@@ -197,10 +212,13 @@ async fn run_node(setup: DevSetup, stop: UnixSignals) -> anyhow::Result<Exit> {
     let tls_setup = if args.tls { Some(TlsSetup::new()?) } else { None };
     let tls_flags = tls_setup.iter().flat_map(|tls_setup| tls_setup.flags.iter().cloned());
     let flags = flags.chain(tls_flags).chain(args.settings).collect();
+
     let config = Layers { flags, ..Layers::default() }.load().map_err(StartError::from)?;
     let logging = jeton_server::logging::init(&config.log_filter, config.log_format)
         .map_err(StartError::from)?;
+
     let authorities = tls_setup.as_ref().map(|tls_setup| tls_setup.authorities.clone());
+    // While the node starts, wait in the background to create the tenant and print usage hints.
     let greeting = tokio::spawn(async move {
         let authorities = authorities.as_deref();
         if let Err(error) = prepare_tenant(&listen, authorities, args.example_data).await {
@@ -220,7 +238,8 @@ async fn run_node(setup: DevSetup, stop: UnixSignals) -> anyhow::Result<Exit> {
             }
         }
     });
-    // There is no file to read again: the options from the command line stay in force.
+
+    // A configuration reload changes nothing, because all settings come from the command line.
     let reload = || {
         info!("nothing to reload: this node has no configuration file");
         None
@@ -232,7 +251,7 @@ async fn run_node(setup: DevSetup, stop: UnixSignals) -> anyhow::Result<Exit> {
 
 /// Certificates for one run of the node.
 struct TlsSetup {
-    /// The node's settings.
+    /// The TLS settings that make the node use the generated certificates.
     flags: Vec<(String, String)>,
     /// The file with the certificate authority that clients must trust.
     authorities: PathBuf,
@@ -244,6 +263,8 @@ impl TlsSetup {
         let scratch = Scratch::new()?;
         let pki = Pki::new(scratch.path())?;
         let args = pki.issue_for_node("localhost", scratch.path())?;
+
+        // Convert the `--name value` arguments to pairs of setting and value.
         let text = |arg: &OsString| arg.to_string_lossy().into_owned();
         let pairs = args
             .chunks(2)
@@ -253,7 +274,8 @@ impl TlsSetup {
     }
 }
 
-/// Waits until the node serves, and creates the tenant if it doesn't exist.
+/// Waits until the node is ready, creates the default tenant if it doesn't exist, and sets the
+/// tenant's issuer. Adds the example data if requested.
 async fn prepare_tenant(
     endpoint: &str,
     authorities: Option<&Path>,
@@ -264,6 +286,7 @@ async fn prepare_tenant(
     if let Some(authorities) = authorities {
         config = config.tls(Tls::new().authorities(authorities));
     }
+
     let client = loop {
         match Client::connect(config.clone()).await {
             Ok(client) => break client,
@@ -271,19 +294,22 @@ async fn prepare_tenant(
             Err(_) => sleep(READY_POLL_INTERVAL).await,
         }
     };
+
     match client.admin().create_tenant(TENANT, SettingsChange::new(), deadline).await {
         Ok(_) | Err(Error::Failed { code: "ALREADY_EXISTS", .. }) => {}
         Err(error) => return Err(error.into()),
     }
+
     let scheme = if authorities.is_some() { "https" } else { "http" };
     let change = IssuerChange::new().url(&format!("{scheme}://{endpoint}"));
-    // A new node accepts issuers a moment after it begins to serve.
+    // Retry, because a new node rejects this call for a moment after it becomes ready.
     while let Err(error) = client.admin().set_issuer(TENANT, &change, deadline).await {
         if Instant::now() > deadline {
             return Err(error.into());
         }
         sleep(READY_POLL_INTERVAL).await;
     }
+
     if with_examples {
         example_data::create(&client.tenant(TENANT)?).await?;
     }
@@ -298,9 +324,9 @@ fn random_secret() -> anyhow::Result<String> {
     Ok(hex::encode(&bytes))
 }
 
-/// Returns the setting that lets [`OAUTH_CLIENT`] revoke and introspect everything. It also
-/// contains a client of each other type: a resource server with the same secret, and an app without
-/// one.
+/// Returns the value of the setting `gateway_clients`. It defines [`OAUTH_CLIENT`], which may
+/// revoke and introspect any token, a resource server with the same secret, and a public client
+/// without a secret.
 fn gateway_clients(secret: &str) -> String {
     let hash = hex::encode(&Sha256::digest(secret));
     format!(
@@ -321,6 +347,7 @@ fn print_getting_started(endpoints: &[String], secret: &str, authorities: Option
     } else {
         format!(" --endpoint {}", endpoints.join(","))
     };
+
     let mut scheme = "http";
     let mut curl_flag = String::new();
     if let Some(authorities) = authorities {
@@ -329,18 +356,21 @@ fn print_getting_started(endpoints: &[String], secret: &str, authorities: Option
         scheme = "https";
         curl_flag = format!(" --cacert {file}");
     }
-    // Most Redis libraries read the file from a setting of their own.
+
+    // Print the CA file beside the URL, because most Redis libraries take it as a separate option.
     let redis = match authorities {
         Some(authorities) => {
             format!("rediss://{endpoint}   trusting {}", authorities.display())
         }
         None => format!("redis://{endpoint}"),
     };
+
     let mut profile = String::new();
     if needs_profile {
         profile = format!("  jeton profile set dev{endpoint_flag}\n");
         endpoint_flag = " --profile dev".to_owned();
     }
+
     print_stderr(&format!(
         "\nTry it in another shell:\n{profile}\
          \x20 jeton status{endpoint_flag}\n\

@@ -1,4 +1,5 @@
-//! The keys of an encrypted data directory, for commands that open one without a node.
+//! The flags that supply encryption keys to commands that open a data directory or a backup without
+//! a running node.
 
 use clap::Args;
 use jeton_server::config::encryption_keys;
@@ -23,14 +24,18 @@ pub struct DiskKeys {
 }
 
 impl DiskKeys {
-    /// Reads the keys.
+    /// Loads the encryption keys from their files, environment variables or commands. Fails if a
+    /// key can't be loaded, or if encryption is required and there is no current key.
     pub fn read(&self) -> anyhow::Result<OperatorKeys> {
         let entries: Vec<String> =
             self.encryption_keys.iter().map(|entry| entry.trim().to_owned()).collect();
-        // Commands run on the main thread, and other threads drive the runtime meanwhile.
+
+        // Blocking is safe here: the CLI runs on the main thread, and the runtime's worker threads
+        // keep handling I/O.
         let read = encryption_keys::read(&entries);
         let keys = block_in_place(|| Handle::current().block_on(read))
             .map_err(|error| Usage::error(error.to_string()))?;
+
         if self.encryption_required && keys.current.is_none() {
             let message = "--encryption-required needs a key at the beginning of --encryption-keys";
             return Err(Usage::error(message.to_owned()));

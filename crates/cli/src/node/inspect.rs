@@ -64,7 +64,8 @@ pub struct InspectArgs {
     pub limit: Option<u64>,
 }
 
-/// Runs the command.
+/// Prints a summary, the rows or the log of a data directory. Returns `Exit::Refused` if the
+/// directory has problems.
 pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
     if let Some(kind) = &args.rows
         && inspect::kind_range(kind).is_none()
@@ -72,6 +73,8 @@ pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
         let kinds = inspect::kinds().collect::<Vec<_>>().join(", ");
         return Err(Usage::error(format!("--rows {kind}: no such kind; there are {kinds}")));
     }
+
+    // Work on temporary copies, so that the data directory stays unchanged.
     let scratch_parent = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let error_context = || format!("can't create a directory in {}", scratch_parent.display());
     let scratch = Scratch::new_in(&scratch_parent).with_context(error_context)?;
@@ -79,6 +82,7 @@ pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
     std::fs::create_dir(&copies).with_context(error_context)?;
     let mut inspection = Inspection::open(&args.dir, &copies, &args.keys.read()?)?;
     let replayed = if args.replay { Some(inspection.replay()?) } else { None };
+
     if let Some(kind) = &args.rows {
         print_rows(args, &inspection, kind)?;
     } else if args.log {
@@ -88,6 +92,7 @@ pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
         format.print(&printout)?;
         return Ok(exit);
     }
+
     for problem in inspection.problems() {
         print_stderr(problem);
     }
@@ -128,9 +133,11 @@ impl LineWriter {
 fn print_rows(args: &InspectArgs, inspection: &Inspection, kind: &str) -> anyhow::Result<()> {
     let tenant = args.tenant.as_deref().map(TenantId::new).transpose();
     let tenant = tenant.map_err(|error| Usage::error(format!("--tenant: {error}")))?;
+
     let mut lines = LineWriter::new(args.limit);
     inspection.rows(kind, |key, value| {
         let wanted = tenant.is_none() || inspect::tenant_of(key) == tenant;
+        // The scan continues as long as this closure returns true.
         !wanted || lines.print(&inspect::json(key, value))
     })?;
     lines.finish()
@@ -139,6 +146,7 @@ fn print_rows(args: &InspectArgs, inspection: &Inspection, kind: &str) -> anyhow
 fn print_log(args: &InspectArgs, inspection: &Inspection, format: Format) -> anyhow::Result<()> {
     let end_index = args.to.map_or(u64::MAX, |to| to.saturating_add(1));
     let mut lines = LineWriter::new(args.limit);
+
     if args.commands {
         inspection.commands(args.from, end_index, |command| {
             lines.print(&match format {
@@ -148,6 +156,7 @@ fn print_log(args: &InspectArgs, inspection: &Inspection, format: Format) -> any
         })?;
         return lines.finish();
     }
+
     inspection.entries(args.from, end_index, |entry| {
         lines.print(&match format {
             Format::Table => entry_to_text(&entry),
@@ -182,11 +191,12 @@ fn command_to_json(command: &CommandInfo) -> String {
     line.to_string()
 }
 
-/// Formats an entry on one line: there are too many for a table with aligned columns.
+/// Formats a log entry as one line of text. A log has too many entries to collect them in a table
+/// with aligned columns.
 fn entry_to_text(entry: &EntryInfo) -> String {
     let EntryInfo { index, term, leader, bytes, content } = entry;
     let content = match content {
-        EntryContent::Blank => "a leader's first".to_owned(),
+        EntryContent::Blank => "blank entry of a new leader".to_owned(),
         EntryContent::Membership { voters, learners } => {
             format!("members: voters {voters:?}, learners {learners:?}")
         }
@@ -215,15 +225,18 @@ fn entry_to_json(entry: &EntryInfo) -> String {
         EntryContent::Damaged(reason) => ("damaged", json!(reason)),
         _ => ("other", json!(true)),
     };
+
     line[name] = value;
     line.to_string()
 }
 
-/// Summarizes a data directory, and returns the exit code for its integrity.
+/// Summarizes a data directory. Also returns `Exit::Ok` if the directory is intact, or
+/// `Exit::Refused` if it is damaged.
 fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Printout, Exit)> {
     let stamp = inspection.stamp();
     let state = inspection.state()?;
     let RowStats { kinds, all, tenants, digest, damaged } = inspection.count()?;
+
     let mut problems = inspection.problems().to_vec();
     if let Some((rows, first)) = damaged {
         problems.push(format!("{rows} rows are damaged; the first: {first}"));
@@ -233,11 +246,13 @@ fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(
     }
     let (result, exit) =
         if problems.is_empty() { ("WHOLE", Exit::Ok) } else { ("DAMAGED", Exit::Refused) };
+
     let node = stamp.map(|stamp| stamp.node);
     // Whether the directory's node has ever taken part in consensus.
     let has_participated = stamp.is_some_and(|stamp| stamp.incarnation.is_some());
     let participation_note =
         if has_participated { "" } else { ", which has not taken part in consensus yet" };
+
     let tenants: Vec<&str> = tenants.iter().map(TenantId::as_str).collect();
     let kind_rows = kinds.iter().map(|(kind, tally)| {
         (format!("rows of {kind}"), format!("{}, {} bytes", tally.rows, tally.bytes))
@@ -245,6 +260,7 @@ fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(
     let kinds = kinds.iter().fold(Printout::default(), |kinds, (kind, tally)| {
         kinds.json(kind, Printout::default().json("rows", tally.rows).json("bytes", tally.bytes))
     });
+
     let printout = Printout::result(result)
         .field("cluster", stamp.map(|stamp| stamp.cluster.to_string()))
         .json("node_id", node)
@@ -278,6 +294,7 @@ fn log_printout(log: LogInfo) -> Printout {
             .json("node_id", vote.node)
             .json("committed", vote.committed)
     });
+
     Printout::default()
         .json("segments", segments)
         .json("first", first)
@@ -290,7 +307,8 @@ fn log_printout(log: LogInfo) -> Printout {
         .row("vote", or_dash(description))
 }
 
-/// Formats the state. `replayed` is the number of log entries that were applied to the copy.
+/// Formats the state machine's metadata and the cluster's members. `replayed` is the number of log
+/// entries that `--replay` has applied to the temporary copy of the state.
 fn state_printout(state: StateInfo, replayed: Option<u64>) -> Printout {
     let StateInfo { meta, applied, base, members, voters } = state;
     let from_log = replayed.map(|entries| format!(", {entries} of them from the log"));
@@ -307,6 +325,7 @@ fn state_printout(state: StateInfo, replayed: Option<u64>) -> Printout {
             .json("peer_address", peers)
             .json("client_address", clients)
     });
+
     Printout::default()
         .json("applied", applied)
         .json_if("replayed", replayed)

@@ -55,13 +55,16 @@ pub struct RecoverArgs {
     pub keys: DiskKeys,
 }
 
-/// Runs the command.
+/// Creates the data directory of a new cluster's first node from the surviving directory, which
+/// stays unchanged.
 pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
+    // Put the temporary files beside the new data directory.
     let parent_dir = args.data_dir.parent().filter(|parent| *parent != Path::new(""));
     let parent_dir = parent_dir.unwrap_or(Path::new("."));
     let scratch = tempfile::Builder::new().prefix("jeton-recover-").tempdir_in(parent_dir);
     let scratch =
         scratch.with_context(|| format!("can't create a directory in {}", parent_dir.display()))?;
+
     let restore = Restore {
         data_dir: args.data_dir.clone(),
         peer_addr: args.peer_address.clone(),
@@ -71,11 +74,13 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
         proof_lifetime: DEFAULT_PROOF_LIFETIME,
         encryption_keys: args.keys.read()?,
     };
+
     progress(&format!("reading all of {}", args.dir.display()));
     let recovered = offline::recover(&args.dir, scratch.path(), &restore, args.cut)?;
     if let Some(warning) = &recovered.plaintext_warning {
         jeton_cli_base::output::errors::warn(warning, format);
     }
+
     DataOwner::from_dir(&args.dir).apply_to(&args.data_dir)?;
     format.print(&printout(&recovered, args))?;
     Ok(Exit::Ok)
@@ -88,6 +93,7 @@ fn printout(recovered: &RecoveryReport, args: &RecoverArgs) -> Printout {
     let last = recovered.last_index;
     let age_ms = backup.header.made_at.since(recovered.clock).0;
     let tenants: Vec<String> = backup.survey.tenants.iter().map(ToString::to_string).collect();
+
     Printout::result("RECOVERED")
         .field("lost_cluster", recovered.cluster.to_string())
         .labelled("of_node", "of its node", recovered.node)

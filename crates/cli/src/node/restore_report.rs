@@ -20,17 +20,20 @@ pub struct CredentialArgs {
 }
 
 impl CredentialArgs {
-    /// Lists the credentials that are unexpired at `now`, and states whether they were ended.
+    /// Lists the restored credentials that haven't expired at `now`. The heading states whether
+    /// they are valid again or were revoked by `--end-credentials`.
     pub fn printout(&self, survey: &Survey, now: UnixMs) -> Printout {
         let valid = |credential: &&Credential| credential.ends_at.is_none_or(|end| now < end);
         let items: Vec<Printout> =
             survey.credentials.iter().filter(valid).map(credential_printout).collect();
+
         let heading = if self.end_credentials {
             "\nThese credentials have ended. Hand out new ones, and enable the streams:"
         } else {
             "\nThese credentials are valid, also if they were ended since. To end them all, \
                  empty the new directory, and repeat the command with --end-credentials:"
         };
+
         Printout::default()
             .notes((!items.is_empty()).then_some(heading))
             .json("credentials_ended", self.end_credentials)
@@ -38,7 +41,9 @@ impl CredentialArgs {
     }
 }
 
-/// Explains which proofs the new cluster refuses, because it doesn't know which ones were used.
+/// Returns a note that the restored cluster refuses some DPoP proofs and client assertions. It
+/// can't know which of them the old cluster accepted after the backup, so it treats them as
+/// replays.
 pub fn refused_proofs_note(proof_lifetime: DurationMs) -> String {
     format!(
         "\nClient assertions and DPoP proofs that are issued within the next minute are refused as \
@@ -65,6 +70,7 @@ fn credential_printout(Credential { name, tenant, kind, .. }: &Credential) -> Pr
         }
         CredentialKind::Stream => ("stream", "stream".to_owned(), printout),
     };
+
     let tenant_suffix = tenant.as_ref().map(|tenant| format!(" in {tenant}")).unwrap_or_default();
     printout
         .json("kind", kind)
@@ -86,6 +92,7 @@ pub fn records_printout(
             .json("records", records)
     };
     let items: Vec<Printout> = kinds.into_iter().map(kind).collect();
+
     Printout::default()
         .notes((!items.is_empty()).then(|| format!("\n{heading}")))
         .parts("lasting_records", items)

@@ -49,7 +49,8 @@ pub struct ServerArgs {
     pub settings: SettingFlags,
 }
 
-/// Runs the command, and logs the warnings about the environment.
+/// Loads the configuration, logs the `warnings` about environment variables, and runs the node
+/// until it stops.
 pub async fn run(args: ServerArgs, warnings: Vec<String>) -> anyhow::Result<Exit> {
     let config = args.layers().and_then(|layers| layers.load()).map_err(StartError::from)?;
     let logging = jeton_server::logging::init(&config.log_filter, config.log_format)
@@ -57,6 +58,7 @@ pub async fn run(args: ServerArgs, warnings: Vec<String>) -> anyhow::Result<Exit
     for warning in warnings {
         warn!("{warning}");
     }
+
     let reloader = Arc::new(ConfigReloader { args, logging, running: config.clone() });
     let shared_reloader = Arc::clone(&reloader);
     serve(config, UnixSignals::shutdown()?, &reloader.logging, move || shared_reloader.reload())
@@ -64,7 +66,8 @@ pub async fn run(args: ServerArgs, warnings: Vec<String>) -> anyhow::Result<Exit
 }
 
 impl ServerArgs {
-    /// Combines file, environment and flags.
+    /// Collects the configuration's sources in increasing precedence: the file, environment
+    /// variables, and flags.
     pub fn layers(&self) -> Result<Layers, ConfigError> {
         let mut layers = Layers::default();
         if let Some(path) = &self.config {
@@ -92,6 +95,7 @@ impl ConfigReloader {
             self.logging.set_filter(&config.log_filter)?;
             Ok(config)
         });
+
         match filtered {
             Ok(config) => {
                 info!(log_filter = %config.log_filter, "the configuration was reloaded");
@@ -115,8 +119,8 @@ impl ConfigReloader {
     }
 }
 
-/// Serves until a signal stops the node. SIGHUP calls `reload`, and the node applies the
-/// configuration that it returns. A node that still waits for its cluster can be stopped, too.
+/// Runs a node until a signal stops it, which also works while the node is still waiting for its
+/// cluster to form. On SIGHUP, calls `reload` and applies the configuration that it returns.
 pub async fn serve(
     config: Config,
     mut stop: UnixSignals,
@@ -126,6 +130,8 @@ pub async fn serve(
     let mut hang_up = UnixSignals::reload()?;
     tokio::spawn(exit_on_stdin_close());
     let manager = Arc::new(ServiceManager::from_env());
+
+    // SIGHUP may arrive during startup, so this callback is set only once the node exists.
     let apply_config = Arc::new(OnceLock::<Box<dyn Fn(Option<&Config>) + Send + Sync>>::new());
     let shared = (Arc::clone(&manager), Arc::clone(&apply_config), Arc::new(reload));
     let reload_loop = async {
@@ -147,14 +153,17 @@ pub async fn serve(
             }
         }
     };
+
     let serving = async {
         let app = tokio::select! {
             biased;
             _ = stop.next() => return Ok(Exit::Ok),
             app = App::build(config) => app?,
         };
+
         // This is the only writer, so `set` can't fail.
         let _ = apply_config.set(Box::new(app.reloader()));
+
         let not_ready_reason = app.not_ready_reason();
         let stopped = async {
             tokio::select! {
@@ -168,21 +177,24 @@ pub async fn serve(
         app.run(stopped).await?;
         anyhow::Ok(Exit::Ok)
     };
+
     tokio::select! {
         served = serving => served,
         () = reload_loop => Ok(Exit::Ok),
     }
 }
 
-/// Exits when standard input closes, so that a benchmark or demo node never outlives its parent.
-/// Only the parent holds the pipe's write end.
+/// Exits the process when standard input closes, if the test harness has requested that with
+/// `ENDS_WITH_STDIN`. Only the parent holds the pipe's write end, so a benchmark or demo node never
+/// outlives its parent.
 async fn exit_on_stdin_close() {
     if std::env::var_os(ENDS_WITH_STDIN).is_none() {
         return;
     }
+
     let stdin = std::io::stdin().as_fd().try_clone_to_owned();
     let Ok(stdin) = stdin.and_then(pipe::Receiver::from_owned_fd_unchecked) else { return };
-    // The parent never writes to the pipe, so readable means closed.
+    // The parent never writes to the pipe, so the pipe becomes readable only when it is closed.
     if stdin.readable().await.is_ok() {
         std::process::exit(i32::from(Exit::Failed.code()));
     }

@@ -1,5 +1,5 @@
-//! The flags of a node. There is one for every key of the configuration, generated from the list of
-//! keys, so that file, environment and flags always match.
+//! Generates a command-line flag for every setting of a node. The flags come from the list of
+//! configuration keys, so the file, the environment and the flags always offer the same settings.
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use jeton_server::Config;
@@ -8,7 +8,7 @@ use jeton_server::config::KEYS;
 /// Shorter names for frequent flags.
 const ALIASES: [(&str, &str); 2] = [("client_listen", "listen"), ("client_advertise", "advertise")];
 
-/// The settings that were given as flags: key and value, in the order of the keys.
+/// The settings that were given as flags, as pairs of key and value in the order of `KEYS`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SettingFlags(pub Vec<(String, String)>);
 
@@ -18,7 +18,9 @@ impl Args for SettingFlags {
         KEYS.iter().fold(command, |command, key| {
             let help = key.doc.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
             let flag = key.name.replace('_', "-");
-            // Only lists may be repeated.
+
+            // A flag may be repeated only if its setting is a list, that is, if its default is a
+            // TOML array.
             let is_list = Config::default().shown(key.name).is_some_and(|v| v.starts_with('['));
             let mut arg = Arg::new(key.name)
                 .long(flag)

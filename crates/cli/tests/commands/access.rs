@@ -7,24 +7,28 @@ async fn revoked_access_token_fails_check() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme", &endpoints).await;
+
     let check = "check --tenant acme --jti t1 --client web --max-age 1m";
     let (active, exit) = json("check --tenant acme --jti t1 --client web", &endpoints).await;
     assert_eq!((active["result"].as_str(), exit), (Some("ACTIVE"), 0));
     assert!(active["position"].is_string(), "positions are strings: {active}");
 
+    // Revoking a token that has already expired has no effect.
     let (expired, exit) =
         json("revoke --tenant acme --jti t1 --client web --expires-at 1", &endpoints).await;
     assert_eq!((expired["result"].as_str(), exit), (Some("UNKNOWN"), 0));
+
     let (revoked, exit) = json("revoke --tenant acme --jti t1 --client web", &endpoints).await;
     assert_eq!((revoked["result"].as_str(), exit), (Some("REVOKED"), 0));
     let (denied, exit) = json("check --tenant acme --jti t1 --client web", &endpoints).await;
     assert_eq!((denied["result"].as_str(), exit), (Some("DENIED"), 1));
     assert_eq!((&denied["basis"], &denied["cause"]), (&"JTI".into(), &"ACCESS_TOKEN".into()));
     assert_eq!(denied["revoked_position"], revoked["position"]);
+
     let (bounded_read, exit) = json(check, &endpoints).await;
     assert!(
         bounded_read["result"] == "DENIED" && exit == 1,
-        "its own node holds it: {bounded_read}"
+        "a bounded read must see the revocation on the only node: {bounded_read}"
     );
 
     let unknown_tenant = jeton("check --tenant nobody --jti t1 --client web", &endpoints).await;
@@ -35,15 +39,18 @@ async fn revoked_access_token_fails_check() {
 async fn identity_can_be_created_without_role() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
+
     let (identity, exit) =
         json("access grant monitor --certificate monitor.example", &endpoints).await;
     assert_eq!((identity["name"].as_str(), exit), (Some("monitor"), 0));
     assert_eq!(identity["certificates"], serde_json::json!(["monitor.example"]));
     assert_eq!(identity["roles"], serde_json::json!([]));
+
     let (identity, _) = json("access grant monitor auditor", &endpoints).await;
     assert_eq!(identity["roles"], serde_json::json!(["auditor"]));
+
     let roleless = jeton("access grant monitor --tenant acme", &endpoints).await;
-    assert_eq!(code(&roleless), 2, "a tenant belongs to a role: {}", stderr_text(&roleless));
+    assert_eq!(code(&roleless), 2, "--tenant requires a role: {}", stderr_text(&roleless));
 }
 
 #[tokio::test]
@@ -58,6 +65,7 @@ async fn removing_identity_lists_its_streams() {
     ] {
         assert_eq!(json(args, &endpoints).await.1, 0, "{args}");
     }
+
     let (removed, _) = json("access remove mail", &endpoints).await;
     let expected = serde_json::json!([{ "tenant": "acme", "stream": "mails", "disabled": false }]);
     assert_eq!(removed["streams"], expected, "{removed}");

@@ -44,6 +44,8 @@ async fn all_users_logout_keeps_non_login_records() {
     let save = "record --tenant acme put web/session cookie --lifetime 1h --index browser";
     run(save, endpoints).await;
     let login = run(LOGIN_COMMAND, endpoints).await;
+
+    // Only the family and the web session count as logins.
     for flags in ["--all-users --dry-run", "--all-users"] {
         let matched = &run(&format!("revoke --tenant acme {flags}"), endpoints).await["matched"];
         assert!(matched["families"] == 1 && matched["records"] == 1, "{flags}: {matched}");
@@ -52,7 +54,7 @@ async fn all_users_logout_keeps_non_login_records() {
         !can_refresh(&login, endpoints).await && !has_record("web/session cookie", endpoints).await
     );
 
-    // Suspended records can be queried explicitly, and `resume --log-out` ends them.
+    // A suspension hides records, except from the reads that explicitly include suspended records.
     run(save, endpoints).await;
     run("suspend --tenant acme --tenant-wide", endpoints).await;
     let tenant = cluster.client(0).unwrap().tenant("acme").unwrap();
@@ -65,6 +67,8 @@ async fn all_users_logout_keeps_non_login_records() {
     let consistency = Consistency::Linearizable;
     assert!(tenant.get_record(kind, key, consistency, CALL_TIMEOUT).await.is_err());
     tenant.get_record_including_suspended(kind, key, consistency, CALL_TIMEOUT).await.unwrap();
+
+    // `resume --log-out` revokes the web session, but keeps the client and the lockout.
     run("resume --tenant acme --tenant-wide --log-out", endpoints).await;
     assert!(!has_record("web/session cookie", endpoints).await);
     assert!(
@@ -83,12 +87,14 @@ async fn revoked_flag_restores_records_of_revoked_or_deleted_tenant() {
     let login = run(LOGIN_COMMAND, endpoints).await;
     let backup = cluster.dir().join("backup").display().to_string();
     run(&format!("backup create --to {backup}"), endpoints).await;
+
     let restore = format!("backup restore-tenant {backup} acme");
     assert_eq!(
         code(&jeton(&format!("{restore} --revoked"), endpoints).await),
         2,
-        "it needs a kind"
+        "--revoked requires --kind"
     );
+
     let assert_only_client_restored = async || {
         assert_eq!(run(&format!("{restore} --kind client"), endpoints).await["restored"], 0);
         assert_eq!(
@@ -101,6 +107,8 @@ async fn revoked_flag_restores_records_of_revoked_or_deleted_tenant() {
         );
         assert!(!can_refresh(&login, endpoints).await);
     };
+
+    // A kind that is declared to hold logins after the backup is not restored either.
     run("record --tenant acme kind set consent --logins true", endpoints).await;
     run("record --tenant acme delete consent alice", endpoints).await;
     assert_eq!(run(&restore, endpoints).await["restored"], 0, "the kind now holds logins");
@@ -109,11 +117,12 @@ async fn revoked_flag_restores_records_of_revoked_or_deleted_tenant() {
     run("revoke --tenant acme --tenant-wide", endpoints).await;
     assert_only_client_restored().await;
 
+    // A deleted tenant must be created again before its records can be restored.
     run("tenant delete acme", endpoints).await;
     let advice = stderr_text(&jeton(&restore, endpoints).await);
     assert!(advice.contains("--reuse-name"), "{advice}");
     let created = run("tenant create acme --reuse-name", endpoints).await;
-    assert_eq!(created["kid"], 2, "nodes still cache the first key: {created}");
+    assert_eq!(created["kid"], 2, "key id 1 may be cached, so it must not be reused: {created}");
     assert_only_client_restored().await;
     assert!(can_refresh(&run(LOGIN_COMMAND, endpoints).await, endpoints).await);
 }

@@ -31,18 +31,21 @@ async fn verify_tampered(
     let mut lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
     change(&mut lines);
     let file = dir.join("changed.jsonl");
-    std::fs::write(&file, lines.join("\n") + "\n").expect("written");
+    std::fs::write(&file, lines.join("\n") + "\n").expect("the file is writable");
+
     let (report, exit) = json(&format!("audit verify {}", file.display()), endpoints).await;
     assert_eq!(exit, i32::from(report["result"] != "INTACT"), "{report}");
     faults(&report)
 }
 
-/// Nodes report their logs to the cluster only once a second.
+/// Nodes report their logs to the cluster only once a second. Verification must also succeed
+/// immediately after startup, before the first report.
 #[tokio::test]
 async fn new_audit_log_verifies_as_intact() {
     let spec = ClusterSpec { audited: true, ..ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 1) };
     let mut cluster = Cluster::start(spec).expect("a node starts");
-    cluster.wait_ready(TEST_TIMEOUT).await.expect("it gets ready");
+    cluster.wait_ready(TEST_TIMEOUT).await.expect("the node becomes ready");
+
     let (report, exit) = json("audit verify", &cluster.endpoints()[0]).await;
     assert_eq!((&report["result"], exit), (&"INTACT".into(), 0), "{report}");
     assert_ne!(report["lines"], 0, "{report}");
@@ -57,15 +60,17 @@ async fn tampering_is_detected_after_node_is_killed() {
     for name in ["one", "two", "three", "four"] {
         json(&format!("tenant create {name}"), &endpoints[1]).await;
     }
+
+    // The second node has logged the calls. Search and verify its log through the other nodes.
     let others = [endpoints[0].clone(), endpoints[2].clone()].join(",");
     let found = jeton("audit search --action CreateTenant --tenant two", &others).await;
     let text = String::from_utf8(found.stdout.clone()).expect("UTF-8");
     assert_eq!((text.lines().count(), code(&found)), (1, 0), "{text}{}", stderr_text(&found));
     assert!(text.contains("success") && text.contains("127.0.0.1"), "{text}");
     let (report, _) = json("audit verify", &others).await;
-    assert_eq!(report["result"], "INTACT", "all logs are whole: {report}");
+    assert_eq!(report["result"], "INTACT", "unmodified logs must be intact: {report}");
 
-    // The nodes report the last lines within about a second.
+    // Wait until the node has reported its last line to the cluster, which takes about a second.
     let file = cluster.audit_log(1);
     let all_reported = async {
         loop {
@@ -85,16 +90,22 @@ async fn tampering_is_detected_after_node_is_killed() {
     let lines: Vec<&str> = log.lines().collect();
     let last = lines.len() as u64;
     assert!(last >= 5, "{log}");
+
+    // Each kind of tampering with the copy must be identified.
     let dir = cluster.dir().to_owned();
     let single_fault = |name: &str, line: u64| vec![(name.to_owned(), Some(line), Some(line))];
     assert_eq!(verify_tampered(&lines, &others, &dir, |_| ()).await, []);
+
     let renamed = |lines: &mut Vec<String>| lines[2] = lines[2].replace("Create", "Get");
     assert_eq!(verify_tampered(&lines, &others, &dir, renamed).await, single_fault("CHANGED", 3));
+
     let removed = |lines: &mut Vec<String>| drop(lines.remove(2));
     assert_eq!(verify_tampered(&lines, &others, &dir, removed).await, single_fault("MISSING", 3));
+
     let forged = |lines: &mut Vec<String>| lines.insert(2, lines[2].replace("Create", "Get"));
     let inserted = verify_tampered(&lines, &others, &dir, forged).await;
     assert_eq!(inserted, [("INSERTED".to_owned(), None, None)]);
+
     let truncated = |lines: &mut Vec<String>| drop(lines.pop());
     assert_eq!(
         verify_tampered(&lines, &others, &dir, truncated).await,

@@ -20,6 +20,7 @@ async fn restore_tenant_restores_deleted_but_not_revoked_records() {
         assert_eq!(exit, 0, "{args}: {result}");
         result
     };
+
     for args in [
         "tenant create acme",
         "tenant create other",
@@ -37,14 +38,17 @@ async fn restore_tenant_restores_deleted_but_not_revoked_records() {
     }
     let create = "token create --tenant acme --subject alice --client web";
     let token = run(create).await["token"].as_str().unwrap().to_owned();
+
     let passphrase = file(cluster.dir(), "passphrase", b"correct horse");
     let backup = cluster.dir().join("backup").display().to_string();
     let passphrase_flag = format!("--passphrase-file {passphrase}");
     let created =
         jeton(&format!("backup create --to {backup} {passphrase_flag}"), &endpoints).await;
-    // Standard error must be empty, or cron would send mail even with the report discarded.
+    // Standard error must be empty. Otherwise cron would send mail for each successful backup, even
+    // if standard output is discarded.
     assert_eq!((code(&created), stderr_text(&created)), (0, String::new()));
 
+    // After the backup, delete, change, consume and revoke some of the data.
     for args in [
         "revoke --tenant acme --subject alice",
         "record --tenant acme delete client web",
@@ -57,9 +61,11 @@ async fn restore_tenant_restores_deleted_but_not_revoked_records() {
     ] {
         run(args).await;
     }
+
     let restore = format!("backup restore-tenant {backup} acme");
-    assert_eq!(code(&jeton(&restore, &endpoints).await), 2, "it is encrypted");
+    assert_eq!(code(&jeton(&restore, &endpoints).await), 2, "the passphrase is required");
     let restore = format!("{restore} {passphrase_flag}");
+
     // Simulate an earlier restore that was interrupted after one record.
     run("record --tenant acme put client late --value first").await;
     let dry_run = run(&format!("{restore} --dry-run --kind client")).await;
@@ -67,8 +73,9 @@ async fn restore_tenant_restores_deleted_but_not_revoked_records() {
     assert_eq!(dry_run["lasting_records"][0]["kind"], "client", "{dry_run}");
     let misspelt = jeton(&format!("{restore} --kind clients"), &endpoints).await;
     assert_eq!(code(&misspelt), 2, "{}", stderr_text(&misspelt));
+
     assert_eq!(counts(&run(&restore).await), [1, 0, 2, 1]);
-    assert_eq!(counts(&run(&restore).await), [0, 0, 3, 1], "again");
+    assert_eq!(counts(&run(&restore).await), [0, 0, 3, 1], "a second run restores nothing");
 
     let value = async |tenant: &str, record: &str| {
         let found =
@@ -87,23 +94,29 @@ async fn restore_tenant_restores_deleted_but_not_revoked_records() {
     assert_eq!(value("acme", "client app").await.as_deref(), Some("second"));
     let found = run("record --tenant acme find client alpha").await;
     assert_eq!(found["records"].as_array().map(Vec::len), Some(1), "{found}");
+
+    // Invitations, login records and the records of other tenants stay deleted.
     for (tenant, record) in
         [("acme", "invitation b"), ("acme", "login cookie"), ("other", "client web")]
     {
         assert_eq!(value(tenant, record).await, None, "{tenant}: {record}");
     }
+
+    // The consumed record stays consumed, and the revoked token stays revoked.
     let consumed = json("record --tenant acme consume pass a", &endpoints).await.0;
     assert_ne!(consumed["result"], "FIRST", "{consumed}");
     let rotate = "token rotate --tenant acme --client web - -o json";
     let refused = parse_json_output(&jeton_with_stdin(rotate, &endpoints, &token).await);
     assert_eq!(refused["reason"], "REVOKED", "{refused}");
 
+    // `--replace` restores the value, but keeps the subject that the record has gained since.
     run("record --tenant acme put client app --value third --subject carol --lifetime 1d").await;
     assert_eq!(counts(&run(&format!("{restore} --replace")).await), [0, 3, 0, 1]);
     assert_eq!(value("acme", "client app").await.as_deref(), Some("first"));
     run("revoke --tenant acme --subject carol").await;
-    assert_eq!(value("acme", "client app").await, None, "it has kept its root");
-    // A tenant-wide revocation also covers records.
+    assert_eq!(value("acme", "client app").await, None, "the record is revoked with its subject");
+
+    // After a tenant-wide revocation, no record from the backup is restored.
     run("revoke --tenant acme --tenant-wide").await;
     assert_eq!(counts(&run(&restore).await), [0, 0, 0, 4]);
     assert_eq!(value("acme", "client web").await, None);
@@ -123,6 +136,7 @@ async fn restore_tenant_rejects_backup_of_another_cluster() {
     for args in ["tenant create acme", "record --tenant acme put client web --value x"] {
         assert_eq!(json(args, &endpoints).await.1, 0, "{args}");
     }
+
     // Advance this cluster's position far beyond that of the new cluster.
     for _ in 0..20 {
         json("record --tenant acme put client web --value x", &endpoints).await;
@@ -130,6 +144,7 @@ async fn restore_tenant_rejects_backup_of_another_cluster() {
     json("record --tenant acme put client app --value x", &endpoints).await;
     let backup = old.dir().join("backup").display().to_string();
     json(&format!("backup create --to {backup}"), &endpoints).await;
+
     let endpoints = new.endpoints().join(",");
     json("tenant create acme", &endpoints).await;
     let refused = jeton(&format!("backup restore-tenant {backup} acme"), &endpoints).await;

@@ -10,6 +10,7 @@ async fn rotate_benchmark_verifies_its_results() {
     let args = "bench rotate --in-flight 16 --families 200 --seconds 1 --warmup 0 -o json";
     let output = jeton(args, "").await;
     assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+
     let report = parse_json_output(&output);
     assert!(report["ops_per_s"].as_f64().unwrap() > 0.0, "{report}");
     assert!(report["log_syncs"].as_u64().unwrap() > 0, "{report}");
@@ -36,6 +37,7 @@ async fn each_operation_benchmark_reports_throughput() {
         let seconds = if benchmark.contains("--seconds") { "" } else { " --seconds 1" };
         let output = jeton(&format!("{args}{seconds}"), "").await;
         assert_eq!(code(&output), 0, "{benchmark}: {}", stderr_text(&output));
+
         let report = parse_json_output(&output);
         assert!(report["ops_per_s"].as_f64().unwrap() > 0.0, "{benchmark}: {report}");
         assert!(report[size_field].as_u64().unwrap() >= 100, "{benchmark}: {report}");
@@ -46,8 +48,9 @@ async fn each_operation_benchmark_reports_throughput() {
 async fn cluster_benchmark_leaves_no_logins_behind() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
+
     let args = "bench cluster --rate 40,80 --in-flight 4 --families 20 --seconds 1";
-    // The second run finds the tenant of the first one.
+    // Run twice, because the second run must cope with the tenant that the first run created.
     for _ in 0..2 {
         let (report, exit) = json(args, &endpoints).await;
         assert_eq!((exit, report["steps"].as_array().map(Vec::len)), (0, Some(2)), "{report}");
@@ -55,6 +58,7 @@ async fn cluster_benchmark_leaves_no_logins_behind() {
         assert!(step["log_syncs"].as_u64() > Some(0), "{report}");
         assert!(step["server_cpu_s_per_1k"].as_f64() > Some(0.0), "{report}");
     }
+
     let (remaining, _) =
         json("token count --tenant jeton-bench --subject user-1", &endpoints).await;
     assert_eq!(remaining["families"], 0, "{remaining}");
@@ -71,6 +75,7 @@ async fn rate_steps_produce_latency_plot() {
     );
     let output = jeton(&args, "").await;
     assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+
     let report = parse_json_output(&output);
     let steps = report["steps"].as_array().unwrap();
     for (step, rate) in steps.iter().zip([50.0, 100.0]) {
@@ -78,10 +83,11 @@ async fn rate_steps_produce_latency_plot() {
         let throughput = step["ops_per_s"].as_f64().unwrap();
         assert!(
             throughput > 0.0 && throughput <= rate * 1.2,
-            "never more than is asked for: {step}"
+            "the throughput must not exceed the requested rate: {step}"
         );
     }
     assert_eq!(steps.len(), 2);
+
     let svg = std::fs::read_to_string(&plot).unwrap();
     let svg = roxmltree::Document::parse(&svg).expect("well-formed XML");
     let points = svg.descendants().filter(|node| node.has_tag_name("circle")).count();
@@ -108,6 +114,7 @@ async fn create_benchmark_reports_initial_and_final_throughput() {
     let args = "bench create --in-flight 16 --families 500 -o json";
     let output = jeton(args, "").await;
     assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+
     let report = parse_json_output(&output);
     assert_eq!(report["families"], 500);
     for speed in ["ops_per_s", "first_tenth_per_s", "last_tenth_per_s"] {
@@ -127,6 +134,7 @@ async fn sizes_benchmark_reports_and_plots_each_size() {
     );
     let output = jeton(&args, "").await;
     assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+
     let report = parse_json_output(&output);
     let sizes = report["sizes"].as_array().unwrap();
     assert_eq!(sizes.len(), 2, "{report}");
@@ -159,13 +167,14 @@ async fn sizes_benchmark_reports_and_plots_each_size() {
         assert!(texts.contains(&label), "{label}: {texts:?}");
     }
 
+    // The benchmark must have stopped its nodes and deleted their data.
     let stderr = stderr_text(&output);
     let data = stderr.lines().filter_map(|line| Some(Path::new(line.split_once("data in ")?.1)));
     let data: Vec<&Path> = data.collect();
     assert_eq!(data.len(), 2, "{stderr}");
     for dir in data {
-        assert!(!dir.exists(), "{} is left", dir.display());
-        assert_eq!(count_nodes_in(dir), 0, "nodes in {} go on", dir.display());
+        assert!(!dir.exists(), "{} was not deleted", dir.display());
+        assert_eq!(count_nodes_in(dir), 0, "nodes in {} are still running", dir.display());
     }
 }
 
@@ -189,6 +198,7 @@ async fn flood_benchmark_measures_with_and_without_flood() {
                  --seconds 1 --set limits=[{identity=\"127.0.0.2\",in_flight=50}] -o json";
     let output = jeton(args, "").await;
     assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+
     let report = parse_json_output(&output);
     assert!(report["flood_answered_per_s"].as_f64() > Some(0.0), "{report}");
     assert!(report["flood_refused_per_s"].as_f64() > Some(0.0), "{report}");
@@ -201,12 +211,15 @@ async fn flood_benchmark_measures_with_and_without_flood() {
 async fn regions_benchmark_reports_latency_per_call_and_region() {
     let output = jeton("bench regions --round-trips 40,20,30 --seconds 1 -o json", "").await;
     assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+
     let report = parse_json_output(&output);
     assert_eq!(report["leader_region"], 3, "{report}");
     let calls = report["calls"].as_array().unwrap();
+    // There are 13 kinds of calls, each measured in 3 regions.
     assert_eq!(calls.len(), 13 * 3, "{report}");
-    // No call is faster than the nearest other region.
+    // Every call needs a round trip to another region, and the shortest round trip takes 20 ms.
     assert!(calls.iter().all(|call| call["p50_us"].as_u64() > Some(18_000)), "{report}");
+
     for invalid in ["--nodes 2", "--leader 4", "--round-trips 65 --outages 1"] {
         assert_eq!(code(&jeton(&format!("bench regions {invalid}"), "").await), 2, "{invalid}");
     }
@@ -217,13 +230,14 @@ async fn revoke_benchmark_verifies_every_response() {
     let args = "bench revoke --in-flight 8 --families 1000 --seconds 1 --warmup 0 -o json";
     let output = jeton(args, "").await;
     assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+
     let report = parse_json_output(&output);
     assert_eq!((report["families"].as_u64(), report["revoked"].as_u64()), (Some(1_000), Some(500)));
     assert_eq!((&report["wrongly_saved"], &report["wrongly_killed"]), (&0.into(), &0.into()));
     for phase in ["before", "during", "after"] {
         assert!(report[phase]["rotations_per_s"].as_f64().unwrap() > 0.0, "{phase}: {report}");
     }
-    assert!(report["refused"].as_u64() >= Some(500), "each is asked once more: {report}");
+    assert!(report["refused"].as_u64() >= Some(500), "each revoked family is refused: {report}");
     assert!(report["moved_in"].as_u64() > Some(0), "{report}");
     assert!(
         stderr_text(&output).contains("swept: 500 families marked"),

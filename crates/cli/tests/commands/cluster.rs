@@ -8,11 +8,14 @@ use super::{TEST_TIMEOUT, cluster, code, jeton, json};
 async fn three_nodes_bootstrap_and_transfer_leadership() {
     let cluster = cluster(3).await;
     let endpoints = cluster.endpoints().join(",");
+
     let (status, exit) = json("cluster status", &endpoints).await;
     assert_eq!(exit, 0);
     let members = status["members"].as_array().unwrap();
     assert_eq!(members.len(), 3);
     assert!(members.iter().all(|member| member["role"] != "learner"), "{status}");
+
+    // Request the transfer at a follower.
     let before = cluster.leader(TEST_TIMEOUT).await.unwrap();
     let leader = cluster.status(before).await.unwrap().node_id;
     let other =
@@ -20,7 +23,8 @@ async fn three_nodes_bootstrap_and_transfer_leadership() {
     let args = format!("cluster transfer-leader {} --timeout 30s", other.unwrap());
     let follower = &cluster.endpoints()[(before + 1) % 3];
     let (moved, exit) = json(&args, follower).await;
-    assert_eq!((moved["leader_id"].as_u64(), exit), (other, 0), "any node will do");
+    assert_eq!((moved["leader_id"].as_u64(), exit), (other, 0), "{args}");
+
     let table = jeton("cluster status", &endpoints).await;
     let text = String::from_utf8(table.stdout.clone()).unwrap();
     assert_eq!(code(&table), 0);
@@ -32,9 +36,11 @@ async fn restarted_node_keeps_its_data() {
     let mut cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme", &endpoints).await;
-    cluster.stop(0, TEST_TIMEOUT).await.expect("SIGTERM ends it with code 0");
+
+    cluster.stop(0, TEST_TIMEOUT).await.expect("the node exits with code 0 on SIGTERM");
     cluster.restart(0).unwrap();
     cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
+
     let (tenant, exit) = json("tenant get acme", &endpoints).await;
     assert_eq!((tenant["tenant"].as_str(), exit), (Some("acme"), 0));
 }
@@ -43,6 +49,8 @@ async fn restarted_node_keeps_its_data() {
 async fn server_rejects_directory_or_port_in_use() {
     let cluster = cluster(1).await;
     let free = || jeton_harness::ports::free_address().unwrap();
+
+    // The data directory is in use.
     let args = format!(
         "server --data-dir {} --listen {} --peer-listen {}",
         cluster.data_dir(0).display(),
@@ -52,6 +60,8 @@ async fn server_rejects_directory_or_port_in_use() {
     let output = jeton(&args, "").await;
     assert_eq!(code(&output), 75, "{}", super::stderr_text(&output));
     assert!(super::stderr_text(&output).contains("in use"), "{}", super::stderr_text(&output));
+
+    // The client port is in use.
     let used_address = &cluster.endpoints()[0];
     let dir = tempfile::tempdir().unwrap();
     let args = format!(
@@ -72,14 +82,16 @@ async fn check_and_status_report_failed_nodes() {
     let (healthy, exit) = wait_for_result(&all, "OK").await;
     assert_eq!((exit, healthy["problems"].as_array().unwrap().len()), (0, 0), "{healthy}");
 
+    // Losing one follower is a warning.
     let release = release().await;
     let leader = cluster.leader(TEST_TIMEOUT).await.unwrap();
     let victim = (leader + 1) % 3;
     let follower = (leader + 2) % 3;
     let id = cluster.status(victim).await.unwrap().node_id;
     cluster.kill(victim).await.unwrap();
-    // The leader has reported the failure, so querying all nodes or only a follower gives the same
-    // result.
+
+    // The leader reports the failure to its followers, so querying only a follower gives the same
+    // result as querying all nodes.
     for target in [&all, &endpoints[follower]] {
         // Until the leader detects the failure, the check reports only a missing response.
         let (warned, exit) = wait_for_report(target, |report| {
@@ -91,6 +103,7 @@ async fn check_and_status_report_failed_nodes() {
         assert_eq!((exit, warned["result"].as_str()), (1, Some("WARNING")), "{warned}");
         assert!(warned["summary"].as_str().unwrap().contains("jeton cluster remove"), "{warned}");
     }
+
     for target in [leader, follower] {
         let (status, exit) = json("cluster status", &endpoints[target]).await;
         let members = status["members"].as_array().unwrap();
@@ -108,26 +121,30 @@ async fn check_and_status_report_failed_nodes() {
         assert!(text.contains("unreachable for"), "{text}");
     }
 
+    // Losing a second node breaks the quorum, which is critical.
     cluster.kill(leader).await.unwrap();
     let (down, exit) =
         wait_for_report(&all, |report| report["problems"][0]["kind"] == "no_majority").await;
     assert_eq!((exit, down["result"].as_str()), (2, Some("CRITICAL")), "{down}");
     let summary = down["summary"].as_str().unwrap();
-    assert!(!summary.contains("jeton cluster remove"), "that needs a majority: {summary}");
+    assert!(!summary.contains("jeton cluster remove"), "a removal needs a quorum: {summary}");
     let (isolated, exit) = json("cluster status", &endpoints[follower]).await;
-    assert_eq!((isolated["ready"].as_bool(), exit), (Some(false), 0), "it answered");
+    assert_eq!((isolated["ready"].as_bool(), exit), (Some(false), 0), "status needs no quorum");
+
     cluster.kill(follower).await.unwrap();
     let all_down = jeton("cluster check --timeout 1s", &all).await;
     let line = String::from_utf8(all_down.stdout.clone()).unwrap();
     assert_eq!((code(&all_down), line.lines().count()), (2, 1), "{line}");
     assert!(line.starts_with("CRITICAL: ") && line.contains("does not answer"), "{line}");
+
+    // A misspelt flag gives the exit code for UNKNOWN, not for CRITICAL.
     assert_eq!(code(&jeton("cluster check --tiemout 1s", &all).await), 3, "nothing was checked");
 }
 
 /// Returns the version that `jeton --version` prints.
 async fn release() -> String {
-    let stdout = String::from_utf8(jeton("--version", "").await.stdout).expect("a text");
-    stdout.strip_prefix("jeton ").expect("its name").trim_end().to_owned()
+    let stdout = String::from_utf8(jeton("--version", "").await.stdout).expect("UTF-8");
+    stdout.strip_prefix("jeton ").expect("the output begins with jeton").trim_end().to_owned()
 }
 
 /// Polls `cluster check` until it returns `result`.
@@ -150,8 +167,8 @@ async fn wait_for_report(
     }
 }
 
-/// Strings that must not appear in a bundle: parts of a key and of a secret's hash, and a user
-/// name.
+/// Strings that must not appear in a diagnostics bundle: part of an encryption key, part of a
+/// client secret's hash, and a user name.
 const CANARIES: [&str; 3] = ["cGxhbnRlZCBrZXkgb2YgdGhpcnR5", "5ec4e75ec4e7", "alice-planted"];
 
 #[tokio::test]
@@ -172,11 +189,13 @@ async fn bundle_contains_diagnostics_but_no_secrets() {
     let mut cluster = Cluster::start(spec).expect("nodes start");
     cluster.wait_ready(TEST_TIMEOUT).await.expect("nodes get ready");
     let endpoints = cluster.endpoints();
+
     json("tenant create acme", &endpoints[0]).await;
     let args = format!("token create --tenant acme --subject {user} --client web");
     let token = json(&args, &endpoints[0]).await.0["token"].as_str().expect("a token").to_owned();
     let revoked = json(&format!("revoke --tenant acme --subject {user}"), &endpoints[0]).await;
     assert_eq!(revoked.1, 0, "{}", revoked.0);
+
     let leader = cluster.leader(TEST_TIMEOUT).await.expect("a leader");
     let victim = (leader + 1) % 3;
     cluster.kill(victim).await.expect("killed");
@@ -184,11 +203,12 @@ async fn bundle_contains_diagnostics_but_no_secrets() {
     let home = tempfile::tempdir().expect("a directory");
     let dir = home.path().join("bundle");
     let args = format!("cluster bundle --to {} --timeout 5s", dir.display());
-    // One endpoint leads to all nodes.
+    // A single endpoint suffices, because the command discovers the other members.
     let (bundle, exit) = json(&args, &endpoints[leader]).await;
     assert_eq!((exit, bundle["nodes"].as_array().map(Vec::len)), (0, Some(2)), "{bundle}");
     assert_eq!(bundle["unreachable"], serde_json::json!([endpoints[victim]]), "{bundle}");
 
+    // Read all files, grouped by name, and check that none contains a secret.
     let release = format!("jeton_build_info{{version=\"{}\"}} 1", release().await);
     let mut files = std::collections::BTreeMap::new();
     for folder in std::fs::read_dir(&dir).expect("a bundle") {
@@ -207,6 +227,7 @@ async fn bundle_contains_diagnostics_but_no_secrets() {
             files.entry(name).or_insert_with(Vec::new).push(text);
         }
     }
+
     let count = |name: &str| files.get(name).map_or(0, Vec::len);
     assert_eq!((count("check.json"), count("missing.txt")), (1, 1), "{:?}", files.keys());
     for (name, text) in [
@@ -225,6 +246,7 @@ async fn bundle_contains_diagnostics_but_no_secrets() {
         );
     }
     assert!(files["settings.toml"][0].contains("command:…"), "{}", files["settings.toml"][0]);
+
     let again = jeton(&args, &endpoints[leader]).await;
-    assert_ne!(code(&again), 0, "it replaces nothing");
+    assert_ne!(code(&again), 0, "an existing bundle must not be overwritten");
 }

@@ -1,4 +1,5 @@
-//! `jeton config check` and `explain`, compared with a server's own errors.
+//! Tests `jeton config check` and `jeton config explain`, and how a node handles valid and invalid
+//! settings.
 
 use std::process::Stdio;
 
@@ -19,11 +20,13 @@ async fn run_config(args: &[&str], variables: &[(&str, &str)]) -> (Value, i32) {
 #[tokio::test]
 async fn explain_shows_source_of_each_setting() {
     let dir = tempfile::tempdir().unwrap();
+    // The file has a byte order mark and CRLF line endings. JETON_LOG_LEVEL is not a setting.
     let path = file(dir.path(), "jeton.toml", b"\xef\xbb\xbfdrain_ms = 1\r\nheartbeat_ms = 20\r\n");
     let variables = [("JETON_DRAIN_MS", "2"), ("JETON_LOG_LEVEL", "debug")];
     let args = ["explain", &path, "--data-dir", "/srv/jeton"];
     let (explained, exit) = run_config(&args, &variables).await;
     assert_eq!((exit, &explained["result"]), (0, &json!("GOOD")), "{explained}");
+
     let setting = |key: &str| {
         let all = explained["settings"].as_array().unwrap();
         let found = all.iter().find(|setting| setting["key"] == key).unwrap();
@@ -41,14 +44,17 @@ async fn check_reports_all_errors_with_server_exit_code() {
     let dir = tempfile::tempdir().unwrap();
     let text = b"data_dri = \"/srv\"\ndrain_ms = \"soon\"\nlog_format = \"xml\"\n";
     let path = file(dir.path(), "jeton.toml", text);
+
     let (checked, exit) = run_config(&["check", "--config", &path], &[]).await;
     assert_eq!((exit, &checked["result"]), (78, &json!("WRONG")));
     let keys: Vec<&Value> =
         checked["problems"].as_array().unwrap().iter().map(|problem| &problem["key"]).collect();
     assert_eq!(keys, ["data_dri", "drain_ms", "log_format"], "{checked}");
+
     let (bounds, exit) =
         run_config(&["check", "--log-filter", "warning", "--drain-ms", "9999999"], &[]).await;
     assert_eq!((exit, bounds["problems"].as_array().map(Vec::len)), (78, Some(2)), "{bounds}");
+
     let (_, exit) = run_config(&["check", "/nonexistent/jeton.toml"], &[]).await;
     assert_eq!(exit, 78);
 }
@@ -72,23 +78,26 @@ async fn server_rejects_quotes_or_carriage_return_in_variable() {
             command(&["server"], &variables).current_dir(dir.path()).output().await.unwrap();
         assert_eq!(code(&refused), 78, "{}", stderr_text(&refused));
         assert!(stderr_text(&refused).contains("JETON_DATA_DIR"), "{}", stderr_text(&refused));
-        assert_eq!(dir.path().read_dir().unwrap().count(), 0, "nothing was made");
+        assert_eq!(dir.path().read_dir().unwrap().count(), 0, "no directory may be created");
     }
 }
 
 #[tokio::test]
 async fn dev_node_applies_set_flags() {
+    // A misspelt setting and an invalid value are rejected.
     let rejected = command(&["dev", "--set", "redis_subject=userId"], &[]).output().await.unwrap();
     assert!(stderr_text(&rejected).contains("redis_subject"), "{}", stderr_text(&rejected));
     let rejected =
         command(&["dev", "--set", "redis_subjects=prefix=s:"], &[]).output().await.unwrap();
     assert!(stderr_text(&rejected).contains("names no field"), "{}", stderr_text(&rejected));
+
     let listen = jeton_harness::ports::free_address().unwrap().to_string();
     let args = ["dev", "--listen", &listen, "--set", "redis_subjects=userId"];
     let mut dev = command(&args, &[]).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(dev.stderr.take().unwrap()).lines();
     wait_for_line(&mut lines, "One node serves").await;
-    // Revoking a user deletes their web session.
+
+    // With `redis_subjects` set, revoking a user deletes the user's web session.
     let mut redis = BufReader::new(TcpStream::connect(&listen).await.unwrap());
     let mut send = async |command: &str| {
         redis.write_all(command.as_bytes()).await.unwrap();
@@ -98,6 +107,7 @@ async fn dev_node_applies_set_flags() {
     };
     let set = "*3\r\n$3\r\nSET\r\n$1\r\ns\r\n$18\r\n{\"userId\":\"alice\"}\r\n";
     assert_eq!(send(set).await, "+OK\r\n");
+
     for (line, expected) in [
         ("subject of-key s --tenant default", "alice"),
         ("subject of-key s --tenant default --db 1", "ABSENT"),
@@ -109,7 +119,8 @@ async fn dev_node_applies_set_flags() {
         assert!(stdout.contains(expected), "{line}: {stdout}");
     }
     assert_eq!(send("*2\r\n$3\r\nGET\r\n$1\r\ns\r\n").await, "$-1\r\n");
-    // The operator's Redis URL may already point to Jeton.
+
+    // An import is refused if its source URL points to Jeton itself instead of Redis.
     let import = jeton(&format!("import redis redis://{listen} --once"), &listen).await;
     assert!(stderr_text(&import).contains("is Jeton, not Redis"), "{}", stderr_text(&import));
 }

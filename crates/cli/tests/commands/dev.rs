@@ -1,4 +1,5 @@
-//! `jeton dev` as test programs use it: its JSON output, and the commands of `--control`.
+//! Tests the interface that `jeton dev` offers to test programs: its JSON output, and the commands
+//! of `--control`.
 
 use std::process::Stdio;
 
@@ -40,7 +41,8 @@ impl DevProcess {
         serde_json::from_str(&line.expect("UTF-8").expect("a line")).expect("JSON")
     }
 
-    /// Closes standard input, checks that nothing is left, and returns the exit code and errors.
+    /// Closes standard input and waits for the process to exit. Asserts that no nodes or temporary
+    /// files remain, and returns the exit code and standard error.
     async fn finish(self) -> (i32, String) {
         let output = timeout(TEST_TIMEOUT, self.child.wait_with_output()).await;
         let output = output.expect("jeton exits in time").expect("an exit status");

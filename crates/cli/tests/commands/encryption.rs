@@ -26,6 +26,7 @@ impl EncryptedCluster {
         for name in ["first", "second"] {
             write_file(&home.path().join(name), &format!("{}\n", name.repeat(9)));
         }
+
         let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), nodes);
         let config = home.path().join("jeton.toml");
         spec.flags = vec!["--log-filter".into(), "warn".into(), "--config".into(), config.into()];
@@ -34,6 +35,7 @@ impl EncryptedCluster {
             spec.flags.push("--audit-log-encrypted=true".into());
         }
         configure(home.path(), keys);
+
         let mut cluster = Cluster::start(spec).expect("nodes start");
         cluster.wait_ready(TEST_TIMEOUT).await.expect("nodes get ready");
         let endpoints = cluster.endpoints().join(",");
@@ -53,7 +55,8 @@ impl EncryptedCluster {
         }
     }
 
-    /// Waits until the status shows that the change is complete, and returns the members.
+    /// Waits until every member reports the expected value of `encrypted` and has no old files left
+    /// to rewrite. Returns the members' statuses.
     async fn wait_for_key_change(&self, encrypted: bool) -> Value {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
@@ -69,7 +72,7 @@ impl EncryptedCluster {
         }
     }
 
-    /// Returns the files of all nodes that contain a canary.
+    /// Returns the data files of all nodes that contain one of the `CANARIES` in plain text.
     fn find_leaks(&self) -> Vec<PathBuf> {
         (0..self.cluster.len()).flat_map(|node| find_leaks(&self.cluster.data_dir(node))).collect()
     }
@@ -98,8 +101,9 @@ fn find_leaks(dir: &Path) -> Vec<PathBuf> {
             found.extend(find_leaks(&path));
             continue;
         }
+
         let mut content = Vec::new();
-        // The node may have removed it meanwhile.
+        // The running node may have deleted the file since the directory was listed.
         let Ok(mut file) = std::fs::OpenOptions::new().read(true).open(&path) else { continue };
         std::io::Read::read_to_end(&mut file, &mut content).unwrap();
         let contains = |text: &&str| memchr::memmem::find(&content, text.as_bytes()).is_some();
@@ -133,7 +137,9 @@ async fn encryption_is_enabled_rotated_and_disabled_without_downtime() {
     let mut nodes = EncryptedCluster::start(3, &[]).await;
     json("tenant create acme", &nodes.endpoints).await;
     write_canaries(&nodes.endpoints).await;
-    assert!(nodes.find_leaks().len() >= 3, "the search finds what is there");
+    assert!(nodes.find_leaks().len() >= 3, "unencrypted files must contain the canaries");
+
+    // Enable encryption, and then rotate the key.
     for keys in [&["first"][..], &["second", "first"]] {
         nodes.change_keys(keys).await;
         nodes.wait_for_key_change(true).await;
@@ -141,9 +147,12 @@ async fn encryption_is_enabled_rotated_and_disabled_without_downtime() {
         write_canaries(&nodes.endpoints).await;
         assert!(nodes.find_leaks().is_empty(), "{keys:?}: {:?}", nodes.find_leaks());
     }
+
+    // Disable encryption. The last key is still needed to read the old files.
     nodes.change_keys(&["off", "second"]).await;
     nodes.wait_for_key_change(false).await;
-    // From now on, no key is needed.
+
+    // Once all files are decrypted, the nodes start without any key.
     nodes.change_keys(&[]).await;
     write_canaries(&nodes.endpoints).await;
     assert!(nodes.find_leaks().len() >= 3);
@@ -156,6 +165,7 @@ async fn offline_commands_require_encryption_keys() {
     let mut nodes = EncryptedCluster::start(1, &["first"]).await;
     json("tenant create acme", &nodes.endpoints).await;
     write_canaries(&nodes.endpoints).await;
+
     let home = nodes.home.path().display().to_string();
     let keys = format!("--encryption-keys file:{home}/second,file:{home}/first");
     let backup = format!("{home}/backup");
@@ -165,8 +175,9 @@ async fn offline_commands_require_encryption_keys() {
     let passphrase_flag = format!("--passphrase-file {home}/second");
     let created =
         jeton(&format!("backup create --to {plain} {passphrase_flag}"), &nodes.endpoints).await;
-    assert_eq!(code(&created), 0, "its own passphrase: {}", stderr_text(&created));
-    // Only its node can read the audit log.
+    assert_eq!(code(&created), 0, "backup with a passphrase: {}", stderr_text(&created));
+
+    // The encrypted audit log can be searched through its node, but not by reading the file.
     let searched = jeton("audit search --action CreateTenant -o json", &nodes.endpoints).await;
     assert!(
         String::from_utf8_lossy(&searched.stdout).contains("acme"),
@@ -180,9 +191,11 @@ async fn offline_commands_require_encryption_keys() {
     assert!(text.lines().count() > 1 && !text.contains("acme"), "{text}");
     let file = jeton(&format!("audit search {}", audit_log.display()), "").await;
     assert_eq!(code(&file), 2, "{}", stderr_text(&file));
+
     nodes.cluster.kill(0).await.unwrap();
     assert!(find_leaks(nodes.home.path()).is_empty(), "{:?}", find_leaks(nodes.home.path()));
 
+    // Each offline command fails without the keys, and succeeds with them.
     let dir = nodes.cluster.data_dir(0).display().to_string();
     let target_flags = format!("--data-dir {home}/made --client-address 127.0.0.1:1");
     for args in [
@@ -216,6 +229,7 @@ async fn offline_commands_require_encryption_keys() {
         assert_eq!(code(&refused), 78, "{}", stderr_text(&refused));
         assert!(stderr_text(&refused).contains(expected), "{}", stderr_text(&refused));
     }
+
     configure(nodes.home.path(), &["first"]);
     nodes.cluster.restart(0).unwrap();
     nodes.cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
@@ -261,9 +275,11 @@ async fn key_change_preserves_history_and_invalidates_old_key() {
     let current = nodes.home.path().join("current");
     json("tenant create acme", &endpoints).await;
     log_in(&endpoints, "phone").await;
+
     let mut previous_keys = &[][..];
     for (keys, logins) in [(&["first"][..], 2), (&["second", "first"], 3), (&["off", "second"], 4)]
     {
+        // Save a copy of the directory, change the key, and check that the login history survives.
         nodes.stop().await;
         copy(&data, &earlier).await;
         nodes.restart(keys).await;
@@ -271,7 +287,9 @@ async fn key_change_preserves_history_and_invalidates_old_key() {
         log_in(&endpoints, "laptop").await;
         assert_eq!(count_login_events(&endpoints).await, logins, "{keys:?}");
         nodes.stop().await;
-        // Combine the earlier directory and its keys with the current history files.
+
+        // Combine the earlier directory and its keys with the current history files. The old keys
+        // must not decrypt any event.
         copy(&data, &current).await;
         std::fs::remove_dir_all(&data).unwrap();
         copy(&earlier, &data).await;
@@ -281,12 +299,15 @@ async fn key_change_preserves_history_and_invalidates_old_key() {
         nodes.restart(previous_keys).await;
         assert_eq!(count_login_events(&endpoints).await, 0, "{keys:?}");
         nodes.stop().await;
+
+        // Restore the current directory for the next round, which starts with only the new key.
         std::fs::remove_dir_all(&data).unwrap();
         copy(&current, &data).await;
         [&earlier, &current].iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
         previous_keys = &keys[..1];
         nodes.restart(previous_keys).await;
     }
+
     json("subject erase ann --tenant acme", &endpoints).await;
     assert_eq!(count_login_events(&endpoints).await, 0, "events under all keys are erased");
 }
@@ -301,11 +322,14 @@ async fn plaintext_files_are_rejected_by_server_and_offline_commands() {
     json("tenant create acme", &endpoints).await;
     log_in(&endpoints, "phone").await;
     assert_eq!(code(&jeton(&format!("backup create --to {home}/backup"), &endpoints).await), 0);
+
     nodes.stop().await;
     copy(&data, &plaintext_copy).await;
     nodes.restart(&["first"]).await;
     nodes.wait_for_key_change(true).await;
     nodes.stop().await;
+
+    // Replace parts of the encrypted directory with their earlier plaintext versions.
     let replace = async |part: &str| {
         std::fs::remove_dir_all(data.join(part)).unwrap();
         copy(&plaintext_copy.join(part), &data.join(part)).await;
@@ -315,8 +339,9 @@ async fn plaintext_files_are_rejected_by_server_and_offline_commands() {
     assert_eq!(
         count_login_events(&endpoints).await,
         0,
-        "a history with a key in clear is not used"
+        "a login history with an unencrypted key file must be ignored"
     );
+
     nodes.stop().await;
     replace("log").await;
     replace("state").await;
@@ -331,12 +356,16 @@ async fn plaintext_files_are_rejected_by_server_and_offline_commands() {
             "{args}: {output:?}"
         );
     };
+
     let data = data.display();
     let plaintext_copy = plaintext_copy.display();
     for args in [format!("inspect {data}"), format!("recover {data} {target_flags}")] {
         assert_refused(args, "although all files").await;
     }
     assert_refused(format!("server --data-dir {data} {listen}"), "although all files").await;
+
+    // Entirely unencrypted data is refused if encryption is required. Otherwise the offline
+    // commands accept it with a warning.
     let required = "encryption_required is set";
     assert_refused(
         format!("server --data-dir {plaintext_copy} {listen} --encryption-required=true"),

@@ -11,6 +11,7 @@ fn token(number: u32) -> String {
     format!("of-another-store-{number:08}")
 }
 
+/// Returns the numbers of imported, already existing and expired tokens, and of problems.
 fn counts(report: &Value) -> (u64, u64, u64, usize) {
     let count = |name: &str| report[name].as_u64().expect("a count");
     let problems = report["problems"].as_array().expect("a list").len();
@@ -22,6 +23,7 @@ async fn imported_tokens_rotate_and_reimport_is_idempotent() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create acme", &endpoints).await;
+
     let mut lines: Vec<String> = (0..TOKEN_COUNT)
         .map(
             |n| json!({ "refresh_token": token(n), "sub": format!("user{n}"), "client_id": "web" }),
@@ -34,6 +36,8 @@ async fn imported_tokens_rotate_and_reimport_is_idempotent() {
 
     let (dry, exit) = json(&import(&good, "--dry-run"), &endpoints).await;
     assert_eq!((exit, dry["would_import"].as_u64()), (0, Some(TOKEN_COUNT.into())), "{dry}");
+
+    // With `--all-or-nothing`, one suspended user stops the whole import.
     json("suspend --tenant acme --subject user9", &endpoints).await;
     let (stopped, exit) = json(&import(&good, "--all-or-nothing"), &endpoints).await;
     assert_eq!((exit, &stopped["result"]), (1, &json!("STOPPED")), "{stopped}");
@@ -46,6 +50,7 @@ async fn imported_tokens_rotate_and_reimport_is_idempotent() {
     let rotate = "token rotate --tenant acme --client web - -o json";
     let rotated = parse_json_output(&jeton_with_stdin(rotate, &endpoints, &token(7)).await);
     assert_eq!(rotated["result"], "ROTATED", "{rotated}");
+
     // Revoked families stay revoked, even if they are imported again.
     json("revoke --tenant acme --subject user8", &endpoints).await;
     for again in ["", "--again"] {
@@ -62,6 +67,7 @@ async fn imported_tokens_rotate_and_reimport_is_idempotent() {
     lines.push(json!({ "token": token(902), "sub": "x\u{7}", "client": "web" }).to_string());
     lines.push(json!({ "token": token(903), "sub": "new", "client": "web" }).to_string());
     let mixed = file(dir.path(), "mixed.jsonl", lines.join("\r\n").as_bytes());
+
     let (stopped, exit) = json(&import(&mixed, "--all-or-nothing"), &endpoints).await;
     assert_eq!((exit, &stopped["result"]), (1, &json!("STOPPED")), "{stopped}");
     let imported = jeton(&import(&mixed, ""), &endpoints).await;
@@ -73,9 +79,9 @@ async fn imported_tokens_rotate_and_reimport_is_idempotent() {
             stderr_text(&imported)
         );
     }
-    assert!(!stderr_text(&imported).contains("of-another-store"), "tokens are not repeated");
+    assert!(!stderr_text(&imported).contains("of-another-store"), "errors must not print tokens");
     let (count, _) = json("token count --tenant acme --subject new", &endpoints).await;
-    assert_eq!(count["families"], 1, "the others are there");
+    assert_eq!(count["families"], 1, "valid lines must still be imported");
 }
 
 #[tokio::test]
@@ -83,27 +89,30 @@ async fn spreadsheet_csv_with_token_hashes_is_imported() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default", &endpoints).await;
-    // `printf %s tGzv3JOkF0XG5Qx2TlKWIA | sha256sum`
+
+    // The token's hash, from `printf %s tGzv3JOkF0XG5Qx2TlKWIA | sha256sum`.
     let hash = "00cf4c781dc37003f7c7dd7d4c9a6ef1e0f4c62d9a291aa8bc398774e3fefd32";
     let table = format!(
         "Refresh tokens;;\r\ntoken_hash;User ID;expires_at\r\n{hash};alice;2100-01-01T00:00:00Z\r\n"
     );
     let utf16: Vec<u8> =
         format!("\u{feff}{table}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+
     let dir = tempfile::tempdir().unwrap();
     for (name, bytes, existing) in [("a.csv", table.into_bytes(), 0), ("b.csv", utf16, 1)] {
         let path = file(dir.path(), name, &bytes);
         let (report, exit) = json(&format!("token import {path} --client web"), &endpoints).await;
         assert_eq!((exit, counts(&report).1), (0, existing), "{report}");
-        assert_eq!(report["shortened"], 1, "the tenant allows no such lifetime");
+        assert_eq!(report["shortened"], 1, "the expiry is capped at the tenant's maximum");
     }
+
     let rotate = "token rotate --client web - -o json";
     let rotated =
         parse_json_output(&jeton_with_stdin(rotate, &endpoints, "tGzv3JOkF0XG5Qx2TlKWIA").await);
     assert_eq!(rotated["result"], "ROTATED", "{rotated}");
 }
 
-/// Returns the numbers of the tokens in the range that are active.
+/// Validates `token(number)` for each of `numbers`, and returns the numbers whose token is active.
 async fn active_tokens(numbers: std::ops::Range<u32>, endpoints: &str) -> Vec<u32> {
     let mut active = Vec::new();
     for number in numbers {
@@ -125,6 +134,8 @@ async fn reimport_applies_new_revocations_and_revives_no_token() {
         let name = format!("{}{flags}.csv", table.len());
         format!("token import {} --client web {flags}", file(dir.path(), &name, table.as_bytes()))
     };
+
+    // Tokens 0 and 1 are valid. Token 2 is revoked, 3 has expired, and the user of 4 is logged out.
     let first = [(0, "ann,,f"), (1, "bob,,f"), (2, "cy,,t"), (3, "di,2020-01-01,f"), (4, "ed,,f")];
     json("revoke --subject ed", &endpoints).await;
     let names = ["would_import", "revoked", "expired", "logged_out"];
@@ -136,19 +147,23 @@ async fn reimport_applies_new_revocations_and_revives_no_token() {
         !dry.to_string().contains("of-another-store")
             && active_tokens(0..5, &endpoints).await.is_empty()
     );
+
     let (real, exit) = json(&import(&first, ""), &endpoints).await;
     assert_eq!((exit, &real["imported"], &real["logged_out"]), (0, &json!(2), &json!(1)), "{real}");
     assert_eq!(active_tokens(0..5, &endpoints).await, [0, 1]);
 
-    // Bob has logged out at the old server, and Ann has revoked a newer token at the new one.
+    // Since the first import, Bob has logged out in the old store. Ann has revoked token 5 in Jeton
+    // before it was imported.
     jeton_with_stdin("token revoke --client web -", &endpoints, &token(5)).await;
     let second = [(0, "ann,,f"), (1, "bob,,t"), (5, "ann,,f"), (6, "ann,,f")];
     let (report, exit) = json(&import(&second, ""), &endpoints).await;
     assert_eq!((exit, &report["ended"]), (0, &json!(1)), "{report}");
     assert_eq!(active_tokens(0..7, &endpoints).await, [0, 6]);
+
+    // Token 0 has now expired. The row that assigns Ann's token 6 to Bob is an error.
     let (report, exit) =
         json(&import(&[(0, "ann,2020-01-01,f"), (6, "bob,,f")], ""), &endpoints).await;
-    assert_eq!((exit, &report["problems"][0]["line"]), (1, &json!(3)), "it is Ann's: {report}");
+    assert_eq!((exit, &report["problems"][0]["line"]), (1, &json!(3)), "wrong user: {report}");
     assert_eq!(active_tokens(0..7, &endpoints).await, [6]);
 }
 
@@ -158,20 +173,25 @@ async fn with_an_idle_lifetime_a_successor_outlasts_the_imported_expiry() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default", &endpoints).await;
+
     let import = "token import - --client web --idle 90d --lifetime 1d -o json";
     let table = |end: &str| format!("token,sub,exp\n{},a,{end}\n{},b,{end}\n", token(0), token(1));
     assert_eq!(
         parse_json_output(&jeton_with_stdin(import, &endpoints, &table("")).await)["imported"],
         2
     );
+
     let rotated = parse_json_output(
         &jeton_with_stdin("token rotate --client web - -o json", &endpoints, &token(0)).await,
     );
+
+    // After a rotation, the tenant's maximum of 400 days and the 90 idle days apply.
     let day = |name: &str| rotated[name].as_u64().expect("a time") / DAY_MS;
     let days_between = day("expires_at_unix_ms") - day("idle_expires_at_unix_ms");
     assert!(days_between.abs_diff(400 - 90) <= 1, "{rotated}");
 
-    // Both tokens have expired in the old store, but only one was unused.
+    // Both tokens have now expired in the old store. Only the family that was never rotated in
+    // Jeton is revoked.
     let expired_import = jeton_with_stdin(import, &endpoints, &table("2020-01-01")).await;
     assert_eq!(parse_json_output(&expired_import)["ended"], 1);
     assert_eq!(json("token count --subject a", &endpoints).await.0["families"], 1);
@@ -182,6 +202,7 @@ async fn empty_or_invalid_import_reports_failure() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default", &endpoints).await;
+
     let dir = tempfile::tempdir().unwrap();
     for (rows, result, expected) in [
         ("", "EMPTY", "has no rows"),
@@ -200,6 +221,7 @@ async fn empty_or_invalid_import_reports_failure() {
             "{stdout}"
         );
     }
+
     let refused =
         jeton_with_stdin("token import - --client web", &endpoints, "token,sub,ttl\nt,7,1\n").await;
     assert!(code(&refused) == 2 && stderr_text(&refused).contains("--ignore ttl"));
@@ -210,6 +232,8 @@ async fn duplicate_rows_use_earliest_expiry_or_revocation() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default", &endpoints).await;
+
+    // Each token appears in two rows that contradict each other.
     let rows = [
         ["ann,,f", "ann,,t"],
         ["ann,2020-01-01,f", "ann,,f"],
@@ -219,6 +243,7 @@ async fn duplicate_rows_use_earliest_expiry_or_revocation() {
     let lines =
         (0..).zip(rows).flat_map(|(n, pair)| pair.map(|row| format!("{},{row}\n", token(n))));
     let table = format!("token,user_id,valid_until,revoked\n{}", lines.collect::<String>());
+
     for (flag, expected_active) in
         [("--dry-run", &[][..]), ("--all-or-nothing", &[]), ("--again", &[3])]
     {

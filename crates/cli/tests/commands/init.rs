@@ -44,13 +44,15 @@ async fn init_on_one_node_forms_three_node_cluster() {
     let text = String::from_utf8(table.stdout.clone()).unwrap();
     assert_eq!(code(&table), 0);
     assert!(text.contains("WAITING") && text.contains("jeton cluster init"), "{text}");
+
     // Monitoring must not report the waiting nodes as a healthy cluster.
     let (checked, exit) = json("cluster check", &endpoints.join(",")).await;
     assert_eq!((checked["result"].as_str(), exit), (Some("CRITICAL"), 2), "{checked}");
     let (health, exit) = json("health", &endpoints[0]).await;
     assert_eq!((health["serves"].as_bool(), exit), (Some(false), 1), "{health}");
     assert!(health["why_not"].as_str().is_some_and(|reason| !reason.is_empty()), "{health}");
-    // Requests to a waiting node fail with the reason.
+
+    // A request to a waiting node fails with a message that the node has not started.
     let refused = jeton("tenant list --timeout 1s", &endpoints[0]).await;
     assert_eq!(code(&refused), 3, "{}", stderr_text(&refused));
     assert!(stderr_text(&refused).contains("not started"), "{}", stderr_text(&refused));
@@ -60,6 +62,8 @@ async fn init_on_one_node_forms_three_node_cluster() {
     let (created, exit) = json(&args, &endpoints[1]).await;
     assert_eq!((created["result"].as_str(), exit), (Some("CREATED"), 0), "{created}");
     cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
+
+    // Repeating the command at any node reports the existing cluster.
     for endpoint in &endpoints {
         let (again, exit) = json("cluster init", endpoint).await;
         assert_eq!((again["result"].as_str(), exit), (Some("EXISTS"), 0), "{again}");
@@ -73,10 +77,12 @@ async fn init_on_one_node_forms_three_node_cluster() {
         let (health, exit) = json("health", endpoint).await;
         assert_eq!((health["serves"].as_bool(), exit), (Some(true), 0), "{health}");
     }
-    // A client prefers a ready node to a waiting one, whichever it tries first.
+
+    // Start a fourth node, which waits because it is not a member.
     let idle = cluster.grow().unwrap();
     let idle = cluster.endpoints().remove(idle);
     wait_for_state(&idle, "WAITING").await;
+
     // A cluster already exists, so the advice must be to add the node, not to initialize it.
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
@@ -87,15 +93,19 @@ async fn init_on_one_node_forms_three_node_cluster() {
         }
         assert!(Instant::now() < deadline, "{summary}");
     }
+
+    // A client prefers the ready node to the waiting node, whichever it tries first.
     for _ in 0..4 {
         let listed = jeton("tenant list --timeout 10s", &format!("{idle},{}", endpoints[0])).await;
         assert_eq!(code(&listed), 0, "{}", stderr_text(&listed));
     }
+
     // Several endpoints are rejected, since a retry at another node could form a second cluster.
     let several = jeton("cluster init", &endpoints.join(",")).await;
     assert_eq!(code(&several), 2, "{}", stderr_text(&several));
     assert!(stderr_text(&several).contains("one endpoint"), "{}", stderr_text(&several));
-    // A node restarts with unchanged flags.
+
+    // A node that restarts with its original flags rejoins the same cluster.
     cluster.stop(1, TEST_TIMEOUT).await.unwrap();
     cluster.restart(1).unwrap();
     cluster.wait_node_ready(1, Instant::now() + TEST_TIMEOUT).await.unwrap();
@@ -114,9 +124,11 @@ async fn init_with_unreachable_member_fails_and_can_be_retried() {
     assert_ne!(code(&output), 0);
     let stderr = stderr_text(&output);
     assert!(stderr.contains(&format!("no answer from {missing}")), "{stderr}");
+
     let (created, exit) = json("cluster init --timeout 60s", &endpoints[0]).await;
     assert_eq!((created["result"].as_str(), exit), (Some("CREATED"), 0), "{created}");
     cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
+
     // Learners add no fault tolerance: these three members still depend on a single voter.
     for _ in 0..2 {
         let learner = cluster.grow().unwrap();
@@ -125,6 +137,7 @@ async fn init_with_unreachable_member_fails_and_can_be_retried() {
         let added = jeton(&add, &endpoints[0]).await;
         assert_eq!(code(&added), 0, "{}", stderr_text(&added));
     }
+
     let (checked, _) = json("cluster check", &endpoints[0]).await;
     let kinds =
         checked["problems"].as_array().unwrap().iter().map(|problem| problem["kind"].as_str());
@@ -139,22 +152,24 @@ async fn concurrent_inits_form_at_most_one_cluster() {
     let args = format!("cluster init --timeout 5s --members {}", members.join(","));
     let (first, second) = tokio::join!(jeton(&args, &endpoints[0]), jeton(&args, &endpoints[2]));
     let created = [&first, &second].map(|output| code(output) == 0);
+
     let mut formed = BTreeSet::new();
     for endpoint in &endpoints {
         let (status, exit) = json("cluster status", endpoint).await;
-        assert_eq!(exit, 0, "it must stay and say why");
+        assert_eq!(exit, 0, "the node must keep running and report its status");
         if status["members"].as_array().is_some_and(|members| !members.is_empty()) {
             formed.insert(status["cluster"].as_str().unwrap().to_owned());
         }
     }
     assert!(formed.len() <= 1, "{formed:?}");
+
     if created.contains(&true) {
         cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
     } else {
         for output in [&first, &second] {
             assert!(
                 stderr_text(output).contains("empty"),
-                "it says what to do: {}",
+                "the error must explain how to recover: {}",
                 stderr_text(output)
             );
         }
@@ -164,5 +179,5 @@ async fn concurrent_inits_form_at_most_one_cluster() {
 #[tokio::test]
 async fn waiting_node_exits_on_sigterm() {
     let mut cluster = start_waiting_nodes(1).await;
-    cluster.stop(0, TEST_TIMEOUT).await.expect("SIGTERM ends it with code 0");
+    cluster.stop(0, TEST_TIMEOUT).await.expect("the node exits with code 0 on SIGTERM");
 }

@@ -27,6 +27,7 @@ async fn inspect_shows_state_and_log_of_killed_node() {
     json("record put code c --tenant acme --value hunter2 --lifetime 1h", &endpoints).await;
     json("session create --tenant acme s1 --subject alice", &endpoints).await;
 
+    // The directory of a running node is locked.
     let dir = cluster.data_dir(0).display().to_string();
     let running = jeton(&format!("inspect {dir}"), "").await;
     assert_eq!(code(&running), 3);
@@ -59,9 +60,11 @@ async fn inspect_shows_state_and_log_of_killed_node() {
     assert_eq!(acme_rows[0]["row"]["head"]["digest"], "(16 bytes)");
     let seal = acme_rows[0]["row"]["head"]["seal"].as_str().unwrap();
     assert!(seal.starts_with('(') && seal.ends_with(" bytes)"), "{seal}");
+
     let keys = jeton(&format!("inspect {dir} --replay --rows tenant_keys --limit 1"), "").await;
     let keys = json_lines(&keys);
     assert_eq!((keys.len(), &keys[0]["row"]["keys"][0]["material"]), (1, &"(32 bytes)".into()));
+
     for (kind, tally) in summary["kinds"].as_object().unwrap() {
         let rows = jeton(&format!("inspect {dir} --replay --rows {kind}"), "").await;
         assert_eq!(code(&rows), 0, "{kind}: {}", stderr_text(&rows));
@@ -73,7 +76,7 @@ async fn inspect_shows_state_and_log_of_killed_node() {
         }
     }
 
-    // The log, entry by entry.
+    // `--log` prints one line per log entry, and can be limited to a range or a count.
     let entries = json_lines(&jeton(&format!("inspect {dir} --log -o json"), "").await);
     let rotations = entries.iter().filter(|entry| entry["commands"]["rotate"] == 1);
     assert_eq!(rotations.count(), 1);
@@ -84,7 +87,7 @@ async fn inspect_shows_state_and_log_of_killed_node() {
     let limited = jeton(&format!("inspect {dir} --log --limit 3"), "").await;
     assert_eq!(String::from_utf8(limited.stdout).unwrap().lines().count(), 3);
 
-    // The inspection has no effect on the node.
+    // Inspecting has not changed the directory: the node restarts with its data.
     cluster.restart(0).unwrap();
     cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
     let validate = "token validate --tenant acme -o json -";
@@ -109,6 +112,8 @@ async fn invalid_directory_or_flags_are_reported() {
         assert_eq!(code(&output), exit, "{args}: {}", stderr_text(&output));
         assert!(stderr_text(&output).contains(message), "{args}: {}", stderr_text(&output));
     }
+
+    // `RESTORE` marks a directory whose restore was interrupted.
     std::fs::create_dir(home.path().join("RESTORE")).unwrap();
     let unfinished = jeton(&format!("inspect {dir}"), "").await;
     assert_eq!(code(&unfinished), 1);

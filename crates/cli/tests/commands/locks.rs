@@ -20,6 +20,7 @@ async fn lock_is_acquired_renewed_and_released() {
     let (_cluster, endpoints) = start_with_tenant().await;
     let (free, exit) = json("lock status l --tenant acme", &endpoints).await;
     assert_eq!((free["state"].as_str(), exit), (Some("FREE"), 0));
+
     let acquire = "lock acquire l --tenant acme --ttl 1h";
     let (granted, exit) = json(&format!("{acquire} --holder me"), &endpoints).await;
     assert_eq!((granted["result"].as_str(), exit), (Some("GRANTED"), 0));
@@ -32,17 +33,21 @@ async fn lock_is_acquired_renewed_and_released() {
     assert_eq!((renewed["result"].as_str(), exit), (Some("RENEWED"), 0));
     let (status, _) = json("lock status l --tenant acme", &endpoints).await;
     assert_eq!((status["holder"].as_str(), status["fence"].as_str()), (Some("me"), Some(&*fence)));
+
     let (released, exit) = json(&format!("lock release {name}"), &endpoints).await;
     assert_eq!((released["result"].as_str(), exit), (Some("RELEASED"), 0));
     for verb in ["renew", "release"] {
         let (lost, exit) = json(&format!("lock {verb} {name}"), &endpoints).await;
         assert_eq!((lost["reason"].as_str(), exit), (Some("LOST"), 1), "{verb}");
     }
+
+    // The minimum TTL is 100 ms.
     let usage = jeton("lock acquire l --tenant acme --ttl 99ms", &endpoints).await;
     assert_eq!(code(&usage), 2, "{}", stderr_text(&usage));
 }
 
-/// Spawns `jeton lock run l …`, and returns the child once the script has printed its first line.
+/// Runs a shell `script` under `jeton lock run` with the lock `l`. Waits for the script's first
+/// line of output, and returns the process and that line.
 async fn spawn_holder(endpoints: &str, flags: &[&str], script: &str) -> (Child, String) {
     let mut child = Command::new(env!("CARGO_BIN_EXE_jeton"))
         .args(["lock", "run", "l", "--tenant", "acme"])
@@ -54,16 +59,17 @@ async fn spawn_holder(endpoints: &str, flags: &[&str], script: &str) -> (Child, 
         .kill_on_drop(true)
         .spawn()
         .expect("jeton starts");
+
     let mut lines = BufReader::new(child.stdout.take().expect("standard output")).lines();
     let line =
-        tokio::time::timeout(TEST_TIMEOUT, lines.next_line()).await.expect("it runs in time");
+        tokio::time::timeout(TEST_TIMEOUT, lines.next_line()).await.expect("the script starts");
     (child, line.expect("text").expect("a line"))
 }
 
 async fn wait_for_exit(mut child: Child) -> i32 {
     let exit_status =
-        tokio::time::timeout(TEST_TIMEOUT, child.wait()).await.expect("it ends in time");
-    exit_status.expect("it was waited for").code().expect("a code")
+        tokio::time::timeout(TEST_TIMEOUT, child.wait()).await.expect("jeton exits in time");
+    exit_status.expect("an exit status").code().expect("an exit code")
 }
 
 #[tokio::test]
@@ -77,21 +83,23 @@ async fn lock_run_holds_lock_and_returns_exit_code() {
     let (mut holder, fence) =
         spawn_holder(&endpoints, &["--holder", "me"], "echo $JETON_FENCE; sleep 60").await;
     let fence: u64 = fence.parse().expect("a fence");
-    assert!(fence > first, "fences only grow");
+    assert!(fence > first, "each holder must get a larger fence");
     let refused = jeton("lock run l --tenant acme -- echo never", &endpoints).await;
     assert_eq!((code(&refused), refused.stdout.len()), (1, 0), "{}", stderr_text(&refused));
+
     let release = format!("lock release l --tenant acme --holder me --fence {fence}");
     let (released, _) = json(&release, &endpoints).await;
     assert_eq!(released["result"], "RELEASED");
     // The next renewal detects that the lease was released, and the holder stops the command.
     let exit_status =
-        tokio::time::timeout(TEST_TIMEOUT, holder.wait()).await.expect("it ends in time");
-    assert_eq!(exit_status.expect("it was waited for").code(), Some(143), "SIGTERM");
+        tokio::time::timeout(TEST_TIMEOUT, holder.wait()).await.expect("jeton exits in time");
+    assert_eq!(exit_status.expect("an exit status").code(), Some(143), "SIGTERM");
 
+    // `${IFS}` stands in for a space, because the helper splits arguments at whitespace.
     let out = jeton("lock run l --tenant acme -- sh -c exit${IFS}7", &endpoints).await;
     assert_eq!(code(&out), 7, "{}", stderr_text(&out));
     let (status, _) = json("lock status l --tenant acme", &endpoints).await;
-    assert_eq!(status["state"], "FREE", "it is given back: {status}");
+    assert_eq!(status["state"], "FREE", "the lock must be released: {status}");
 }
 
 #[tokio::test]
@@ -101,7 +109,9 @@ async fn command_that_ignores_sigterm_is_killed() {
     let flags = ["--ttl", "1s", "--kill-after", "300ms"];
     let (holder, line) = spawn_holder(&endpoints, &flags, script).await;
     assert_eq!(line, "runs");
-    // The lease is no longer renewed: the holder's own clock must detect its end.
+
+    // Without the node, renewals fail. The holder must detect by its own clock that the lease is
+    // expiring.
     cluster.kill(0).await.expect("the node is killed");
     assert_eq!(wait_for_exit(holder).await, 137, "SIGKILL");
 }

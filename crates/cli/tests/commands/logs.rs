@@ -38,6 +38,7 @@ async fn waiting_node_logs_missing_members() {
         "--join",
         &join,
     ];
+
     let mut node = command(&args, &[]).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(node.stderr.take().unwrap()).lines();
     let logged = async {
@@ -46,9 +47,9 @@ async fn waiting_node_logs_missing_members() {
                 return;
             }
         }
-        panic!("it ended without a word");
+        panic!("the node exited without logging its missing peer");
     };
-    tokio::time::timeout(TEST_TIMEOUT, logged).await.expect("it says so in time");
+    tokio::time::timeout(TEST_TIMEOUT, logged).await.expect("the message is logged in time");
 }
 
 #[tokio::test]
@@ -56,6 +57,7 @@ async fn security_event_is_not_logged_again_after_restart() {
     let mut cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default --rotations-per-s 0", &endpoints).await;
+
     let create = "token create --subject alice --client web --grace 0s";
     let (first, _) = json(create, &endpoints).await;
     let rotate = "token rotate --client web - -o json";
@@ -63,10 +65,13 @@ async fn security_event_is_not_logged_again_after_restart() {
     jeton_with_stdin(rotate, &endpoints, stolen).await;
     let reused = parse_json_output(&jeton_with_stdin(rotate, &endpoints, stolen).await);
     assert_eq!(reused["reason"], "REUSED");
+
+    // The restarted node replays the reuse from its write-ahead log, but must not report it again.
     cluster.kill(0).await.unwrap();
     cluster.restart(0).unwrap();
     cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
     let (next, _) = json(create, &endpoints).await;
+
     let logged = |cluster: &mut Cluster, event: &str| {
         let log = cluster.process(0).log_tail(usize::MAX);
         log.lines().filter(|line| line.contains(event)).count()
@@ -74,6 +79,7 @@ async fn security_event_is_not_logged_again_after_restart() {
     assert_eq!(logged(&mut cluster, "event=\"reuse\""), 1);
     assert_eq!(logged(&mut cluster, "event=\"family_revoked\""), 1);
     assert_eq!(event_count(&endpoints, "reuse"), 0, "a restart resets the counter");
+
     // Events after the restart are logged.
     let token = next["token"].as_str().unwrap();
     jeton_with_stdin(rotate, &endpoints, token).await;
@@ -85,12 +91,13 @@ async fn security_event_is_not_logged_again_after_restart() {
 /// Returns the node's `jeton_events_total` counter for `event`.
 fn event_count(endpoint: &str, event: &str) -> u64 {
     let node = TcpStream::connect(endpoint.trim_start_matches("http://"));
-    let mut node = node.expect("it serves");
+    let mut node = node.expect("the node accepts connections");
     let request = b"GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n";
-    node.write_all(request).expect("it listens");
+    node.write_all(request).expect("the request is sent");
     let mut page = String::new();
-    node.read_to_string(&mut page).expect("it answers");
+    node.read_to_string(&mut page).expect("the node responds");
     assert!(page.contains("jeton_events_total"), "{page}");
+
     let counter = format!("jeton_events_total{{event=\"{event}\"}} ");
     let mut values = page.lines().filter_map(|line| line.strip_prefix(&counter));
     values.next().map_or(0, |value| value.parse().expect("a number"))
@@ -104,6 +111,7 @@ async fn graceful_shutdown_logs_no_errors() {
         let pid = rustix::process::Pid::from_raw(pid.cast_signed()).unwrap();
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
     }
+
     for node in 0..3 {
         cluster.process(node).wait_for_exit(Duration::from_secs(60)).await.unwrap();
         let log = cluster.process(node).log_tail(usize::MAX);

@@ -55,6 +55,7 @@ async fn cluster(nodes: usize) -> Cluster {
 /// Runs `jeton` with whitespace-separated `args`, and writes `input` to its standard input.
 async fn jeton_with_stdin(args: &str, endpoints: &str, input: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_jeton"));
+    // Keep the developer's own JETON_* variables out of the test.
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("JETON_") {
             command.env_remove(name);
@@ -63,6 +64,7 @@ async fn jeton_with_stdin(args: &str, endpoints: &str, input: &str) -> Output {
     if !endpoints.is_empty() {
         command.env("JETON_ENDPOINTS", endpoints);
     }
+
     let mut child = command
         .args(args.split_whitespace())
         .stdin(Stdio::piped())
@@ -71,12 +73,14 @@ async fn jeton_with_stdin(args: &str, endpoints: &str, input: &str) -> Output {
         .kill_on_drop(true)
         .spawn()
         .expect("jeton starts");
+
     let mut stdin = child.stdin.take().expect("standard input");
     // A command that ignores its input may exit before the write completes.
     let _ = stdin.write_all(input.as_bytes()).await;
     drop(stdin);
+
     let output = tokio::time::timeout(TEST_TIMEOUT * 3, child.wait_with_output());
-    output.await.expect("jeton ends").expect("jeton was waited for")
+    output.await.expect("jeton exits in time").expect("the output is readable")
 }
 
 async fn jeton(args: &str, endpoints: &str) -> Output {
@@ -91,7 +95,7 @@ async fn json(args: &str, endpoints: &str) -> (Value, i32) {
 
 fn parse_json_output(output: &Output) -> Value {
     let text = String::from_utf8(output.stdout.clone()).expect("UTF-8");
-    assert_eq!(text.lines().count(), 1, "one line, but: {text:?} {}", stderr_text(output));
+    assert_eq!(text.lines().count(), 1, "expected one line: {text:?} {}", stderr_text(output));
     serde_json::from_str(&text).expect("JSON")
 }
 

@@ -7,6 +7,8 @@ async fn client_secrets_rotate_with_overlap() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme", &endpoints).await;
+
+    // A secret needs an existing client, and a client needs at least one permission.
     let unknown = jeton("oauth-client secret add web --tenant acme", &endpoints).await;
     assert_eq!(code(&unknown), 2);
     assert!(
@@ -28,9 +30,12 @@ async fn client_secrets_rotate_with_overlap() {
         (&"own".into(), &"none".into()),
         "{created}"
     );
+
     let (first, _) = json("oauth-client secret add web --tenant acme", &endpoints).await;
-    let secret = first["secret"].as_str().expect("it is shown once");
+    let secret = first["secret"].as_str().expect("a new secret is printed");
     assert!(secret.starts_with("jsec_") && secret.len() > 40, "{first}");
+
+    // Add a second secret, which lets the first expire in a day, and a third by its hash.
     let args = "oauth-client secret add web --tenant acme --others-end-in 1d";
     assert_eq!(json(args, &endpoints).await.0["number"], 2);
     let hash = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
@@ -38,10 +43,11 @@ async fn client_secrets_rotate_with_overlap() {
     assert_eq!(json(&args, &endpoints).await.0["secret"], serde_json::Value::Null);
 
     let (list, _) = json("oauth-client list", &endpoints).await;
-    let secrets = list["clients"][0]["secrets"].as_array().expect("its secrets");
+    let secrets = list["clients"][0]["secrets"].as_array().expect("a list of secrets");
     assert_eq!(secrets.len(), 3, "{list}");
     assert!(secrets[0]["ends_at_unix_ms"].is_u64() && secrets[1]["ends_at_unix_ms"].is_null());
     assert!(!list.to_string().contains(secret), "{list}");
+
     let (ended, _) = json("oauth-client secret end web 1 --tenant acme", &endpoints).await;
     assert_eq!(ended["secrets"].as_array().map(Vec::len), Some(2));
 
@@ -51,6 +57,7 @@ async fn client_secrets_rotate_with_overlap() {
         json("oauth-client set app --tenant acme --public", &endpoints).await.0["kind"],
         "public"
     );
+
     assert_eq!(
         json("oauth-client remove web --tenant acme", &endpoints).await.0["result"],
         "REMOVED"

@@ -1,4 +1,5 @@
-//! Commands without a cluster: help, configuration, wrong arguments, unreachable nodes.
+//! Tests that need no cluster: completion scripts, configuration, invalid arguments and unreachable
+//! nodes.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -9,11 +10,13 @@ use super::{code, jeton, stderr_text};
 async fn server_reports_unknown_key_added_to_default_config() {
     let printed = jeton("config default", "").await;
     assert_eq!(code(&printed), 0);
+
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("jeton.toml");
     let mut file = OpenOptions::new().write(true).create_new(true).open(&path).unwrap();
     file.write_all(&printed.stdout).unwrap();
     file.write_all(b"\nno_such_key = 1\n").unwrap();
+
     let refused = jeton(&format!("server --config {}", path.display()), "").await;
     assert_eq!(code(&refused), 78);
     assert!(stderr_text(&refused).contains("no_such_key"), "{}", stderr_text(&refused));
@@ -29,7 +32,8 @@ async fn completion_scripts_are_generated_for_each_shell() {
             assert!(script.contains(command), "{shell}: {command} is missing");
         }
     }
-    // bash, which every machine has, checks the syntax.
+
+    // Check the syntax of the bash script only, because the other shells may not be installed.
     let script = jeton("completions bash", "").await.stdout;
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("jeton.bash");
@@ -38,6 +42,7 @@ async fn completion_scripts_are_generated_for_each_shell() {
     let syntax_check =
         tokio::process::Command::new("bash").arg("-n").arg(&path).output().await.unwrap();
     assert!(syntax_check.status.success(), "{}", stderr_text(&syntax_check));
+
     assert_eq!(code(&jeton("completions tcsh", "").await), 2);
 }
 
@@ -57,6 +62,7 @@ async fn unreachable_node_is_reported_as_text_or_json() {
     let output = jeton("cluster status --timeout 2s", &unused_address).await;
     assert_eq!(code(&output), 3);
     assert!(stderr_text(&output).contains(&unused_address), "{}", stderr_text(&output));
+
     let output = jeton("cluster status --timeout 2s -o json", &unused_address).await;
     assert_eq!(code(&output), 3);
     let error: serde_json::Value = serde_json::from_str(&stderr_text(&output)).unwrap();

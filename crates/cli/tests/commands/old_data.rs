@@ -10,14 +10,15 @@ use tokio::time::Instant;
 
 use super::{TEST_TIMEOUT, code, jeton, json, stderr_text};
 
-/// Covers level 9: writes that identify their record by its creation position, in extensible log
-/// entries.
+/// The archived log uses the features of level 9: extensible log entries, and writes that are
+/// conditional on the position at which a record was created.
 #[tokio::test]
 async fn log_of_commit_9aea81b_replays_with_same_results() {
     let dir = tempfile::tempdir().unwrap();
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kept/data-9aea81b.tar.gz");
     let unpack = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status();
     assert!(unpack.await.unwrap().success());
+
     let data = dir.path().join("data").display().to_string();
     let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
     let [client, peer] = &addresses;
@@ -29,29 +30,34 @@ async fn log_of_commit_9aea81b_replays_with_same_results() {
         .unwrap();
     let deadline = Instant::now() + TEST_TIMEOUT;
     while code(&jeton("health", client).await) != 0 {
-        assert!(Instant::now() < deadline, "it does not serve");
+        assert!(Instant::now() < deadline, "the node did not become ready");
     }
-    // Ann's lock expired and Ben acquired it. Ann's late release did not remove Ben's lock.
+
+    // In the archived log, Ann's lock record expired and Ben created a new one. Ann's late deletion
+    // must not have removed Ben's record.
     let get = "record --tenant acme --timeout 60s get lock report";
     let (lock, exit) = json(get, client).await;
     let actual = (lock["value"].as_str(), lock["version"].as_u64(), exit);
     assert_eq!(actual, (Some("ben, still"), Some(2), 0), "{lock}");
+
     let created = lock["created_position"].as_str().unwrap();
     let stale_delete = "record --tenant acme delete lock report --if-created 1";
-    assert_eq!(code(&jeton(stale_delete, client).await), 1, "that was another one");
+    assert_eq!(code(&jeton(stale_delete, client).await), 1, "the creation position differs");
     let delete = format!("record --tenant acme delete lock report --if-created {created}");
     let deleted = jeton(&delete, client).await;
     assert_eq!(code(&deleted), 0, "{}", stderr_text(&deleted));
     server.kill().await.unwrap();
 }
 
-/// The first format of encrypted directories: a base file, and an entry that only the log has.
+/// The archive uses the first format of encrypted directories. One record is in a base file, and
+/// another exists only in the write-ahead log.
 #[tokio::test]
 async fn an_encrypted_directory_of_the_first_format_opens_with_its_key() {
     let dir = tempfile::tempdir().unwrap();
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kept/data-encrypted.tar.gz");
     let unpack = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status();
     assert!(unpack.await.unwrap().success());
+
     let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
     let [client, peer] = &addresses;
     let mut server = Command::new(env!("CARGO_BIN_EXE_jeton"))
@@ -63,8 +69,9 @@ async fn an_encrypted_directory_of_the_first_format_opens_with_its_key() {
         .unwrap();
     let deadline = Instant::now() + TEST_TIMEOUT;
     while code(&jeton("health", client).await) != 0 {
-        assert!(Instant::now() < deadline, "it does not serve");
+        assert!(Instant::now() < deadline, "the node did not become ready");
     }
+
     for (key, value) in [("n", "written before the checkpoint"), ("m", "only in the log")] {
         let (record, _) = json(&format!("record --tenant acme get note {key}"), client).await;
         assert_eq!(record["value"], value, "{record}");

@@ -44,6 +44,7 @@ impl Node {
             .kill_on_drop(true)
             .spawn();
         let mut process = process.unwrap();
+
         wait_until("the node serves", async || {
             assert!(process.try_wait().unwrap().is_none(), "{}", read_log(dir));
             ["this node serves", "an older cluster"]
@@ -71,7 +72,8 @@ impl Node {
             if found == kinds {
                 return report;
             }
-            assert!(Instant::now() < deadline, "not {kinds:?}: {report}");
+
+            assert!(Instant::now() < deadline, "expected the problems {kinds:?}: {report}");
             sleep(Duration::from_millis(200)).await;
         }
     }
@@ -98,7 +100,7 @@ fn read_log(dir: &Path) -> String {
 async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + TEST_TIMEOUT;
     while !condition().await {
-        assert!(Instant::now() < deadline, "not in time: {description}");
+        assert!(Instant::now() < deadline, "timed out waiting for: {description}");
         sleep(Duration::from_millis(50)).await;
     }
 }

@@ -1,9 +1,9 @@
-//! Finds out how an audit log was changed, from its genuine lines and the last number that the
-//! cluster knows.
+//! Determines how an audit log was tampered with. The evidence is the log's genuine lines, which
+//! are exactly as a node wrote them, and the last sequence number that the cluster has recorded.
 //!
-//! The numbers of genuine lines are right. If numbers are missing between two genuine lines, a line
-//! there that isn't genuine was one of the missing ones, and was changed. If there are more such
-//! lines than missing numbers, the surplus lines were inserted.
+//! The sequence numbers of genuine lines can be trusted. If numbers are missing between two genuine
+//! lines, each forged line in that gap counts as a changed version of a missing line. If the gap
+//! has more forged lines than missing numbers, the surplus lines were inserted.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -17,13 +17,15 @@ use jeton_core::ids::Mac;
 pub struct LogLine {
     pub file: usize,
     pub number: u64,
-    /// The chain and number in the line, which may be wrong.
+    /// The MAC chain to which the line claims to belong. This field and `sequence` can be trusted
+    /// only if the line is genuine.
     pub chain: Option<ChainId>,
     pub sequence: Option<u64>,
     /// The MAC of this line. `previous_mac` is the MAC that this line records for its predecessor.
     pub mac: Option<Mac>,
     pub previous_mac: Option<Mac>,
-    /// The sequence number of the last removed line, if this line reports a removal.
+    /// If this line reports that the node has deleted old lines: the sequence number of the last
+    /// deleted line.
     pub removed: Option<u64>,
     /// Whether a node wrote the line exactly like this.
     pub genuine: bool,
@@ -41,12 +43,13 @@ pub enum Fault {
     Inserted { location: Location },
     /// The line with this sequence number is duplicated or out of order.
     Repeated { location: Location, sequence: u64 },
-    /// A node wrote this line and another one with the same number, and the log continued after the
-    /// other one: the end of the log was once cut off.
+    /// A node wrote two different lines with this sequence number, and the MAC chain continues from
+    /// the other line. That happens if the log was truncated, and the node then used the number
+    /// again.
     Rewritten { location: Location, sequence: u64 },
-    /// These lines are missing.
+    /// The lines with the sequence numbers `first..=last` are missing from the log of `node`.
     Missing { node: u64, first: u64, last: u64 },
-    /// These lines are missing at the end of the log.
+    /// The log of `node` is truncated: the lines `first..=last` are missing at its end.
     CutOff { node: u64, first: u64, last: u64 },
 }
 
@@ -72,7 +75,8 @@ impl Fault {
         }
     }
 
-    /// Returns the first and last number of the lines concerned.
+    /// Returns the first and last sequence number of the affected lines, or `None` for an inserted
+    /// line.
     pub fn numbers(&self) -> Option<(u64, u64)> {
         match self {
             Self::Changed { sequence, .. }
@@ -95,6 +99,7 @@ impl fmt::Display for Fault {
                 format!("lines {first} to {last} are")
             }
         };
+
         match self {
             Self::Changed { sequence, .. } => {
                 write!(f, "this was line {sequence}, and was changed")
@@ -150,12 +155,14 @@ impl<'l> LineRun<'l> {
             }
             run.push(line);
         }
+
         runs.push(Self::new(run));
         runs
     }
 }
 
-/// Returns all evidence of tampering in the logs of `chains`.
+/// Returns all evidence of tampering in `lines`, given the cluster's record of each log in
+/// `chains`. With `allow_missing_prefix`, a log may begin at any sequence number, or be absent.
 pub fn find_faults(
     lines: &[LogLine],
     chains: &[AuditChain],
@@ -163,6 +170,9 @@ pub fn find_faults(
 ) -> Vec<Fault> {
     let mut logs: BTreeMap<ChainId, Vec<LineRun<'_>>> = BTreeMap::new();
     let mut faults = Vec::new();
+
+    // Group the lines by chain. A forged line may name any chain, so it is assigned to the chain of
+    // the genuine line before it.
     for file in lines.chunk_by(|one, other| one.file == other.file) {
         let first = file.iter().find(|line| line.genuine).and_then(|line| line.chain);
         let mut current = first.or_else(|| file.iter().find_map(|line| line.chain));
@@ -174,22 +184,29 @@ pub fn find_faults(
                 None => faults.push(Fault::Inserted { location: (line.file, line.number) }),
             }
         }
+
         for (chain, part) in parts {
             logs.entry(chain).or_default().extend(LineRun::split(part));
         }
     }
+
+    // Check each chain that the cluster knows, in the order of its sequence numbers.
     for chain in chains {
         let mut runs = logs.remove(&chain.chain).unwrap_or_default();
         if runs.is_empty() && allow_missing_prefix {
             continue;
         }
+
         runs.sort_by_key(|run| run.first_sequence);
         let first_sequence = runs.first().map_or(1, |run| run.first_sequence);
-        // Lines that the node removed, according to a genuine line, may be missing or still exist.
+
+        // If a genuine line reports that the node has deleted old lines, those lines may be absent.
+        // They may also still exist, and are then checked as well.
         let genuine_lines = runs.iter().flat_map(|run| &run.lines).filter(|line| line.genuine);
         let removed = genuine_lines.filter_map(|line| line.removed).max().unwrap_or(0);
         let next =
             if allow_missing_prefix { first_sequence } else { first_sequence.min(removed + 1) };
+
         let mut checker = ChainCheck {
             chain,
             next,
@@ -200,23 +217,27 @@ pub fn find_faults(
         for line in runs.into_iter().flat_map(|run| run.lines) {
             checker.check_line(line);
         }
+
+        // Report the lines that the cluster has recorded beyond the end of this log.
         checker.report_gaps((chain.sequence + 1).max(checker.next), true);
     }
-    // In chains that the cluster doesn't know, no line is genuine.
+
+    // The remaining lines name chains that the cluster doesn't know, so no node wrote them.
     for line in logs.into_values().flatten().flat_map(|run| run.lines) {
         faults.push(Fault::Inserted { location: (line.file, line.number) });
     }
+
     faults
 }
 
-/// The state while checking one log.
+/// Checks the lines of one node's log in order, and collects the faults.
 struct ChainCheck<'f> {
     chain: &'f AuditChain,
-    /// The next expected number.
+    /// The sequence number that the next genuine line should have.
     next: u64,
     /// The last genuine line.
     last: Option<LogLine>,
-    /// Lines since the last genuine one.
+    /// The forged lines seen since the last genuine line. They are not classified yet.
     forged_lines: VecDeque<LogLine>,
     faults: &'f mut Vec<Fault>,
 }
@@ -231,17 +252,24 @@ impl ChainCheck<'_> {
             self.faults.push(Fault::Repeated { location: (line.file, line.number), sequence });
             return;
         }
+
         self.report_gaps(sequence, false);
         self.next = sequence + 1;
+
+        // Each line records the MAC of its predecessor. A mismatch between two genuine lines means
+        // that the node wrote a second version of the predecessor.
         let follows = |before: &LogLine| before.sequence == Some(sequence - 1);
         if let Some(before) = self.last.filter(follows)
             && before.mac != line.previous_mac
         {
             self.report_rewritten(&before);
         }
+
+        // The cluster stores the MAC of the last line that it knows, which allows the same check.
         if sequence == self.chain.sequence && line.mac != Some(self.chain.code) {
             self.report_rewritten(line);
         }
+
         self.last = Some(*line);
     }
 
@@ -251,8 +279,9 @@ impl ChainCheck<'_> {
         self.faults.push(Fault::Rewritten { location, sequence });
     }
 
-    /// Reports the sequence numbers before `end` as missing or changed, and surplus lines as
-    /// inserted.
+    /// Reports each sequence number that is still expected before `end`: as changed if a forged
+    /// line takes its place, otherwise as missing. Reports the remaining forged lines as inserted.
+    /// If `at_end` is set, no genuine line follows, so missing lines are reported as a truncation.
     fn report_gaps(&mut self, end: u64, at_end: bool) {
         let mut gap: Option<(u64, u64)> = None;
         let node = self.chain.node;
@@ -265,14 +294,16 @@ impl ChainCheck<'_> {
                 }
             }));
         };
+
         while self.next < end && !self.forged_lines.is_empty() {
-            // A changed line usually still has its number. A line that claims another place was
-            // inserted.
+            // A changed line usually still has its sequence number, so prefer such a line.
+            // Otherwise take a line that doesn't claim any other number in this gap.
             let matching =
                 self.forged_lines.iter().position(|line| line.sequence == Some(self.next));
             let unnumbered = self.forged_lines.iter().position(|line| {
                 line.sequence.is_none_or(|claimed| !(self.next..end).contains(&claimed))
             });
+
             let sequence = self.next;
             self.next += 1;
             match matching.or(unnumbered).and_then(|index| self.forged_lines.remove(index)) {
@@ -284,11 +315,14 @@ impl ChainCheck<'_> {
                 None => gap = Some((gap.map_or(sequence, |(first, _)| first), sequence)),
             }
         }
+
+        // No forged lines are left to account for the remaining numbers.
         if self.next < end {
             gap = Some((gap.map_or(self.next, |(first, _)| first), end - 1));
             self.next = end;
         }
         report(self.faults, gap);
+
         for line in self.forged_lines.drain(..) {
             self.faults.push(Fault::Inserted { location: (line.file, line.number) });
         }
@@ -327,6 +361,7 @@ mod tests {
                 (file, number) = (file + 1, 0);
                 continue;
             }
+
             number += 1;
             let other = word.ends_with('!');
             let (word, removed) = match word.trim_end_matches('!').split_once('-') {
@@ -337,11 +372,13 @@ mod tests {
                 Some(claim) => (false, claim.parse().ok()),
                 None => (true, word.parse().ok()),
             };
+
             let chain = (genuine || sequence.is_some()).then_some(CHAIN);
             let line_mac = |sequence: u64| test_mac(if other { sequence + 100 } else { sequence });
             let previous_mac =
                 sequence.filter(|sequence| *sequence > 1).map(|sequence| test_mac(sequence - 1));
             let mac = sequence.map(line_mac);
+
             lines.push(LogLine {
                 file,
                 number,
@@ -353,6 +390,7 @@ mod tests {
                 genuine,
             });
         }
+
         let faults = find_faults(&lines, &[chain(known)], allow_missing_prefix);
         let location =
             |fault: &Fault| fault.location().map(|(file, line)| format!(" {file}:{line}"));
@@ -369,7 +407,7 @@ mod tests {
     fn intact_log_has_no_faults() {
         assert_eq!(faults_in("1 2 3", 3), [""; 0]);
         assert_eq!(faults_in("3 4 | 1 2", 4), [""; 0], "files come in any order");
-        assert_eq!(faults_in("5 6 1 2 3 4", 6), [""; 0], "and joined in any order");
+        assert_eq!(faults_in("5 6 1 2 3 4", 6), [""; 0], "files may be joined in any order");
         assert_eq!(faults_in("1 2 3 4", 2), [""; 0], "the cluster learns of lines a little later");
         assert_eq!(faults_in("", 0), [""; 0]);
     }
@@ -414,14 +452,15 @@ mod tests {
     fn missing_prefix_is_accepted_if_allowed_or_logged() {
         assert_eq!(faults_after_removal("7 8 9", 9, true), [""; 0]);
         assert_eq!(faults_after_removal("7 9", 9, true), ["MISSING 8-8"]);
-        // Or if the node reports that it has removed them.
+
+        // A missing prefix is also accepted if a genuine line reports that the node has deleted it.
         assert_eq!(faults_in("6 7-5 8", 8), [""; 0]);
         assert_eq!(
             faults_in("4 5 6 7-5 8", 8),
             [""; 0],
-            "a crash came before the file was removed"
+            "the node logged the removal, but crashed before it deleted the file"
         );
         assert_eq!(faults_in("7-5 8", 8), ["MISSING 6-6"]);
-        assert_eq!(faults_in("6 x7-5 8", 8), ["MISSING 1-5", "CHANGED 0:2 7-7"], "nobody else may");
+        assert_eq!(faults_in("6 x7-5 8", 8), ["MISSING 1-5", "CHANGED 0:2 7-7"], "forged removal");
     }
 }

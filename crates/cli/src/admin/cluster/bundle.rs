@@ -22,6 +22,8 @@ use jeton_cli_base::output::{Format, Printout};
 /// Writes the status and diagnostics of every node to the new directory `to`.
 pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::Result<Exit> {
     let (_, check_report) = check::check_endpoints(connection).await;
+
+    // Add the addresses of all members, as the first endpoint that responds reports them.
     let mut endpoints = connection.endpoints.clone();
     for endpoint in &connection.endpoints {
         let Ok(status) = connect::status(&connection.with_endpoint(endpoint)).await else {
@@ -31,6 +33,7 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
         endpoints.extend(members.filter(|address| !address.is_empty()));
         break;
     }
+
     let mut seen = BTreeSet::new();
     endpoints.retain(|endpoint| seen.insert(endpoint.clone()));
     let nodes =
@@ -38,6 +41,8 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
 
     create_private_dir(to)?;
     write_private_file(to, "check.json", &Format::Json.text(&check_report)?)?;
+
+    // Write one folder per node, named after the node's id or, if it has none, its address.
     let mut reachable = Vec::new();
     let mut unreachable = Vec::new();
     for (endpoint, (status, diagnostics)) in endpoints.iter().zip(nodes) {
@@ -46,11 +51,12 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
             Ok(status) if status.node_id != 0 => to.join(format!("node-{}", status.node_id)),
             _ => to.join(endpoint.replace(['/', ':'], "_")),
         };
-        // Two addresses may lead to one node.
+        // Two addresses may belong to the same node, whose files have then been written already.
         if folder.exists() {
             continue;
         }
         create_private_dir(&folder)?;
+
         match status {
             Ok(status) => {
                 write_private_file(
@@ -65,6 +71,7 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
                 unreachable.push(endpoint.clone());
             }
         }
+
         match diagnostics {
             Ok(Diagnostics { settings, metrics, log, machine, .. }) => {
                 write_private_file(&folder, "settings.toml", &settings)?;
@@ -74,6 +81,7 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
             }
             Err(error) => errors.push(full_message(&error)),
         }
+
         if !errors.is_empty() {
             write_private_file(
                 &folder,
@@ -82,6 +90,7 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
             )?;
         }
     }
+
     let note = format!("To send it as one file: tar czf {0}.tar.gz {0}", to.display());
     let printout = Printout::result("COLLECTED")
         .field("directory", to.display().to_string())

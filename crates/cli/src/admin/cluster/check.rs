@@ -20,8 +20,9 @@ use jeton_cli_base::output::{Format, Json, Printout};
 /// Timeout for each node's status. Most monitoring systems give up after ten seconds.
 const STATUS_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
-/// Returns whether an invalid command line was meant to be a check. It then gets another exit code,
-/// since otherwise a typing mistake would be reported as a cluster that is down.
+/// Returns whether a command line that failed to parse was meant to be `jeton cluster check`. That
+/// command needs its own exit code for usage errors, because monitoring systems would read the
+/// normal code 2 as "the cluster is down".
 pub fn is_check_command(args: impl IntoIterator<Item = OsString>) -> bool {
     let mut args = args.into_iter().skip_while(|arg| arg != "cluster");
     args.any(|arg| arg == "check")
@@ -38,13 +39,17 @@ pub async fn run(connection: &Connection, format: Format) -> anyhow::Result<Exit
 pub async fn check_endpoints(connection: &Connection) -> (CheckStatus, Printout) {
     let requests = connection.endpoints.iter().map(|endpoint| fetch_status(connection, endpoint));
     let statuses = join_all(requests).await;
-    // Missing protections don't affect the result, since a private network may compensate for them.
+
+    // Warnings about missing protections, such as TLS, are printed but don't affect the exit code,
+    // because a private network may make the protections unnecessary.
     let known = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
     let unprotected: BTreeSet<String> =
         known.flat_map(|status| status.unprotected.clone()).collect();
+
     let (check_status, problems, healthy_summary) = evaluate_statuses(statuses);
     let messages: Vec<String> = problems.iter().map(ProblemReport::sentence).collect();
     let summary = if messages.is_empty() { healthy_summary } else { messages.join("; ") };
+
     let printout = Printout::default()
         .json("result", check_status.name())
         .json("exit_code", check_status as u8)
@@ -73,7 +78,8 @@ async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus
         Ok(result) => result.map_err(|error| {
             let denied = matches!(error.downcast_ref(), Some(jeton_client::Error::Denied { .. }));
             let reason = match error.downcast_ref() {
-                // The whole message says that no node can be reached.
+                // Use only the cause. The full message would claim that no node is reachable,
+                // although only this node was queried.
                 Some(jeton_client::Error::Unavailable { why }) => why.clone(),
                 _ => format!("{error:#}"),
             };
@@ -84,6 +90,7 @@ async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus
             Err(StatusError { reason, denied: false })
         }
     };
+
     (endpoint.to_owned(), result)
 }
 
@@ -97,6 +104,7 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
             Err(reason) => failures.push((endpoint, reason)),
         }
     }
+
     // Prefer ready nodes, then the leader, then nodes that know a leader, then the latest term.
     reachable.sort_by_key(|(_, status)| {
         let is_leader = status.leader_id == Some(status.node_id);
@@ -116,6 +124,8 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
             .map(|(endpoint, failure)| no_response_problem("CRITICAL", &endpoint, failure));
         return (check_status, silent.collect(), String::new());
     };
+
+    // Collect the problems of the other endpoints that the best status doesn't report itself.
     let is_ready = best.not_ready.is_none();
     let known_silent = |endpoint: &String| {
         let mut silent = best.members.iter().filter(|member| member.silent.is_some());
@@ -130,8 +140,9 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
                 String::new(),
             );
         }
-        // A ready node already reports the cluster's worst problem. A node that is not ready has a
-        // further problem of its own, or is stopping.
+        // If the selected node is ready, its status covers the problems of the whole cluster.
+        // Another node that is not ready therefore has a local problem or is stopping, which is
+        // added as a warning.
         if is_ready && let Some(reason) = status.not_ready {
             let node_problem = status.problems.into_iter().next().map(ProblemReport::from);
             others.push(not_ready_problem(
@@ -141,15 +152,19 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
             ));
         }
     }
+
     let unreachable_endpoints: Vec<_> =
         failures.iter().map(|(endpoint, _)| endpoint.clone()).collect();
     let failures = failures.into_iter().filter(|(endpoint, _)| !known_silent(endpoint));
     others.extend(
         failures.map(|(endpoint, failure)| no_response_problem("WARNING", &endpoint, failure)),
     );
+
     let leader = best.leader_id.unwrap_or_default();
     let healthy_summary =
         format!("{}, led by node {leader}", format_count(best.members.len() as u64, "member"));
+
+    // List first the problem that prevents the selected node from serving, if there is one.
     let mut problems = Vec::new();
     let mut node_problems: Vec<_> = best.problems.into_iter().map(ProblemReport::from).collect();
     let is_leaderless = |problem: &ProblemReport| LEADERLESS_KINDS.contains(&&*problem.kind);
@@ -171,6 +186,7 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
         problems.push(no_leader_problem());
     }
     problems.extend(node_problems.into_iter().chain(others));
+
     let check_status = if problems.iter().any(|problem| problem.severity == "CRITICAL") {
         CheckStatus::Critical
     } else if problems.is_empty() {
@@ -185,7 +201,7 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
 /// recovering, and reports no problems itself.
 fn not_started_problem(reason: String) -> ProblemReport {
     let advice =
-        "run the command that this names; if it names none, wait until the node has started";
+        "run the command in this message, if any; otherwise wait until the node has started";
     ProblemReport::new("CRITICAL", "not_started", reason, advice)
 }
 
@@ -198,8 +214,12 @@ fn no_leader_problem() -> ProblemReport {
 /// The problem kinds that a node reports if it knows no leader with a quorum.
 const LEADERLESS_KINDS: [&str; 4] = ["leader_silent", "leader_alone", "no_leader", "no_majority"];
 
-/// Builds the report for a node that can't reach a quorum, listing the silent voters. The node
-/// can't know whether they are down. `unreachable_endpoints` didn't respond to this command either.
+/// Builds the report for a node that can't reach a quorum, listing the voters that don't respond to
+/// it. Returns `None` if a majority does respond.
+///
+/// The node can't distinguish a stopped voter from a network partition. So the advice depends on
+/// whether those voters are in `unreachable_endpoints`, which didn't respond to this command
+/// either.
 fn lost_majority_problem(
     endpoint: &str,
     members: &[Member],
@@ -211,6 +231,7 @@ fn lost_majority_problem(
     if voters == 0 || silent.len() * 2 < voters {
         return None;
     }
+
     let advice =
         if silent.iter().all(|member| unreachable_endpoints.contains(&member.client_address)) {
             "start them, and check the network between the nodes; if the disks of a majority are \
@@ -218,6 +239,7 @@ fn lost_majority_problem(
         } else {
             "check the network to them, and ask them, too: they may work without this node"
         };
+
     let names =
         silent.iter().map(|member| format!("node {} at {}", member.node_id, member.client_address));
     let names = names.collect::<Vec<_>>().join(", ");
@@ -251,7 +273,7 @@ fn no_response_problem(
 ) -> ProblemReport {
     let StatusError { reason, denied } = failure;
     let (what, advice) = if denied {
-        ("denies its status", "call with the API key or certificate of a known identity")
+        ("denies access to its status", "call with the API key or certificate of a known identity")
     } else {
         ("does not answer", "start the node, or check the network to it and your TLS settings")
     };
@@ -270,8 +292,9 @@ mod tests {
                 evaluate_statuses(vec![("a:1".to_owned(), Err(failure))]);
             (check_status as u8, problems[0].what.clone())
         };
+
         assert_eq!(evaluate(false), (2, "a:1 does not answer (why)".to_owned()));
-        assert_eq!(evaluate(true), (3, "a:1 denies its status (why)".to_owned()));
+        assert_eq!(evaluate(true), (3, "a:1 denies access to its status (why)".to_owned()));
     }
 
     #[test]

@@ -33,8 +33,10 @@ pub async fn set(
         admin.disable_local_checks(timeout).await?;
         return Ok(Printout::result("OFF").note("Every check asks a majority again."));
     };
+
     let trimmed = |all: Vec<String>| Vec::from_iter(all.iter().map(|kind| kind.trim().to_owned()));
     let kinds = admin.enable_local_checks(&trimmed(kinds), &trimmed(except), timeout).await?;
+
     let note = "Each node checks access tokens, sessions and these records by itself. Revocations \
                 wait for all members, and for 1.1 s while one is away.";
     let printout = Printout::result("ON").row("kinds of records", kinds.join(", "));
@@ -46,12 +48,14 @@ pub fn notes(status: &ClusterStatus) -> Vec<String> {
     if status.local_checks.is_none() {
         return Vec::new();
     }
+
     let shares: Vec<String> = status.members.iter().filter_map(format_local_share).collect();
     let shares = if shares.is_empty() {
         "Local checks are on, and nothing was checked yet".to_owned()
     } else {
         format!("Checks answered locally: {}", shares.join(", "))
     };
+
     let unreachable = status.members.iter().filter(|member| member.silent.is_some());
     let unreachable: Vec<String> =
         unreachable.map(|member| format!("node {}", member.node_id)).collect();
@@ -62,9 +66,12 @@ pub fn notes(status: &ClusterStatus) -> Vec<String> {
         let (node, ms) = leader.checks.awaited_node_id.zip(leader.checks.awaited_ms)?;
         Some(format!("The latest revocation waited {ms} ms for node {node}"))
     });
+
     [shares].into_iter().chain(delay_note).collect()
 }
 
+/// Formats the percentage of checks that a member served without asking a quorum. Returns `None` if
+/// it has reported no checks.
 fn format_local_share(member: &Member) -> Option<String> {
     let (local, by_round) = member.checks.checks_local.zip(member.checks.checks_by_round)?;
     let percent = (local * 100).checked_div(local + by_round)?;

@@ -9,7 +9,8 @@ pub fn page(kind: &str) -> &'static str {
         "no_leader" | "no_majority" | "leader_alone" => {
             "docs/operate/lost-majority.md#a-lost-majority"
         }
-        // The remedy depends on whether a majority is left.
+        // The remedy depends on whether a majority is still running, so link to the general
+        // troubleshooting page.
         "no_answer" | "leader_silent" | "member_silent" => "docs/operate/at-3-am.md",
         "not_started" => "docs/operate/start-a-cluster.md#three-nodes",
         "stopping" => "docs/operate/configure.md#stop-a-node",
@@ -44,15 +45,18 @@ pub fn page(kind: &str) -> &'static str {
 mod tests {
     use super::*;
 
-    /// The list in the manual has a row for each problem, which a test of `jeton-raft` ensures.
+    /// Covers every kind of problem: a test in `jeton-raft` ensures that the manual's table has a
+    /// row for each kind.
     #[test]
     fn problem_pages_match_links_in_manual() {
         let list = include_str!("../../../../../docs/reference/health.md");
         let rows = list.lines().filter(|line| line.contains("| critical |"));
         let rows = rows.chain(list.lines().filter(|line| line.contains("| warning |")));
+
         let mut checked = 0;
         for row in rows {
             let kind = row.split('`').nth(1).expect("a row begins with the problem's name");
+            // Links in the table are relative to health.md.
             let link = format!("]({})", page(kind))
                 .replace("docs/reference/health.md", "")
                 .replace("docs/reference/", "")
@@ -63,6 +67,7 @@ mod tests {
             );
             checked += 1;
         }
+
         assert!(checked > 20, "only {checked} problems: has the list changed?");
     }
 }

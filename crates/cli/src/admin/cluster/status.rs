@@ -65,6 +65,7 @@ pub fn printout(status: ClusterStatus) -> Printout {
         }
         _ => ("RUNNING", member_table(&status)),
     };
+
     let problems =
         status.problems.into_iter().map(|problem| ProblemReport::from(problem).printout());
     let members = status.members.iter().map(|member| {
@@ -100,6 +101,7 @@ pub fn printout(status: ClusterStatus) -> Printout {
     let digests = status.digests.into_iter().map(|(position, digest)| {
         Printout::default().json("position", position.to_string()).json("digest", digest)
     });
+
     printout
         .json("cluster", status.cluster.map(|cluster| cluster.to_string()))
         .json("node_id", status.node_id)
@@ -141,6 +143,7 @@ pub fn role(member: &Member) -> &'static str {
 
 /// Formats the known round-trip times between reachable members.
 fn round_trips_note(members: &[Member]) -> Option<String> {
+    // Both members of a pair measure the round trip. Use the shorter measurement.
     let mut pairs: BTreeMap<(u64, u64), Duration> = BTreeMap::new();
     for member in members {
         for (other, round_trip) in &member.round_trips {
@@ -151,9 +154,11 @@ fn round_trips_note(members: &[Member]) -> Option<String> {
                 .or_insert(*round_trip);
         }
     }
+
     let is_unreachable =
         |id| members.iter().any(|member| member.node_id == id && member.reachable == Some(false));
     pairs.retain(|&(a, b), _| !is_unreachable(a) && !is_unreachable(b));
+
     let show = |((a, b), round_trip): (&(u64, u64), &Duration)| {
         format!("{a}–{b} {:.1} ms", round_trip.as_secs_f64() * 1_000.0)
     };
@@ -161,13 +166,15 @@ fn round_trips_note(members: &[Member]) -> Option<String> {
     (!pairs.is_empty()).then(|| format!("Round trips: {}", pairs.join(", ")))
 }
 
-/// Returns the members' priorities, if they differ.
+/// Returns a note with each member's priority for becoming the leader, unless all priorities are
+/// equal.
 fn priorities_note(members: &[Member]) -> Option<String> {
     let known =
         || members.iter().filter_map(|member| Some((member.node_id, member.leader_priority?)));
     let (_, first) = known().next()?;
     let all: Vec<String> =
         known().map(|(node, priority)| format!("node {node} has {priority}")).collect();
+
     known()
         .any(|(_, priority)| priority != first)
         .then(|| format!("Leader priorities: {}", all.join(", ")))
@@ -178,6 +185,7 @@ fn certificate_names_note(members: &[Member]) -> Option<String> {
     if members.iter().all(|member| member.name.is_none()) {
         return None;
     }
+
     let name = |member: &Member| {
         let name = member.name.as_deref().unwrap_or("no certificate yet");
         format!("{} {name}", member.node_id)
@@ -186,13 +194,15 @@ fn certificate_names_note(members: &[Member]) -> Option<String> {
     Some(format!("Certificates: {}", names.join(", ")))
 }
 
-/// Returns a note on the members that block the next level. Only the leader knows every member's
-/// level.
+/// Returns a note on the members whose old release prevents the cluster from raising its level.
+/// Returns `None` unless `status` comes from the leader, because only the leader knows every
+/// member's level.
 fn pending_level_note(status: &ClusterStatus) -> Option<String> {
     let next = status.members.iter().filter_map(|member| member.level).max()?;
     if status.leader_id != Some(status.node_id) || next <= status.level {
         return None;
     }
+
     let behind = status.members.iter().filter(|member| member.level < Some(next));
     let behind: Vec<_> = behind.map(|member| member.node_id.to_string()).collect();
     Some(if behind.is_empty() {
@@ -207,11 +217,14 @@ pub fn member_state(status: &ClusterStatus, member: &Member) -> String {
     if let Some(silent) = member.silent {
         return format!("unreachable for {}", rounded_duration(silent));
     }
+
     let is_local = member.node_id == status.node_id;
+    // A problem without a node id concerns the responding node.
     let member_problem = status.problems.iter().find(|problem| match problem.node_id {
         None => is_local && problem.critical,
         node => node == Some(member.node_id),
     });
+
     match (member_problem, member.reachable) {
         (Some(problem), _) => problem.kind.replace('_', " "),
         (None, Some(true)) => "ok".to_owned(),
@@ -220,7 +233,8 @@ pub fn member_state(status: &ClusterStatus, member: &Member) -> String {
     }
 }
 
-/// Returns whether a member's files are encrypted, and how many are still to be replaced.
+/// Describes whether a member encrypts its files, and how many old files it still has to rewrite
+/// under its current encryption settings.
 fn describe_encryption(report: &MemberReport) -> Option<String> {
     let encrypted = if report.encrypted? { "yes" } else { "no" };
     Some(match report.files_to_replace {
@@ -267,6 +281,8 @@ fn member_table(status: &ClusterStatus) -> Printout {
                 or_dash(describe_encryption(&member.report)),
             ])
         });
+
+    // The problem that makes the node unready gets its own note, and must not be listed twice.
     let (readiness_problems, others): (Vec<_>, Vec<_>) = status
         .problems
         .iter()
@@ -276,6 +292,7 @@ fn member_table(status: &ClusterStatus) -> Printout {
         .first()
         .map(|problem| sentence(problem))
         .or_else(|| status.not_ready.clone());
+
     printout
         .legend(&[
             ("BEHIND", "counts the log entries that a node lacks"),

@@ -1,16 +1,18 @@
-//! Makes sure that the command of `jeton lock run` ends when `jeton` ends, for whatever reason.
+//! Ensures that the command of `jeton lock run` is stopped when `jeton` exits, even by SIGKILL.
 //!
 //! ```text
 //! jeton lock run …      holds the lock
-//! └── guard             the same program: ends the command if the holder is gone
+//! └── guard             a second jeton process: stops the command if the holder exits
 //!     └── command       and everything that it starts
 //! ```
 //!
-//! A killed holder can't stop the command, and its lease expires soon. The kernel then sends
-//! SIGTERM to the guard, which has a fraction of the lease's TTL to stop the command and all its
-//! descendants. If the guard is killed too, the kernel kills the command. The holder controls the
-//! guard with signals: SIGTERM is forwarded to the command, and SIGUSR1 also starts the SIGKILL
-//! deadline.
+//! If the process that holds the lock is killed, it can't stop the command, although its lease will
+//! soon expire. So the kernel sends a parent-death signal (SIGTERM) to the guard, which stops the
+//! command and all its descendants within a fraction of the lease's TTL. If the guard is killed
+//! too, the kernel kills the command.
+//!
+//! The holder controls the guard with signals. On SIGTERM, the guard sends SIGTERM to the command.
+//! On SIGUSR1, it also sends SIGKILL if the command hasn't exited after the shutdown timeout.
 
 use std::ffi::OsString;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -29,9 +31,11 @@ use jeton_cli_base::output::errors::print_error;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
 
-/// The first argument of a guard process. `EXEC_MARKER` likewise marks a process that is about to
-/// exec the command. Neither is the name of a real subcommand.
+/// The internal first argument that makes `jeton` run as a guard process. No real subcommand has
+/// this name.
 const GUARD_MARKER: &str = "=guard";
+/// The internal first argument that makes `jeton` set a parent-death signal and then exec the
+/// user's command.
 const EXEC_MARKER: &str = "=begin";
 /// Timeout for killed processes to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,7 +58,7 @@ pub fn shutdown_timeout(kill_after: Duration, ttl: Duration) -> Duration {
     kill_after.min(ttl / 3)
 }
 
-/// A command and its guard.
+/// A handle to the guard process that supervises the user's command.
 pub struct GuardedCommand(Child);
 
 impl GuardedCommand {
@@ -68,6 +72,7 @@ impl GuardedCommand {
         format: Format,
     ) -> Result<Self> {
         set_subreaper();
+        // `run_guard` and `exec_command` parse these arguments by their index.
         let guard = current_exe_command()?
             .arg(GUARD_MARKER)
             .arg(std::process::id().to_string())
@@ -103,7 +108,7 @@ impl GuardedCommand {
     }
 
     fn signal(&self, signal: Signal) {
-        // The guard may have ended just now.
+        // Errors are ignored, because the guard may have just exited.
         if let Some(pid) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
             let _ = kill_process(pid, signal);
         }
@@ -123,13 +128,15 @@ async fn kill_descendants(root: u32) {
     }
 }
 
-/// Makes orphaned processes children of this one, so that it can find them.
+/// Makes this process a subreaper: orphaned descendants become its children instead of init's, so
+/// it can still find and kill them.
 fn set_subreaper() {
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
 }
 
-/// Requests `signal` on the parent's death. Returns whether `parent` is still the parent.
+/// Asks the kernel to send `signal` to this process when its parent exits. Returns `false` if the
+/// process `parent` has already exited, in which case the signal would never arrive.
 fn set_parent_death_signal(parent: i32, signal: Signal) -> bool {
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(signal));
@@ -153,16 +160,19 @@ fn parse_arg<T: std::str::FromStr>(args: &[OsString], index: usize) -> Option<T>
     args.get(index)?.to_str()?.parse().ok()
 }
 
-/// Replaces this process by the command.
+/// Replaces this process with the user's command, and returns only on failure. `args` holds the
+/// guard's pid, the output format, and then the command line.
 fn exec_command(args: &[OsString]) -> ExitCode {
     let Some(guard) = parse_arg(args, 0) else { return Exit::Usage.into() };
     let Some(format) = args.get(1) else { return Exit::Usage.into() };
     let Some((program, arguments)) = args.get(2..).and_then(|command| command.split_first()) else {
         return Exit::Usage.into();
     };
+
     if !set_parent_death_signal(guard, Signal::KILL) {
         return Exit::Failed.into();
     }
+
     let error = std::process::Command::new(program).args(arguments).exec();
     let error = anyhow::Error::new(error);
     let format = if format == "json" { Format::Json } else { Format::Table };
@@ -177,11 +187,14 @@ fn run_guard(args: &[OsString]) -> ExitCode {
         });
     let Some(holder) = parse_arg(args, 0) else { return Exit::Usage.into() };
     let Some(delays) = delays else { return Exit::Usage.into() };
-    // A single thread, the main one: see `GuardedCommand::start`.
+
+    // Use only the main thread, because the command would get its parent-death signal as soon as
+    // the thread that spawned it exits.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
         runtime.block_on(supervise(holder, &delays, args.get(3..).unwrap_or_default()))
     });
+
     match result {
         Ok(code) => u8::try_from(code).map_or(ExitCode::FAILURE, ExitCode::from),
         Err(error) => print_error(&error, Format::Table),
@@ -195,6 +208,8 @@ struct KillDelays {
     without_holder: Duration,
 }
 
+/// Starts the user's command, relays the signals of the process `holder` to it, and returns its
+/// exit code.
 async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Result<i32> {
     let mut signals = UnixSignals::termination()?;
     let mut children = signal(SignalKind::child())?;
@@ -202,6 +217,7 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
     if !set_parent_death_signal(holder, Signal::TERM) {
         return Ok(i32::from(Exit::Failed.code()));
     }
+
     let guard_pid = std::process::id();
     let mut child = current_exe_command()?
         .arg(EXEC_MARKER)
@@ -210,6 +226,7 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
         .kill_on_drop(true)
         .spawn()
         .context("can't start the command")?;
+
     let mut terminated = false;
     let mut kill_deadline = None;
     let status = loop {
@@ -228,7 +245,7 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
                     "SIGTERM" if holder_exited => Some(delays.without_holder),
                     "SIGTERM" => None,
                     "SIGUSR1" => Some(delays.without_holder),
-                    // The terminal has sent this signal to the command itself.
+                    // Don't forward a signal from the terminal: the command has received it too.
                     _ => continue,
                 };
                 terminated = true;
@@ -242,6 +259,7 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
             _ = children.recv() => process_tree::reap_orphans(child.id()),
         }
     };
+
     if terminated {
         // Processes that the command started and left behind must not outlive the lock.
         let remaining = kill_deadline.map_or(delays.kill_after, |deadline| {
@@ -256,6 +274,7 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
             kill_descendants(guard_pid).await;
         }
     }
+
     Ok(shell_exit_code(status))
 }
 

@@ -1,4 +1,4 @@
-//! `jeton lock list`: the locks that are held or waited for.
+//! `jeton lock list`: lists the locks that have a holder or waiting callers.
 
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{Connection, TenantFlag};
@@ -8,6 +8,7 @@ pub(super) async fn list(connection: &Connection, flag: &TenantFlag) -> anyhow::
     let admin = connect::client(connection).await?.admin();
     let mut locks = Vec::new();
     let mut page_token = String::new();
+
     loop {
         let page = admin.list_locks(&flag.tenant, &page_token, connection.timeout).await?;
         locks.extend(page.locks.into_iter().map(|lock| {
@@ -19,6 +20,7 @@ pub(super) async fn list(connection: &Connection, flag: &TenantFlag) -> anyhow::
                 .row("ends in", duration::format_rounded(lock.remaining_ms))
                 .field("waiters", lock.waiters)
         }));
+
         page_token = page.next_page_token;
         if page_token.is_empty() {
             let headings = ["LOCK", "HOLDER", "ENDS IN", "WAITERS", "FENCE"];

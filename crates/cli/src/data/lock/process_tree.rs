@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 pub fn signal_descendants(root: u32, signal: Signal) -> usize {
     let found = descendants(root, &read_process_table());
     for pid in found.iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
-        // The process may have ended just now.
+        // Errors are ignored, because the process may have just exited.
         let _ = kill_process(pid, signal);
     }
     found.len()
@@ -42,8 +42,9 @@ fn read_process_table() -> BTreeMap<u32, Process> {
     processes.collect()
 }
 
-/// Parses fields 3 and 4 of proc_pid_stat(5). The second field is the program's name in
-/// parentheses, and may contain anything.
+/// Parses the state and the parent's pid, which are fields 3 and 4 of proc_pid_stat(5). Field 2 is
+/// the program's name in parentheses and may contain any character, so parsing starts after the
+/// last `)`.
 fn parse_stat(stat: &str) -> Option<Process> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
     let state = fields.next()?;
@@ -60,6 +61,8 @@ fn descendants(root: u32, processes: &BTreeMap<u32, Process>) -> Vec<u32> {
         found.extend(children.map(|(pid, _)| *pid));
         next += 1;
     }
+
+    // Leave out `root` itself.
     found.split_off(1)
 }
 
@@ -77,6 +80,7 @@ mod tests {
             (6, "6 (other) S 1 6 6 0"),
         ];
         let processes = BTreeMap::from(lines.map(|(pid, stat)| (pid, parse_stat(stat).unwrap())));
+
         assert_eq!(descendants(2, &processes), [3, 4]);
         assert_eq!(descendants(1, &processes), [2, 6, 3, 4]);
         assert!(descendants(4, &processes).is_empty());

@@ -42,7 +42,7 @@ pub struct SetArgs {
     pub logins: Option<bool>,
 }
 
-/// Runs the command.
+/// Runs a `jeton record kind` subcommand. Both `set` and `list` print all configured kinds.
 pub async fn run(
     admin: &Admin,
     tenant: &str,
@@ -62,6 +62,7 @@ pub async fn run(
         let settings = RecordKindSettings { on_expiry, attempts };
         admin.set_record_kind_with_logins(tenant, &set.kind, settings, set.logins, timeout).await?;
     }
+
     let kinds = admin.record_kinds_with_logins(tenant, timeout).await?;
     let headings = ["KIND", "EXPIRED", "MISSES", "PER TENANT", "WINDOW", "LOGINS"];
     let kinds = kinds.iter().map(|(kind, settings, logins)| printout(kind, settings, *logins));
@@ -72,6 +73,7 @@ pub async fn run(
 fn printout(kind: &RecordKind, settings: &RecordKindSettings, logins: Option<bool>) -> Printout {
     let keep_expired = settings.on_expiry == OnExpiry::Keep;
     let attempts = settings.attempts.as_ref();
+
     Printout::default()
         .field("kind", kind.as_str())
         .json("keep_expired", keep_expired)

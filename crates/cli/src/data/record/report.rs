@@ -20,6 +20,7 @@ pub fn format_record(view: RecordView) -> Printout {
         (None, true) => "expired",
         (None, false) => "live",
     };
+
     Printout::default()
         .field("kind", view.kind.as_str())
         .field("key_digest", hex::encode(&view.key.0))

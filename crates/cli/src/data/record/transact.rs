@@ -1,4 +1,4 @@
-//! `jeton record transact`: runs several operations together, as a JSON document describes them.
+//! `jeton record transact`: runs the operations of a JSON document as one atomic transaction.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use jeton_cli_base::output::refusal::refused;
 use jeton_cli_base::output::{Format, Printout};
 use jeton_cli_base::with;
 
-/// The description of the document, for `--help`.
+/// The part of `--help` that describes the JSON format of a transaction.
 const DOCUMENT_HELP: &str = r#"The document has conditions (`when`), and steps for when all
 of them hold (`then`) and for when one doesn't (`otherwise`), named and made as in
 docs/reference/transactions.md:
@@ -222,7 +222,8 @@ struct Family(FamilyId);
 #[serde(try_from = "String")]
 struct DurationString(Duration);
 
-/// A number that not every JSON reader can represent, so it is written as text.
+/// A `u64` that is written as a JSON string, because some JSON parsers lose precision on 64-bit
+/// integers.
 #[derive(Deserialize)]
 #[serde(try_from = "String")]
 struct QuotedNumber(u64);
@@ -355,6 +356,7 @@ impl Put {
                 return Err(Usage::error("put_record: set absent or version, not both"));
             }
         };
+
         new = with!(
             new,
             created_at = self.created.map(|position| Position(position.0)),
@@ -366,6 +368,7 @@ impl Put {
             grant = self.grant,
             family = self.family.map(|family| family.0)
         );
+
         new = self.index.iter().fold(new, |new, key| new.index_key(key.0));
         let preconditions = self.preconditions.iter();
         Ok(preconditions.fold(new, |new, (name, value)| new.precondition(name, value)))
@@ -401,6 +404,7 @@ impl Create {
         let new = if self.grace_until_used { new.grace_until_used() } else { new };
         let attributes = pairs(&self.attributes);
         let new = attributes.fold(new, |new, (name, value)| new.attribute(name, value));
+
         Ok(if self.opaque {
             Step::create_opaque_family(new, &mint()?)
         } else {
@@ -424,7 +428,8 @@ fn build_transaction(tenant: &Tenant, document: Document) -> anyhow::Result<Tran
     Ok(builder)
 }
 
-/// Formats the result.
+/// Formats a transaction's outcome: either the result of each operation, or the operation that
+/// aborted the transaction.
 fn printout(response: Transacted) -> anyhow::Result<Printout> {
     let position = response.position.to_string();
     let table = Printout::with_headings(["OPERATION", "RESULT", "MORE"])
@@ -432,6 +437,7 @@ fn printout(response: Transacted) -> anyhow::Result<Printout> {
     let with_result = |printout: Printout, result: &str| {
         printout.json("result", result).json("position", &*position).json("unmet", response.unmet)
     };
+
     Ok(match response.outcome {
         Ok(performed) => {
             let performed: Vec<Value> = performed.into_iter().map(performed_to_json).collect();
@@ -534,7 +540,7 @@ fn revocation_to_json(revocation: Revocation) -> Value {
     } })
 }
 
-/// Runs the command.
+/// Reads the JSON document, runs it as a transaction, and prints the outcome.
 pub async fn run(
     tenant: &Tenant,
     args: TransactArgs,
@@ -544,9 +550,11 @@ pub async fn run(
     let text = jeton_cli_base::input::secret_args::read_file(&args.file)?;
     let document: Document = serde_json::from_str(&text)
         .map_err(|error| Usage::error(format!("the document: {error}")))?;
+
     let has_no_fallback = document.otherwise.is_empty();
     let response = build_transaction(tenant, document)?.send(timeout).await?;
     let failed = response.outcome.is_err() || (response.unmet.is_some() && has_no_fallback);
+
     format.print(&printout(response)?)?;
     Ok(if failed { Exit::Refused } else { Exit::Ok })
 }

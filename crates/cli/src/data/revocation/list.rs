@@ -36,6 +36,8 @@ pub(super) async fn list(
         (_, true) => EventKind::Suspension,
         _ => EventKind::Revocation,
     };
+
+    // Fetch more than `limit` events if possible, to learn whether the list is truncated.
     let admin = connect::client(connection).await?.admin();
     let mut events = Vec::new();
     let mut page_token = String::new();
@@ -48,6 +50,7 @@ pub(super) async fn list(
             break non_empty(page.gap);
         }
     };
+
     let has_more = events.len() > limit;
     let unmatched = (kind == EventKind::Revocation && !events.is_empty())
         .then_some("A logout is listed even if it found no login to end.");
@@ -55,6 +58,7 @@ pub(super) async fn list(
         .then_some("--suspensions and --thefts show the other lists.");
     let addresses = (kind == EventKind::Theft && !events.is_empty())
         .then_some("jeton why SUBJECT shows the addresses.");
+
     let events = events.into_iter().take(limit).map(printout);
     Ok(Printout::listing("events", ["TIME", "SUBJECT", "POSITION", "WHAT"], events)
         .legend(&[("POSITION", "is its place in the order of all writes")])
@@ -80,12 +84,15 @@ pub(super) async fn find(
         let mut page_token = Some(String::new());
         while let Some(token) = page_token {
             let page = admin.list_events(tenant, kind, &token, deadline).await?;
+            // Revocations are listed newest first, so a page with an older position is the last
+            // that can contain the event.
             let is_past = kind == EventKind::Revocation
                 && page.events.iter().any(|event| event.position < position.0);
             if let Some(event) = page.events.into_iter().find(|event| event.position == position.0)
             {
                 return Ok(Some(printout(event).ordered(["position"])));
             }
+
             page_token = non_empty(page.next_page_token).filter(|_| !is_past);
         }
     }
@@ -109,6 +116,7 @@ fn printout(event: EventSummary) -> Printout {
         .filter(|detail| !detail.1.is_empty())
         .map(|detail| format!("{}: {}", detail.0, detail.1));
     let details = non_empty(details.collect::<Vec<_>>().join(", ")).map(|all| format!(" ({all})"));
+
     let printout = Printout::default()
         .time("at_unix_ms", "time", event.at_unix_ms)
         .field("position", event.position.to_string())

@@ -1,15 +1,16 @@
-//! Warns about `--except-…` flags that would spare less than the operator expects.
+//! Warns about `--except-…` flags that may not protect the logins that the operator wants to keep.
 
 use jeton_client::{Consistency, Error, FamilyView, Refusal, RevocationCause, SubjectId, Tenant};
 
 use super::RevokeArgs;
 
-/// Returns a warning for each exception that may be ineffective. A failed read produces no warning,
-/// because it must not block the logout.
+/// Reads each session and family that an `--except-…` flag names, and returns a warning for each
+/// flag that may have no effect. Read failures are ignored, because they must not block the logout.
 pub async fn collect_warnings(tenant: &Tenant, args: &RevokeArgs) -> Vec<String> {
     let consistency = Consistency::Linearizable;
     let timeout = args.connection.timeout;
     let mut warnings = Vec::new();
+
     for session in &args.except_session {
         let name = format!("session {session}");
         warnings.extend(
@@ -19,6 +20,7 @@ pub async fn collect_warnings(tenant: &Tenant, args: &RevokeArgs) -> Vec<String>
             },
         );
     }
+
     for family in &args.except_family {
         let name = format!("login {family}");
         warnings.extend(
@@ -29,6 +31,7 @@ pub async fn collect_warnings(tenant: &Tenant, args: &RevokeArgs) -> Vec<String>
             },
         );
     }
+
     warnings
 }
 
@@ -36,6 +39,8 @@ fn missing_warning(name: &str) -> String {
     format!("There is no active {name} to keep.")
 }
 
+/// Returns a warning if the exempted session or family has already ended, or belongs to a different
+/// user than `--subject`.
 fn state_warning(
     args: &RevokeArgs,
     name: &str,
@@ -47,15 +52,18 @@ fn state_warning(
     if refusal.is_some() && !is_suspended {
         return Some(missing_warning(name));
     }
+
     let subject = args.what.subject.as_ref().filter(|subject| *subject != owner.as_str())?;
     Some(format!("The {name} belongs to {owner}, not to {subject}."))
 }
 
-/// Warns if an excepted family would still end with its session or its parent.
+/// Returns a warning if the session or parent of an exempted family is not exempted too. Revoking
+/// either would still revoke the family.
 fn root_warning(args: &RevokeArgs, view: &FamilyView) -> Option<String> {
     let is_kept = |id: &str| args.except_session.iter().any(|session| session == id);
     let session = view.session.as_ref().filter(|session| !is_kept(session.as_str()));
     let parent = view.parent.filter(|parent| !args.except_family.contains(parent));
+
     let (root, flag) = match session {
         Some(session) => ("session", format!("--except-session {session}")),
         None => ("parent", format!("--except-family {}", parent?)),

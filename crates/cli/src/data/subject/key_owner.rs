@@ -29,6 +29,7 @@ pub struct KeyArgs {
 pub(super) async fn fetch_owner(connection: &Connection, key: KeyArgs) -> anyhow::Result<Printout> {
     let config = connect::config(connection)?;
     let tenant = TenantId::new(&key.tenant)?;
+
     let commands =
         [vec!["SELECT".to_owned(), key.db.to_string()], vec!["JETON.OWNER".into(), key.name]];
     let request = async { RedisConnection::log_in(&config, &tenant).await?.ask(&commands).await };
@@ -38,6 +39,8 @@ pub(super) async fn fetch_owner(connection: &Connection, key: KeyArgs) -> anyhow
         [_, RedisAnswer::List(fields)] => fields,
         other => bail!("the node answered {other:?}"),
     };
+
+    // The reply is a flat list of alternating field names and values.
     let text = |name: &str| {
         fields.chunks_exact(2).find_map(|pair| match pair {
             [RedisAnswer::Text(field), RedisAnswer::Text(value)] if field == name => {
@@ -46,6 +49,7 @@ pub(super) async fn fetch_owner(connection: &Connection, key: KeyArgs) -> anyhow
             _ => None,
         })
     };
+
     let state = OWNERSHIP_STATES.into_iter().find(|state| text("state").as_deref() == Some(*state));
     let printout = Printout::result(state.unwrap_or("UNKNOWN"));
     Ok(printout.field_if("subject", text("subject")).field_if("reason", text("reason")))

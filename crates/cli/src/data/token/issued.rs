@@ -8,6 +8,7 @@ use jeton_cli_base::output::Printout;
 pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Printout {
     let evicted: Vec<String> = issued.evicted.iter().map(ToString::to_string).collect();
     let quota_note = "The tenant keeps more families than its soft quota.";
+
     Printout::result(result)
         .field("token", token)
         .field("family", issued.family.to_string())
@@ -21,7 +22,8 @@ pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Print
         .notes(issued.over_soft_quota.then_some(quota_note))
 }
 
-/// Formats the response to a token that generation `head` has superseded.
+/// Formats the response to a superseded token, whose successor has already been rotated too. `head`
+/// is the generation of the family's newest token.
 pub fn superseded_printout(head: Generation, position: Position) -> Printout {
     Printout::result("SUPERSEDED")
         .labelled("head_generation", "head", head.0)

@@ -58,6 +58,7 @@ pub struct ListArgs {
 impl FilterArgs {
     fn to_query(&self) -> anyhow::Result<Families> {
         let subject = self.subject.as_ref().or(self.user.as_ref());
+        // A query needs one main criterion. The other criteria are added as filters below.
         let mut families = match (subject, &self.client, &self.device, &self.session) {
             (Some(subject), ..) => Families::of_subject(subject),
             (None, Some(client), ..) => Families::of_client(client),
@@ -71,6 +72,7 @@ impl FilterArgs {
                 }
             },
         };
+
         families = with!(
             families,
             grant = &self.grant,
@@ -86,7 +88,8 @@ impl FilterArgs {
     }
 }
 
-/// Lists up to `--limit` families, fetching more pages if the cluster returns a short one.
+/// Lists up to `--limit` families. Fetches further pages if the cluster returns fewer families than
+/// requested.
 pub async fn list(
     args: &ListArgs,
     tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
@@ -95,6 +98,7 @@ pub async fn list(
     let limit = args.limit;
     let families = args.filter.to_query()?;
     let tenant = tenant().await?;
+
     let mut rows = Vec::new();
     let mut next = args.page.clone();
     loop {
@@ -104,6 +108,7 @@ pub async fn list(
         let Read { value: FamilyPage { families, next: cursor }, position, .. } = read;
         rows.extend(families.into_iter().map(printout));
         next = cursor;
+
         if next.is_none() || rows.len() >= limit as usize {
             let headings = ["FAMILY", "SUBJECT", "CLIENT", "DEVICE", "STATE", "GENERATION", "IDLE"];
             let hint = (rows.is_empty() && !args.filter.ended).then_some(
@@ -125,7 +130,7 @@ fn printout(view: FamilyView) -> Printout {
     family::printout(view).row("idle", or_dash(idle))
 }
 
-/// Returns the number of families.
+/// Counts the families that match the filter, and formats the count.
 pub async fn count(
     args: &FilterArgs,
     tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
@@ -134,6 +139,7 @@ pub async fn count(
     let families = args.to_query()?;
     let read = tenant().await?.count_families(&families, timeout).await?;
     let FamilyCount { families, at_least } = read.value;
+
     let prefix = if at_least { "at least " } else { "" };
     Ok(Printout::default()
         .json("families", families)

@@ -25,6 +25,7 @@ pub async fn notes(
             return vec![format!("It is unknown whether the user is suspended: {error}.")];
         }
     };
+
     let subject = subject.or(logins.first().map(|login| login.subject.as_str()));
     let root_notes = suspensions.iter().filter_map(|suspension| {
         let (description, flag) = match (&*suspension.subject, &*suspension.client) {
@@ -37,6 +38,7 @@ pub async fn notes(
             }
             _ => return None,
         };
+
         let since = time::format(suspension.at_unix_ms);
         let reason =
             if suspension.reason.is_empty() { "none was given" } else { &suspension.reason };
@@ -44,6 +46,8 @@ pub async fn notes(
             format!("Logins of {description} have been suspended since {since}. Reason: {reason}");
         Some((description, flag))
     });
+
+    // The list doesn't include suspensions of single families, so infer them from the logins.
     let login_notes = logins.iter().filter_map(|login| {
         let Some(Refusal::Revoked(by) | Refusal::Suspended(by)) = &login.dead else { return None };
         let is_family_suspension = by.cause == RevocationCause::Suspension
@@ -53,6 +57,7 @@ pub async fn notes(
             ("A single login is suspended".to_owned(), format!("--family {}", login.family))
         })
     });
+
     let sentence = |(description, flag)| {
         let command = format!("  jeton resume --tenant{} {flag}", quote_flag_value(tenant));
         [format!("{description}. To lift that, run:"), command, String::new()]
@@ -75,10 +80,12 @@ async fn list_suspensions(
             return Ok(suspensions);
         }
     }
+
     bail!("the tenant has too many suspensions to search")
 }
 
-/// Formats `name` as a flag's value, including the separator, and shell-quotes it if necessary.
+/// Formats `name` for appending to a flag in a shell command: as ` name` if that is safe, otherwise
+/// quoted as `='name'`.
 fn quote_flag_value(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "@._-".contains(c);
     if name.chars().all(is_plain) && !name.starts_with('-') {

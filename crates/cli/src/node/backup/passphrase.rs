@@ -20,17 +20,20 @@ pub struct PassphraseArgs {
 }
 
 impl PassphraseArgs {
-    /// Reads the passphrase.
+    /// Reads the passphrase from `--passphrase-file`. Without that flag, returns a value that holds
+    /// no passphrase.
     pub fn read(&self) -> anyhow::Result<TypedPassphrase> {
         let Some(path) = &self.passphrase_file else {
             return Ok(TypedPassphrase::default());
         };
+
         let context = format!("--passphrase-file {}", path.display());
         let _wait = Wait::for_file(path);
         let mut bytes = Vec::with_capacity(FILE_BYTES_MAX);
         let mut read = |reader: &mut dyn std::io::Read| {
             reader.take(FILE_BYTES_MAX as u64).read_to_end(&mut bytes)
         };
+
         if path == Path::new(STDIO_PATH) {
             read(&mut std::io::stdin())?;
         } else {
@@ -38,6 +41,7 @@ impl PassphraseArgs {
             let mut file = opened.map_err(|error| Usage::error(format!("{context}: {error}")))?;
             read(&mut file)?;
         }
+
         TypedPassphrase::parse(&bytes).map_err(|error| Usage::error(format!("{context}: {error}")))
     }
 }

@@ -22,7 +22,8 @@ pub struct BackupSource {
 }
 
 impl BackupSource {
-    /// Opens the backup.
+    /// Opens the backup at `path`. Copies standard input or a pipe to a temporary file first. Fails
+    /// if the backup and its passphrase would both come from standard input.
     pub fn open(path: &Path, passphrase_args: &PassphraseArgs) -> anyhow::Result<Self> {
         let is_stdin = path == Path::new(STDIO_PATH);
         if is_stdin && passphrase_args.passphrase_file.as_deref() == Some(path) {
@@ -30,11 +31,13 @@ impl BackupSource {
                 "backup and passphrase can't both come from standard input: name a file for one",
             ));
         }
+
         let is_pipe =
             || path.metadata().is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir());
         if !is_stdin && !is_pipe() {
             return Ok(Self { path: path.to_owned(), _spool: None });
         }
+
         let mut spool = tempfile::tempfile().context("can't store the data from standard input")?;
         let copied = if is_stdin {
             io::copy(&mut io::stdin(), &mut spool)
@@ -46,6 +49,8 @@ impl BackupSource {
         copied.with_context(|| {
             format!("can't copy {} to {} (TMPDIR)", path.display(), temp_dir.display())
         })?;
+
+        // The temporary file has no name, so it can only be reopened through its descriptor.
         let path = PathBuf::from(format!("/dev/fd/{}", spool.as_raw_fd()));
         Ok(Self { path, _spool: Some(spool) })
     }

@@ -1,7 +1,8 @@
 //! `jeton backup restore-tenant`: restores one tenant's deleted records into a running cluster.
 //!
-//! Each record is written separately, with the origin that revocations are compared against. An
-//! interrupted restore therefore leaves only complete records, and a rerun adds the rest.
+//! Each record is restored by a separate write. An interrupted restore therefore leaves only
+//! complete records, and running it again adds the rest. The write includes the record's origin
+//! position, so that revocations made after the backup still apply to the record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,6 +48,7 @@ enum Outcome {
     Restored,
     Replaced,
     AlreadyExists,
+    /// The record was consumed, revoked or has expired since the backup, and is not restored.
     Ended,
 }
 
@@ -59,7 +61,9 @@ pub async fn restore(
     timeout: Duration,
 ) -> anyhow::Result<Printout> {
     selection.check(&records, tenant)?;
-    // Query the cluster, since kinds may have been declared after the backup was taken.
+
+    // Kinds of records that hold logins are never restored. Ask the cluster which kinds those are,
+    // because a kind may have been declared so after the backup was taken.
     let declared = admin.record_kinds_with_logins(tenant.id().as_str(), timeout).await?;
     let holds_logins = |name: &str| {
         declared.iter().any(|(kind, _, logins)| kind.as_str() == name && *logins == Some(true))
@@ -69,12 +73,15 @@ pub async fn restore(
             "--kind {requested}: this kind is declared to hold logins, which never return"
         )));
     }
+
+    // `counts` is indexed by `Outcome`.
     let mut counts = [0_u64; 4];
     let mut kinds = BTreeMap::<String, u64>::new();
     while let Some(mut page) = records.next_records()? {
         page.retain(|record| {
             selection.includes_kind(record.kind.as_str()) && !holds_logins(record.kind.as_str())
         });
+
         let puts = stream::iter(page).map(|record| {
             let kind = record.kind.to_string();
             selection.restore(tenant, record, timeout).map_ok(|outcome| (kind, outcome))
@@ -87,6 +94,7 @@ pub async fn restore(
             }
         }
     }
+
     let (result, verb) =
         if selection.dry_run { ("DRY_RUN", "would be") } else { ("RESTORED", "are") };
     let heading = format!(
@@ -95,6 +103,7 @@ pub async fn restore(
     );
     let kinds = kinds.into_iter().map(|(kind, records)| (tenant.id().to_string(), kind, records));
     let [restored, replaced, existing, ended] = counts;
+
     Ok(Printout::result(result)
         .field("restored", restored)
         .field("replaced", replaced)
@@ -151,21 +160,27 @@ impl Selection {
                 Ok(_) if self.replace => Ok(Outcome::Replaced),
                 Ok(_) => Ok(Outcome::AlreadyExists),
                 Err(error @ Error::Refused(Refusal::TenantUnknown)) => Err(error),
-                // It is missing or has ended. Kinds that count misses refuse the read itself.
+                // A refusal means that the record is missing, revoked or expired. A kind that
+                // limits failed lookups rejects any plain read, so assume that its record is
+                // missing too.
                 Err(Error::Refused(_) | Error::InvalidArgument { .. }) => Ok(Outcome::Restored),
                 Err(error) => Err(error),
             };
         }
+
         let request = NewRecord::new(kind.clone(), key).value(value.clone());
-        // Without its origin, the record is a new one, which no earlier revocation covers.
+        // With `--revoked`, omit the origin. The cluster then treats the record as new, so earlier
+        // revocations don't apply to it.
         let request = if self.revoked { request } else { request.authenticated_at(origin) };
         let request = index.iter().copied().fold(request.create_only(), NewRecord::index_key);
+
         let mut outcome = tenant.put_record(request, timeout).await.map(|_| Outcome::Restored);
         if self.replace && matches!(outcome, Err(Error::Refused(Refusal::AlreadyExists))) {
             // Update in place, to preserve any expiry or roots that were added after the backup.
             let update = RecordUpdate::new(kind, key).value(value).index_keys(index);
             outcome = tenant.update_record(update, timeout).await.map(|_| Outcome::Replaced);
         }
+
         outcome.or_else(|error| match error {
             Error::Refused(Refusal::AlreadyExists) => Ok(Outcome::AlreadyExists),
             Error::Refused(

@@ -11,7 +11,8 @@ use jeton_server::waiting::run_detached;
 
 use super::NODE_READY_TIMEOUT;
 
-/// Describes one node. A stopped node has no `pid`, and one that logs to standard error no `log`.
+/// Describes one node as JSON. `pid` is `None` if the node is stopped, and `log` is `None` if the
+/// node logs to standard error.
 pub(super) fn describe_node(address: &str, pid: Option<u32>, log: Option<&Path>) -> Printout {
     let log = log.map(|path| path.display().to_string());
     Printout::default().json("address", address).json("pid", pid).json("log", log)
@@ -40,6 +41,7 @@ pub(super) fn describe_cluster(cluster: &mut Cluster, secret: &str) -> Printout 
 /// and after each command. Returns the error of the first command that fails.
 pub(super) async fn run_commands(cluster: &mut Cluster, secret: &str) -> Result<Exit> {
     Format::Json.print(&describe_cluster(cluster, secret))?;
+
     while let Some(line) = read_line().await? {
         let words: Vec<&str> = line.split_whitespace().collect();
         let mut leader: Option<String> = None;
@@ -56,12 +58,14 @@ pub(super) async fn run_commands(cluster: &mut Cluster, secret: &str) -> Result<
                 )));
             }
         }
+
         Format::Json.print(&describe_cluster(cluster, secret).json_if("leader", leader))?;
     }
     Ok(Exit::Ok)
 }
 
-/// Reads a line on another thread, so that a signal can stop the nodes during the read.
+/// Reads a line from standard input on another thread, so that this process can still handle a
+/// signal and stop the nodes while the read blocks.
 async fn read_line() -> Result<Option<String>> {
     let line = run_detached("control", || std::io::stdin().lines().next()).await?;
     line.transpose().context("can't read a command from standard input")
@@ -73,6 +77,7 @@ async fn kill(cluster: &mut Cluster, address: &str) -> Result<()> {
         let known = endpoints.join(", ");
         return Err(Usage::error(format!("no node has the address {address}: use one of {known}")));
     };
+
     if cluster.process(index).is_running() {
         cluster.kill(index).await?;
     }

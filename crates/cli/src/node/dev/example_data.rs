@@ -1,4 +1,5 @@
-//! Made-up logins for `jeton dev --example-data`: one of each state that the console shows.
+//! Creates the sample logins of `jeton dev --example-data`. They cover every login state that the
+//! console can show.
 
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ pub(super) async fn create(tenant: &Tenant) -> Result<()> {
     if found.families + found.sessions + found.records + found.redis_keys > 0 {
         return Ok(());
     }
+
     for (index, user) in USERS.into_iter().enumerate() {
         let session = format!("sid-{user}");
         let ip = format!("198.51.100.{}", 11 + index);
@@ -27,21 +29,28 @@ pub(super) async fn create(tenant: &Tenant) -> Result<()> {
         tenant.create_session(browser, CALL_TIMEOUT).await?;
         let web = NewRecord::new("web_session", digest(&session)).subject(user).lifetime(DAY);
         tenant.put_record(web, CALL_TIMEOUT).await?;
+
+        // Each user logs in to between one and three apps.
         for (app, device) in APPS.into_iter().take(3 - index % 3) {
             let login = NewFamily::new(user, app).device(device).ip(&ip).grace(Duration::ZERO);
             let login = if app == "web" { login.session(&session) } else { login };
             let first =
                 tenant.create_family(login.attribute("release", "4.1"), CALL_TIMEOUT).await?;
+
             let refresh = || RotateContext::new(app);
             tenant.rotate(&first.token, refresh().device(device).ip(&ip), CALL_TIMEOUT).await?;
+
+            // Simulate a theft: present the spent token again from another address.
             if app == "mobile" && ["alice", "erin"].contains(&user) {
                 tenant.rotate(&first.token, refresh().ip("203.0.113.7"), CALL_TIMEOUT).await?;
             }
         }
     }
+
     tenant.revoke_matching(Cut::of_subject("bob").reason("password changed"), CALL_TIMEOUT).await?;
     let carol = Suspendable::Subject(SubjectId::new("carol")?);
     tenant.suspend(carol, Some("suspected fraud"), CALL_TIMEOUT).await?;
+
     print_stderr(
         "The example data has eight users. Tokens of alice and erin were stolen, bob was logged \
          out, and carol is suspended.",

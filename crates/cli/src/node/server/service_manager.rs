@@ -1,12 +1,13 @@
 //! Reports the node's state to a service manager with systemd's notify protocol (`sd_notify(3)`):
 //! not ready (with the reason), ready, reloading or stopping.
 //!
-//! A node that is waiting for peers is reported as started after [`STARTUP_TIMEOUT`]. Otherwise,
-//! after a full stop, `systemctl restart` would block forever on the first node, and a script would
-//! never reach the second.
+//! A node that is still waiting for its peers is reported as started after [`STARTUP_TIMEOUT`].
+//! Otherwise, if all nodes were stopped, `systemctl restart` would block forever on the first node,
+//! and a script would never get to start the peers that this node is waiting for.
 //!
-//! Without `NOTIFY_SOCKET` in the environment nothing happens. A manager that doesn't read its
-//! socket never blocks the node, and a crash leaves nothing behind.
+//! If `NOTIFY_SOCKET` is not set, no notifications are sent. Sending has a timeout, so a manager
+//! that doesn't read its socket can't hang the node. The node creates no socket file that a crash
+//! could leave behind.
 
 use std::convert::Infallible;
 use std::ffi::OsStr;
@@ -32,8 +33,8 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct ServiceManager {
     socket: Option<UnixDatagram>,
-    /// Whether the node has been reported as started. Reload notifications are suppressed until
-    /// then, because they would imply readiness.
+    /// Whether `READY=1` has been sent. Reloads are not reported before that, because the
+    /// notification that completes a reload is also `READY=1`.
     ready_sent: AtomicBool,
 }
 
@@ -50,14 +51,15 @@ impl ServiceManager {
         Self { socket, ready_sent: AtomicBool::new(false) }
     }
 
-    /// Reports why the node is not ready until it becomes ready. Sends `READY=1` at that point, or
-    /// after [`STARTUP_TIMEOUT`] at the latest.
+    /// Keeps the service's status text set to the reason why the node is not ready. Sends `READY=1`
+    /// when the node becomes ready, or after [`STARTUP_TIMEOUT`] at the latest. Never returns.
     pub async fn report_readiness(
         &self,
         mut not_ready_reason: watch::Receiver<Option<String>>,
     ) -> Infallible {
         let startup_timer = sleep(STARTUP_TIMEOUT);
         tokio::pin!(startup_timer);
+
         loop {
             let Some(reason) = not_ready_reason.borrow_and_update().clone() else { break };
             self.notify(&format!("STATUS={reason}"));
@@ -71,6 +73,7 @@ impl ServiceManager {
                 }
             }
         }
+
         self.ready_sent.store(true, Ordering::Relaxed);
         self.notify("READY=1\nSTATUS=");
         pending().await
@@ -83,6 +86,7 @@ impl ServiceManager {
         if self.ready_sent.load(Ordering::Relaxed) {
             self.notify(&format!("RELOADING=1\nMONOTONIC_USEC={now_us}"));
         }
+
         reload();
         if self.ready_sent.load(Ordering::Relaxed) {
             self.notify("READY=1");
@@ -107,12 +111,15 @@ impl ServiceManager {
 fn connect(name: &OsStr) -> io::Result<UnixDatagram> {
     let socket = UnixDatagram::unbound()?;
     socket.set_write_timeout(Some(SEND_TIMEOUT))?;
+
+    // A leading `@` denotes a socket in Linux's abstract namespace.
     #[cfg(target_os = "linux")]
     if let Some(name) = name.as_encoded_bytes().strip_prefix(b"@") {
         use std::os::linux::net::SocketAddrExt as _;
         socket.connect_addr(&std::os::unix::net::SocketAddr::from_abstract_name(name)?)?;
         return Ok(socket);
     }
+
     socket.connect(name)?;
     Ok(socket)
 }
@@ -135,11 +142,17 @@ mod tests {
         let node = ServiceManager { socket: Some(socket), ready_sent: AtomicBool::new(false) };
         let (not_ready_reason, receiver) = watch::channel(Some("waits".to_owned()));
         let mut reporter = std::pin::pin!(node.report_readiness(receiver));
+
+        // Before the timeout, only the status is sent.
         assert!(timeout(STARTUP_TIMEOUT / 2, &mut reporter).await.is_err());
         assert_eq!([received(), received()], [Some("STATUS=waits".to_owned()), None]);
+
+        // After the timeout, the node counts as started although it is still waiting.
         assert!(timeout(STARTUP_TIMEOUT, &mut reporter).await.is_err());
         assert_eq!(received().as_deref(), Some("READY=1"));
         assert_eq!(received().as_deref(), Some("STATUS=waits"));
+
+        // Once the node is ready, the status is cleared.
         not_ready_reason.send(None).unwrap();
         assert!(timeout(STARTUP_TIMEOUT, &mut reporter).await.is_err());
         assert_eq!([received(), received()], [Some("READY=1\nSTATUS=".to_owned()), None]);

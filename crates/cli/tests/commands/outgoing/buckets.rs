@@ -1,4 +1,5 @@
-//! Tests automatic backups: either a valid backup exists, or `jeton cluster check` is critical.
+//! Tests automatic backups. Whatever fails, either a valid backup exists or `jeton cluster check`
+//! reports a critical problem.
 
 use std::path::Path;
 
@@ -43,7 +44,8 @@ fn count_valid_backups(storage: &Mutex<MockS3>, dir: &Path) -> usize {
     storage.lock().objects.values().filter(is_valid).count()
 }
 
-/// `JETON_ROUNDS` sets the number of faults, and `JETON_SEED` their random order.
+/// Injects one storage fault per round. `JETON_ROUNDS` sets the number of rounds, and `JETON_SEED`
+/// seeds the order of the faults.
 #[tokio::test(flavor = "multi_thread")]
 async fn last_valid_backup_survives_faults_and_crashes() {
     use Fault::*;
@@ -52,6 +54,7 @@ async fn last_valid_backup_survives_faults_and_crashes() {
     let (storage, url) = MockS3::start().await;
     let dir = tempfile::tempdir().unwrap();
     let mut node = start_with_backups(dir.path(), &url, 1, AWS_CREDENTIALS).await;
+
     let mut faults = Vec::new();
     for round in 0..env_number("JETON_ROUNDS", 8_u32) {
         if faults.is_empty() {
@@ -59,10 +62,13 @@ async fn last_valid_backup_survives_faults_and_crashes() {
                 vec![CorruptsUploads, TruncatesUploads, LosesUploads, CorruptsDownloads, Delays];
             faults.extend([IsBusy, Refuses("PUT"), Refuses("DELETE")]);
         }
+
         let random = Sha256::digest(format!("{} {round}", env_number("JETON_SEED", 1)));
         let fault = faults.swap_remove(usize::from(random[0]) % faults.len());
         storage.lock().fault = Some(fault);
         wait_for_requests(&storage, 2, "PUT ").await;
+
+        // Crash the node in about a quarter of the rounds.
         if random[1] < 64 {
             node.kill().await;
             node = Node::start(dir.path(), &flags(&url, 1), AWS_CREDENTIALS).await;
@@ -73,9 +79,10 @@ async fn last_valid_backup_survives_faults_and_crashes() {
             read_log(dir.path())
         );
     }
+
     storage.lock().fault = None;
     node.wait_for_problems(&[]).await;
-    wait_until("the others are deleted", async || storage.lock().objects.len() == 1).await;
+    wait_until("surplus backups are deleted", async || storage.lock().objects.len() == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,6 +90,7 @@ async fn failed_backup_warns_and_missing_backups_are_critical() {
     let (storage, url) = MockS3::start().await;
     let dir = tempfile::tempdir().unwrap();
     let node = start_with_backups(dir.path(), &url, 3, AWS_CREDENTIALS).await;
+
     storage.lock().fault = Some(Fault::HasNoBucket);
     node.wait_for_problems(&["backup_failed", "backup_missing"]).await;
     storage.lock().fault = None;
@@ -92,6 +100,7 @@ async fn failed_backup_warns_and_missing_backups_are_critical() {
     let report = node.wait_for_problems(&["backup_failed"]).await.to_string();
     assert!(report.contains("the content of another backup"), "{report}");
 
+    // Block new uploads and corrupt all stored backups, so that no valid backup remains.
     storage.lock().fault = Some(Fault::Refuses("PUT"));
     wait_for_requests(&storage, 1, "PUT ").await;
     storage.lock().objects.values_mut().for_each(|object| *object = corrupt(object.clone()));
@@ -107,9 +116,12 @@ async fn newest_backup_with_stale_content_is_replaced() {
     let (storage, url) = MockS3::start().await;
     let dir = tempfile::tempdir().unwrap();
     let node = start_with_backups(dir.path(), &url, 0, AWS_CREDENTIALS).await;
-    // Names have a resolution of one second, so the first two backups may appear equally recent.
+    // The timestamps in backup names have a resolution of one second, so the first two backups may
+    // appear equally recent. Wait for a third.
     wait_until("there are three backups", async || storage.lock().objects.len() > 2).await;
     node.kill().await;
+
+    // Overwrite the newest backup with the content of the oldest.
     let oldest = storage.lock().objects.values().next().unwrap().clone();
     *storage.lock().objects.values_mut().next_back().unwrap() = oldest;
 
@@ -135,12 +147,14 @@ async fn failed_deletion_is_reported_until_pruning_is_disabled() {
     let node = start_with_backups(dir.path(), &url, 2, AWS_CREDENTIALS).await;
     node.wait_for_problems(&["backup_not_deleted"]).await;
     node.kill().await;
-    // No backup is due after this start.
+
+    // The problem must also be reported after a restart, even though no new backup is due.
     let hourly = flags(&url, 2).replace("every-s 1", "every-s 3600");
     let node = Node::start(dir.path(), &hourly, AWS_CREDENTIALS).await;
     node.wait_for_problems(&["backup_not_deleted"]).await;
     node.kill().await;
 
+    // `--backup-keep 0` disables the deletion of old backups.
     let deletions = storage.lock().count_requests("DELETE ");
     start_with_backups(dir.path(), &url, 0, AWS_CREDENTIALS).await.wait_for_problems(&[]).await;
     assert_eq!(storage.lock().count_requests("DELETE "), deletions);
@@ -155,8 +169,9 @@ async fn old_backups_are_pruned_while_uploads_fail() {
     storage.lock().fault = Some(Fault::Refuses("PUT"));
     node.wait_for_problems(&["backup_failed"]).await;
     node.kill().await;
+
     let _node = Node::start(dir.path(), &flags(&url, 1), AWS_CREDENTIALS).await;
-    wait_until("old ones are deleted", async || storage.lock().objects.len() == 1).await;
+    wait_until("old backups are deleted", async || storage.lock().objects.len() == 1).await;
     assert_eq!(count_valid_backups(&storage, dir.path()), 1);
 }
 
@@ -170,10 +185,12 @@ async fn role_and_file_credentials_are_refreshed() {
         let (storage, url) = MockS3::start().await;
         let dir = tempfile::tempdir().unwrap();
         let renew = |id| std::fs::write(dir.path().join("secret"), content.replace("ID", id));
+
         renew("first").unwrap();
         let variables = variables.replace("=URL", &format!("={url}")) + " AWS_REGION=eu-west-3";
         let _node = start_with_backups(dir.path(), &url, 1, &variables).await;
         assert!(storage.lock().count_requests("Credential=first/") > 0);
+
         renew("second").unwrap();
         wait_for_requests(&storage, 1, "Credential=second/").await;
         assert!(storage.lock().count_requests("/eu-west-3/s3/") > 0);
@@ -187,6 +204,8 @@ async fn a_large_backup_is_uploaded_in_parts_through_the_proxy() {
     let node = Node::start(dir.path(), "", "").await;
     assert_eq!(code(&jeton("tenant create acme", &node.address).await), 0);
     let client = Client::connect(Config::new([&*node.address])).await.unwrap();
+
+    // Store 9 MB of incompressible data, which needs more than one upload part.
     for key in 0..45 {
         let mut value = vec![0; 200_000];
         getrandom::fill(&mut value).unwrap();
@@ -194,12 +213,14 @@ async fn a_large_backup_is_uploaded_in_parts_through_the_proxy() {
         client.tenant("acme").unwrap().put_record(record, TEST_TIMEOUT).await.unwrap();
     }
     node.kill().await;
+
     // Nothing listens at the S3 endpoint, so uploads succeed only through the mock as a proxy.
     let s3_endpoint = format!("http://{}", jeton_harness::ports::free_address().unwrap());
     start_with_backups(dir.path(), &s3_endpoint, 1, &format!("{AWS_CREDENTIALS} HTTP_PROXY={url}"))
         .await
         .kill()
         .await;
+
     assert!(storage.lock().count_requests(&format!("PUT {s3_endpoint}/bucket/")) > 0);
     assert!(storage.lock().count_requests("partNumber=2") > 0);
     assert!(count_valid_backups(&storage, dir.path()) > 0);
@@ -219,6 +240,8 @@ async fn key_rotation_triggers_backup_and_missing_key_is_reported() {
         node.wait_for_metric(BACKUP_TRIAL_METRIC).await;
         node
     };
+
+    // Start with the old key, then with both keys, and finally with only the new key.
     start("file:old").await.kill().await;
     let node = start("file:new,file:old").await;
     node.wait_for_problems(&[]).await;
@@ -228,7 +251,8 @@ async fn key_rotation_triggers_backup_and_missing_key_is_reported() {
 
     let mut files: Vec<_> = folder.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
-    assert_eq!(files.len(), 2, "one for each key, and none for the last start");
+    assert_eq!(files.len(), 2, "expected one backup per key, and none from the last start");
+
     let verify = |file: usize, key| {
         format!("backup verify {} --encryption-keys file:{root}/{key}", files[file].display())
     };

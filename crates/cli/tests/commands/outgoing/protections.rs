@@ -1,4 +1,4 @@
-//! Tests the reports of missing protections and of rejected credentials.
+//! Tests that a node reports insecure configurations, and explains why it rejects a certificate.
 
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -29,6 +29,7 @@ async fn revoked_certificate_is_reported_to_caller() {
     let flags = "--client-tls require --client-tls-certificate node/cert.pem \
                  --client-tls-key node/key.pem --client-tls-authorities node/ca.pem";
     let node = Node::start(dir.path(), flags, "").await;
+
     let root = dir.path().display();
     let tls = format!(
         "--tls-ca {root}/stolen/ca.pem --tls-cert {root}/stolen/cert.pem --tls-key \
@@ -46,6 +47,8 @@ async fn an_unchecked_redis_password_and_a_misspelt_redis_user_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(dir.path(), "", "").await;
     assert_eq!(node.wait_for_problems(&[]).await["unprotected"], serde_json::json!([]));
+
+    // Without access control, the node accepts any Redis password, and warns about that.
     let responses = node.send("*2\r\n$4\r\nAUTH\r\n$4\r\nhush\r\n*1\r\n$4\r\nQUIT\r\n").await;
     assert_eq!(responses, "+OK\r\n+OK\r\n");
     let report = node.wait_for_problems(&[]).await;
@@ -55,6 +58,7 @@ async fn an_unchecked_redis_password_and_a_misspelt_redis_user_are_reported() {
         read_log(dir.path()).contains("any password") && !read_log(dir.path()).contains("hush")
     );
 
+    // A misspelt user name adds a second warning.
     for (user, findings) in [("default", 1), ("defualt", 2)] {
         let auth = format!("*3\r\n$4\r\nAUTH\r\n$7\r\n{user}\r\n$1\r\nx\r\n*1\r\n$4\r\nQUIT\r\n");
         assert_eq!(node.send(&auth).await, "+OK\r\n+OK\r\n");

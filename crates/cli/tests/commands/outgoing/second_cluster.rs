@@ -13,13 +13,17 @@ async fn younger_cluster_yields_callers_to_older_cluster() {
     for node in [&older, &younger] {
         json("tenant create default", &node.address).await;
     }
+
+    // A request whose header names another cluster is rejected.
     let request = "POST /v1/none HTTP/1.1\r\nHost: node\r\nJeton-Cluster: 00\r\n\
                    Connection: close\r\n\r\n";
     assert!(younger.send(request).await.contains("OTHER_CLUSTER"));
+
+    // Restart the newer cluster's node with `--join`, so that it discovers the older cluster.
     younger.kill().await;
     let flags = format!("--bootstrap-expect 0 --join {}", older.peer);
     let younger = Node::start(dirs[1].path(), &flags, "").await;
-    wait_until("it yields", async || {
+    wait_until("the newer cluster stops serving", async || {
         younger.send(REDIS_GET_REQUEST).await.starts_with("-CLUSTERDOWN")
     })
     .await;
@@ -28,6 +32,8 @@ async fn younger_cluster_yields_callers_to_older_cluster() {
     assert!(refused.contains("an older cluster"), "{refused}");
     let (status, _) = json("cluster status", &younger.address).await;
     assert!(status.to_string().contains(&younger.peer), "{status}");
+
+    // A client that knows both addresses must always write to the older cluster.
     for _ in 0..4 {
         let both = format!("{},{}", younger.address, older.address);
         json("token create --subject ann --client web", &both).await;
@@ -38,6 +44,7 @@ async fn younger_cluster_yields_callers_to_older_cluster() {
 #[tokio::test]
 async fn cluster_with_logins_yields_once_older_cluster_has_logins() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    // `stray` is the older cluster, but only the newer cluster, `real`, gets logins.
     let stray = Node::start(dirs[0].path(), "", "").await;
     let real = Node::start(dirs[1].path(), "", "").await;
     for node in [&stray, &real] {
@@ -47,12 +54,16 @@ async fn cluster_with_logins_yields_once_older_cluster_has_logins() {
     json("oauth-client set web --tenant default --public", &real.address).await;
     json("tenant rotate-key default", &real.address).await;
     let token = json("token create --subject eve --client web", &real.address).await.0;
+
+    // After it discovers the empty older cluster, the newer cluster still serves reads.
     real.kill().await;
     let flags = format!("--bootstrap-expect 0 --join {}", stray.peer);
     let real = Node::start(dirs[1].path(), &flags, "").await;
     real.wait_for_problems(&["older_cluster"]).await;
     assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);
-    // While both clusters exist, the node must not acknowledge any write that could be a logout.
+
+    // While both clusters exist, the node must not acknowledge any write that could be a logout,
+    // because the logout would take effect in only one of them.
     for command in ["DEL a", "GETDEL a", "EXPIRE a 0", "FLUSHDB", "SET a out"] {
         let args: Vec<_> =
             command.split(' ').map(|arg| format!("${}\r\n{arg}\r\n", arg.len())).collect();
@@ -60,6 +71,7 @@ async fn cluster_with_logins_yields_once_older_cluster_has_logins() {
         let reply = real.send(&request).await;
         assert!(reply.starts_with('-') && reply.contains("an older cluster"), "{command}: {reply}");
     }
+
     let form = format!("client_id=web&token={}", token["token"].as_str().unwrap());
     let request = format!(
         "POST /oauth2/revoke HTTP/1.1\r\nHost: node\r\nConnection: close\r\nContent-Length: {}\r\n\
@@ -68,6 +80,7 @@ async fn cluster_with_logins_yields_once_older_cluster_has_logins() {
     );
     let response = real.send(&request).await;
     assert!(response.starts_with("HTTP/1.1 503"), "{response}");
+
     for command in [
         "access grant web operator",
         "oauth-client set web --tenant default --public",
@@ -76,14 +89,17 @@ async fn cluster_with_logins_yields_once_older_cluster_has_logins() {
         let refused = stderr_text(&jeton(command, &real.address).await);
         assert!(refused.contains("only one of two clusters"), "{command}: {refused}");
     }
+
+    // Once the older cluster has a login too, the newer cluster stops serving.
     json("token create --subject bob --client web", &stray.address).await;
-    wait_until("it yields", async || {
+    wait_until("the newer cluster stops serving", async || {
         real.send(REDIS_GET_REQUEST).await.starts_with("-CLUSTERDOWN")
     })
     .await;
     let file = dirs[1].path().join("data/YIELDED");
-    wait_until("it has stored that", async || file.exists()).await;
+    wait_until("the marker file is written", async || file.exists()).await;
 
+    // The marker file keeps the node from serving after a restart, even without the older cluster.
     stray.kill().await;
     real.kill().await;
     let real = Node::start(dirs[1].path(), "", "").await;
@@ -92,6 +108,7 @@ async fn cluster_with_logins_yields_once_older_cluster_has_logins() {
     let older = std::fs::read_to_string(&file).unwrap();
     assert!(report.to_string().contains(older.trim()), "{report}");
 
+    // The node serves again once the operator declares that the older cluster is unrelated.
     real.kill().await;
     let real = Node::start(dirs[1].path(), "", &format!("JETON_OTHER_CLUSTERS={older}")).await;
     assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);

@@ -32,6 +32,7 @@ pub enum Fault {
     HasNoBucket,
     /// Every other request gets 503.
     IsBusy,
+    /// Responds with 403 to all requests with this HTTP method.
     Refuses(&'static str),
 }
 
@@ -41,6 +42,7 @@ pub struct MockS3 {
     pub fault: Option<Fault>,
     /// The method, the target and the header `Authorization` of each request.
     pub requests: Vec<String>,
+    /// The concatenated parts of the multipart upload in progress.
     parts: Vec<u8>,
 }
 
@@ -51,6 +53,7 @@ impl MockS3 {
         let url = format!("http://{}", listener.local_addr().unwrap());
         let storage = Arc::<Mutex<Self>>::default();
         let shared = Arc::clone(&storage);
+
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let storage = Arc::clone(&shared);
@@ -69,11 +72,13 @@ impl MockS3 {
     fn respond(&mut self, head: &Parts, body: Vec<u8>) -> (u16, Vec<u8>) {
         let header = |name| head.headers.get(name).map_or("", |value| value.to_str().unwrap());
         self.requests.push(format!("{} {} {}", head.method, head.uri, header("authorization")));
+
         let query = percent_decode_str(head.uri.query().unwrap_or_default()).decode_utf8_lossy();
         let query: BTreeMap<_, _> =
             query.split('&').filter_map(|pair| pair.split_once('=')).collect();
         let key = head.uri.path().strip_prefix("/bucket/").unwrap_or_default().to_owned();
         let error = |status, code| (status, format!("<Error><Code>{code}</Code></Error>").into());
+
         match (head.method.as_str(), self.fault) {
             _ if head.uri.path() == "/sts" => (200, credentials(query["WebIdentityToken"])),
             (method, Some(Fault::Refuses(refused))) if refused == method => {
@@ -125,6 +130,7 @@ impl MockS3 {
         let after = query.get("continuation-token").copied().unwrap_or_default();
         let matching = self.objects.keys().filter(|key| key.starts_with(query["prefix"]));
         let remaining: Vec<_> = matching.filter(|key| key.as_str() > after).collect();
+
         let mut page = String::new();
         for key in remaining.iter().take(2) {
             page += &format!(
@@ -136,6 +142,7 @@ impl MockS3 {
         if remaining.len() > 2 {
             page += &format!("<NextContinuationToken>{}</NextContinuationToken>", remaining[1]);
         }
+
         let namespace = "http://doc.s3.amazonaws.com/2006-03-01";
         format!("<ListBucketResult xmlns='{namespace}'>{page}</ListBucketResult>")
     }
@@ -147,15 +154,18 @@ async fn serve(
 ) -> Result<Response<Body>, axum::Error> {
     let (head, body) = request.into_parts();
     let body = to_bytes(Body::new(body), usize::MAX).await?;
+
     let is_slow = storage.lock().fault == Some(Fault::Delays);
     if is_slow {
         tokio::time::sleep(Duration::from_millis(400)).await;
     }
+
     let (status, body) = storage.lock().respond(&head, body.into());
     Ok(Response::builder().status(status).header("ETag", "1").body(body.into()).unwrap())
 }
 
-/// Returns already expired credentials whose key id is `token`, which forces a refresh.
+/// Returns an STS response whose access key id is `token`. The credentials have already expired,
+/// which forces the node to fetch new ones.
 fn credentials(token: &str) -> Vec<u8> {
     let xml = format!(
         "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>{token}</AccessKeyId>\
