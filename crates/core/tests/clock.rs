@@ -12,6 +12,7 @@ use jeton_core::{inspect, read};
 use crate::story::store::{Memory, Store as _};
 use crate::story::{self, Story};
 
+/// Commands that create families, a session and records while the clock is still correct.
 const BEFORE_JUMP: &str = "
 tenant acme
 level 8
@@ -56,8 +57,8 @@ stream rp
 clock +10s
 rotate old.2";
 
-/// Commands whose rows are corrected only from level 13 on. The first script runs before the jump,
-/// and the second while the clock is wrong.
+/// Commands that write rows whose times `SetClockBack` corrects only from level 13 on. The first
+/// script runs before the clock jumps, and the second while the clock is ahead.
 const LEVEL_13_SCRIPTS: [&str; 2] = [
     "
 level 13
@@ -86,7 +87,8 @@ cut subject=frank
 cut subject=frank",
 ];
 
-/// Runs the scripts and returns the rows, except for cached replies and recorded clock jumps.
+/// Runs the scripts around the command `jump`, and then `last_command`. Returns the resulting rows,
+/// except for cached replies and recorded clock jumps.
 fn rows_after_scripts(
     [before, meanwhile]: [&str; 2],
     jump: &str,
@@ -99,6 +101,7 @@ fn rows_after_scripts(
             story.execute(line);
         }
     }
+
     let rows = story.store().rows().into_iter();
     rows.filter(|(key, _)| !matches!(inspect::kind_name(key), "reply" | "clock_jump")).collect()
 }
@@ -109,8 +112,12 @@ fn setting_the_clock_back_undoes_a_jump() {
     assert_jump_leaves_no_trace(LEVEL_13_SCRIPTS);
 }
 
+/// Asserts that a run in which the clock jumps and is set back ends with the same rows as a run
+/// without a jump.
 fn assert_jump_leaves_no_trace(extra_scripts: [&str; 2]) {
+    // `digest` stands in for `back`, so that both runs have the same number of log entries.
     let expected = rows_after_scripts(extra_scripts, "clock +0s", "digest");
+
     for jump in ["clock +2h", "clock +2d", "clock +20d"] {
         let actual = rows_after_scripts(extra_scripts, jump, "back +0s");
         for (key, value) in &expected {
@@ -123,6 +130,7 @@ fn assert_jump_leaves_no_trace(extra_scripts: [&str; 2]) {
 }
 
 /// Below level 13, setting the clock back moves the entries of some records in the expiry index.
+/// After an upgrade, the sweep must still remove such a record, and only once it has expired.
 #[test]
 fn sweep_handles_expiry_entries_moved_by_an_older_release() {
     let mut story = Story::over(Memory::default());
@@ -132,8 +140,11 @@ fn sweep_handles_expiry_entries_moved_by_an_older_release() {
         }
         story.store().rows().iter().filter(|(key, _)| inspect::kind_name(key) == "record").count()
     };
+
     records_after("tenant acme, level 12, put session/a lifetime=30d, clock +50s, digest");
     records_after("clock +5d, digest, back +0s, level 13");
+
+    // The record has a lifetime of 30 days, so it exists after 28 days and is gone after 33.
     assert_eq!(records_after("clock +28d, digest, run 11, sweep 1000"), 1);
     assert_eq!(records_after("clock +5d, digest, run 11, sweep 1000"), 0);
 }
@@ -151,7 +162,9 @@ impl KeySource for StoryKeySource<'_> {
     }
 }
 
-/// Nodes read first, and propose no deletion if they find nothing to delete.
+/// A node reads a record or Redis key before it proposes a deletion, and proposes nothing if it is
+/// absent. That read must find data that only a clock jump has expired. Otherwise the deletion is
+/// lost, and the data returns when the clock is set back.
 #[test]
 fn entries_expired_by_a_clock_jump_can_still_be_deleted() {
     let mut story = Story::over(Memory::default());
@@ -159,6 +172,8 @@ fn entries_expired_by_a_clock_jump_can_still_be_deleted() {
     for line in before.into_iter().chain(["clock +40d", "digest"]) {
         story.execute(line);
     }
+
+    // An ordinary read treats the record as expired, but the read before a deletion does not.
     let rows = story.store();
     let now = story.store().meta().clock;
     let tenant = TenantId::new("acme").unwrap();
@@ -167,6 +182,7 @@ fn entries_expired_by_a_clock_jump_can_still_be_deleted() {
     assert!(read::record(rows, now, &tenant, &kind, &key).is_err());
     assert!(!read::record_to_delete(rows, now, &tenant, &kind, &key).unwrap().expired);
 
+    // A Lua script that deletes the Redis key also has a change to propose.
     let mut script = Draft::new(StoryKeySource(rows, &tenant), now, Position::default());
     script.run(&story::redis::parse("DEL s", 0).0.unwrap()).unwrap();
     assert!(!script.is_unchanged());

@@ -1,4 +1,5 @@
-//! Tests that paged Redis collections reply like single-row collections and leak no pages.
+//! Tests large Redis collections, which are split across several rows (pages). They must give the
+//! same replies as collections in a single row, and leave no pages behind when they are deleted.
 
 use jeton_core::budget::{Budget, Work};
 use jeton_core::command::*;
@@ -42,8 +43,8 @@ pub const LEVEL_13_COMMANDS: &[&str] = &[
     "SPUBLISH news hello",
 ];
 
-/// Command templates. `#` is a number, `%` a signed number, and `?` is 0 or 1. The text after `|`
-/// is repeated.
+/// Templates for random commands. `#` stands for a number, `%` for a signed number, and `?` for 0
+/// or 1. The text after `|` is repeated 200 times, so that the collections need several pages.
 const COMMAND_TEMPLATES: &[&str] = &[
     "SADD s?| m#",
     "SREM s?| m#",
@@ -67,8 +68,10 @@ const COMMAND_TEMPLATES: &[&str] = &[
     "COPY z1 z0 REPLACE ; COPY h0 h1 ; PEXPIRE s? #",
     "SET l? text ; DEL l? h? ; RPUSH l?| e#",
 ];
+/// Reads the whole content of one collection of each type.
 const READ_ALL_TEMPLATE: &str =
     "SMEMBERS s? ; HGETALL h? ; ZRANGE z? 0 -1 WITHSCORES ; LRANGE l? 0 -1";
+/// Templates for commands on hash fields that expire individually.
 const HASH_FIELD_TEMPLATES: &[&str] = &[
     "HSET h?| f# v",
     "HSETEX h? PX # FIELDS 200| f# v",
@@ -80,9 +83,11 @@ const HASH_FIELD_TEMPLATES: &[&str] = &[
     "COPY h0 h1 REPLACE",
 ];
 
+/// Replaces the placeholders of a template with pseudo-random numbers derived from `seed`.
 fn expand_template(template: &str, mut seed: u64) -> String {
     let (start, repeated) = template.split_once('|').unwrap_or((template, ""));
     let letter = |letter| {
+        // Advance a linear congruential generator, whose high bits are the most random.
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let number = (seed >> 33) as i64;
         match letter {
@@ -92,6 +97,7 @@ fn expand_template(template: &str, mut seed: u64) -> String {
             _ => String::from(letter),
         }
     };
+
     start.chars().chain(repeated.repeat(200).chars()).map(letter).collect()
 }
 
@@ -101,6 +107,7 @@ fn state_at_level(level: Level) -> State {
     state
 }
 
+/// Runs the Redis commands in `lines`, which are separated by ` ; `, as one atomic batch.
 fn run(state: &mut State, lines: &str) -> Vec<RedisAnswer> {
     let steps = lines.split(" ; ").map(|line| parse(line, 0).0.unwrap()).collect();
     let run = RunKeys { steps, whole: true, ..RunKeys::default() };
@@ -110,17 +117,20 @@ fn run(state: &mut State, lines: &str) -> Vec<RedisAnswer> {
     }
 }
 
+/// Runs sweep steps until nothing is left to remove.
 fn sweep(state: &mut State) {
     let step = || Operation::Sweep(Sweep { rows_max: 20 });
     while matches!(state.execute(step()), Ok(Done::Swept { more: true, .. })) {}
 }
 
+/// Returns the keys and values of all Redis rows in hexadecimal.
 fn rows(state: &State) -> Vec<(String, String)> {
     let redis_rows =
         state.tables.rows().filter(|(key, _)| inspect::kind_name(key).starts_with("redis"));
     redis_rows.map(|(key, row)| (hex::encode(key), hex::encode(row))).collect()
 }
 
+/// Concatenates one copy of `template` for each number, with `#` replaced by that number.
 fn repeat_numbered(numbers: std::ops::Range<usize>, template: &str) -> String {
     numbers.map(|number| template.replace('#', &number.to_string())).collect()
 }
@@ -138,6 +148,8 @@ fn assert_same_replies(mut states: [State; 2], templates: &[&str], steps: &[(usi
             assert!(run(&mut states[0], &lines) == run(&mut states[1], &lines), "{lines:.200}");
         }
     }
+
+    // After a flush, the sweep must remove every key and every page.
     for state in &mut states {
         run(state, "FLUSHALL");
         for _ in 0..9 {
@@ -153,6 +165,7 @@ proptest! {
 
     #[test]
     fn paging_does_not_change_replies(steps in prop::collection::vec(any::<(usize, u64)>(), 60)) {
+        // At the level `OF_KEYS`, every collection is still stored in a single row.
         let states = [Level::KNOWN, Level::OF_KEYS].map(state_at_level);
         assert_same_replies(states, COMMAND_TEMPLATES, &steps);
     }
@@ -172,10 +185,16 @@ fn full_set_grows_after_upgrade_and_reads_stay_within_budget() {
     let add = |part: usize| {
         format!("SADD s{}", repeat_numbered(part * 4_000..(part + 1) * 4_000, member))
     };
+
+    // Before the upgrade, a set must fit in one row, so the second batch is refused.
     assert_eq!(run(&mut state, &add(0)), [RedisAnswer::Int(4_000)]);
     assert!(format_reply(&run(&mut state, &add(1))[0]).contains("a value has at most"));
+
+    // After the upgrade, the set is split into pages and keeps growing.
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     (1..8).for_each(|part| assert_eq!(run(&mut state, &add(part)), [RedisAnswer::Int(4_000)]));
+
+    // Reads that need only a few members must not load the whole set.
     run(&mut state, "SADD few 7-padded-to-a-long-identifier");
     for (line, expected) in [("SCARD s", 32_000), ("SISMEMBER s x", 0), ("SINTERCARD 2 s few", 1)] {
         let budget = Budget::new(Work::ORDINARY);
@@ -188,9 +207,11 @@ fn full_set_grows_after_upgrade_and_reads_stay_within_budget() {
             "{line}"
         );
     }
+
+    // `DEL` leaves the pages to the sweep, after which only the set `few` remains.
     let before = rows(&state).len();
     run(&mut state, "DEL s");
-    assert_eq!(rows(&state).len(), before, "one row is exchanged for another");
+    assert_eq!(rows(&state).len(), before, "DEL should leave the pages to the sweep");
     sweep(&mut state);
     assert_eq!(rows(&state).len(), 1);
 }
@@ -200,10 +221,14 @@ fn scan_returns_each_stable_member_once_despite_concurrent_writes() {
     let mut state = state_at_level(Level::KNOWN);
     let mut cursor = "0".to_owned();
     let mut found = Vec::new();
+
     run(&mut state, &format!("SADD s{}", repeat_numbered(0..2_000, " stays#")));
     for step in 0.. {
+        // Add or remove other members between the steps of the scan.
         run(&mut state, &expand_template(["SADD s| m#", "SREM s| m#"][step % 2], step as u64));
         let page = format_reply(&run(&mut state, &format!("SSCAN s {cursor} MATCH stays*"))[0]);
+
+        // The quoted strings of the reply are the next cursor, followed by the members.
         let mut texts = page.split('"').skip(1).step_by(2).map(str::to_owned);
         cursor = texts.next().unwrap();
         found.extend(texts);
@@ -212,6 +237,7 @@ fn scan_returns_each_stable_member_once_despite_concurrent_writes() {
             break;
         }
     }
+
     assert_eq!((found.len(), std::collections::BTreeSet::from_iter(&found).len()), (2_000, 2_000));
 }
 
@@ -224,6 +250,8 @@ fn max_size_members_are_distinguished_by_their_last_byte() {
             assert_eq!(run(&mut state, &format!("{command} {start}{last}")), [true.into()]);
         }
     }
+
+    // A hash field and its value may each have 256 KiB, but not one byte more.
     let replies = run(&mut state, "HSET h f*262144 v*262144 ; HSET h a b c v*262145");
     assert!(format_reply(&replies[1]).contains("a value has at most"));
     assert_eq!(run(&mut state, "HSTRLEN h f*262144 ; HLEN h"), [262_144, 1].map(RedisAnswer::Int));
@@ -233,18 +261,23 @@ fn max_size_members_are_distinguished_by_their_last_byte() {
 fn level_13_command_and_page_encodings_are_stable() {
     let mut state = state_at_level(Level::KNOWN);
     let mut lines = Vec::new();
+
     for line in LEVEL_13_COMMANDS {
         let command = parse(line, 0).0.unwrap();
         assert_eq!(command.level(), Level::OF_BUDGETS, "{line}");
         lines.push(((*line).to_owned(), hex::encode(&codec::encode(&command))));
         run(&mut state, line);
     }
+
+    // Store a key with a long name, a paged sorted set, and the remains of a deleted hash.
     run(
         &mut state,
         &format!("SET n*1025 v ; COPY h dropped ; ZADD z{}", repeat_numbered(0..129, " # #")),
     );
     run(&mut state, "DEL dropped");
     lines.extend(rows(&state));
+
+    // Every row must decode, and its JSON must not reveal the long key name.
     for (key, row) in &golden("pages-1.txt", &lines)[LEVEL_13_COMMANDS.len()..] {
         let json = inspect::json(&hex::decode(key).unwrap(), &hex::decode(row).unwrap().into());
         assert!(!json.contains("damaged") && !json.contains("nnn"), "{json}");

@@ -1,5 +1,5 @@
-//! Tests the erasure of a subject. Only the kinds of rows listed here still contain the subject's
-//! name afterwards, and only for a day.
+//! Tests the erasure of a subject. Afterwards only a few kinds of rows, which the first test lists,
+//! still contain the subject's name, and the sweep removes them after a day.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +18,7 @@ pub fn subject(name: &str) -> SubjectId {
     SubjectId::new(name).unwrap()
 }
 
+/// Returns an operation that stores a record of the kind `code` for about 35 days.
 pub fn record(key: u64, value: &str, roots: RecordRoots) -> Operation {
     Operation::PutRecord(Box::new(PutRecord {
         kind: RecordKind::new("code").unwrap(),
@@ -37,7 +38,8 @@ pub fn record(key: u64, value: &str, roots: RecordRoots) -> Operation {
     }))
 }
 
-/// Creates every kind of personal data for a subject, and includes `name` in each.
+/// Creates every kind of personal data for the subject `name`, and embeds `name` in the stored
+/// values so that tests can search for it. Ids are numbered from `first_id`.
 pub fn create_personal_data(state: &mut State, name: &str, first_id: u64) {
     let text = |what: &str| Arc::<str>::from(format!("{what} of {name}"));
     let client = || ClientId::new("web").unwrap();
@@ -45,6 +47,7 @@ pub fn create_personal_data(state: &mut State, name: &str, first_id: u64) {
     let device = Some(DeviceId::new(&text("device")).unwrap());
     let cap = FamilyCap { max: 9, scope: CapScope::Subject, policy: CapPolicy::Deny };
     let attributes = vec![(Arc::from("mail"), text("mail"))];
+
     let login = |number: u64, session: Option<SessionId>| {
         family(|new| {
             new.family = FamilyId(fixture::number(number));
@@ -56,6 +59,7 @@ pub fn create_personal_data(state: &mut State, name: &str, first_id: u64) {
     let value = format!("value of {name}");
     let record = |key: u64, roots| record(first_id + key, &value, roots);
     let owner = Some(subject(name));
+
     let operations = [
         Operation::CreateSession(Box::new(CreateSession {
             session: session.clone(),
@@ -86,6 +90,7 @@ pub fn create_personal_data(state: &mut State, name: &str, first_id: u64) {
             ..RevokeWhere::default()
         })),
     ];
+
     for operation in operations {
         state.execute(operation).unwrap();
     }
@@ -96,6 +101,7 @@ pub fn count_rows_containing(state: &State, name: &str) -> BTreeMap<&'static str
     let mut found = BTreeMap::new();
     let contains_name =
         |bytes: &[u8]| bytes.windows(name.len()).any(|part| part == name.as_bytes());
+
     for (key, value) in state.tables.rows() {
         if contains_name(key) || contains_name(value) {
             *found.entry(inspect::kind_name(key)).or_default() += 1;
@@ -121,8 +127,8 @@ pub fn erase_step(
     }
 }
 
-/// Advances the clock by `seconds`, and then further until the jump is accepted. Sweeps after each
-/// step.
+/// Advances the clock by `seconds` and sweeps. The sweep distrusts the clock after a jump, so this
+/// function then runs eleven more sweeps, a minute apart, until the new time is accepted.
 pub fn advance_and_sweep(state: &mut State, seconds: u64) {
     for step_secs in [seconds].into_iter().chain([60; 11]) {
         state.now = state.now.plus(DurationMs::from_secs(step_secs));
@@ -130,6 +136,7 @@ pub fn advance_and_sweep(state: &mut State, seconds: u64) {
     }
 }
 
+/// Runs erasure steps of at most `rows_max` rows until the subject is completely erased.
 pub fn erase_all(state: &mut State, name: &str, rows_max: u32) {
     let mut cursor = erase_step(state, name, None, rows_max);
     while cursor.is_some() {
@@ -141,6 +148,7 @@ pub fn resume(state: &mut State, name: &str) {
     state.execute(Operation::Resume(Resume { what: Suspendable::Subject(subject(name)) })).unwrap();
 }
 
+/// Counts the rows in an export of the subject's personal data, reading three rows per page.
 fn count_exported_rows(state: &State, name: &str) -> usize {
     let mut cursor = None;
     let mut count = 0;
@@ -162,15 +170,18 @@ fn erasure_leaves_only_the_documented_rows() {
         state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
         create_personal_data(&mut state, "alice", 1);
         create_personal_data(&mut state, "bobby", 100);
+
         let alice = count_rows_containing(&state, "alice");
         let bobby = count_rows_containing(&state, "bobby");
         assert_eq!(alice, bobby);
         for kind in ["family", "session", "record", "cutoff", "suspension", "reauthentication"] {
             assert!(alice.contains_key(kind), "{kind}: {alice:?}");
         }
+
         let rows = count_exported_rows(&state, "alice");
         assert!(rows >= 10, "two families, a session, three records and more: {rows}");
 
+        // `create_personal_data` has suspended Alice, and an erasure would keep that suspension.
         resume(&mut state, "alice");
         let mut cursor = erase_step(&mut state, "alice", None, rows_max);
         // Alice logs in again before the erasure has finished.
@@ -181,13 +192,14 @@ fn erasure_leaves_only_the_documented_rows() {
             logged_in = logged_in || state.execute(new_login()).is_ok();
         }
         assert!(logged_in);
-        assert_eq!(count_rows_containing(&state, "bobby"), bobby, "nobody else is touched");
+        assert_eq!(count_rows_containing(&state, "bobby"), bobby, "bobby's rows changed");
         assert_eq!(
             count_rows_containing(&state, "alice")["family"],
             1,
             "only the new family remains"
         );
 
+        // A second erasure removes the new login, too.
         erase_all(&mut state, "alice", rows_max);
         let remaining = count_rows_containing(&state, "alice");
         let allowed_kinds = ["cutoff", "erased", "expiry", "feed", "reply"];
@@ -197,13 +209,15 @@ fn erasure_leaves_only_the_documented_rows() {
             (1, 1, 1),
             "{remaining:?}"
         );
-        assert_eq!(remaining["expiry"], 1, "their removal is scheduled: {remaining:?}");
+        assert_eq!(remaining["expiry"], 1, "the cleanup should be scheduled: {remaining:?}");
 
         // Alice logs in again with the same cap, and no leftover row prevents it.
         state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
         let cap = FamilyCap { max: 9, scope: CapScope::Subject, policy: CapPolicy::Deny };
         let login = family(|new| (new.family, new.cap) = (FamilyId(number(60)), Some(cap)));
         state.execute(login).unwrap();
+
+        // A day after the last erasure, no row contains her name.
         erase_all(&mut state, "alice", rows_max);
         advance_and_sweep(&mut state, 25 * 3_600);
         assert_eq!(count_rows_containing(&state, "alice"), BTreeMap::new());
@@ -219,6 +233,8 @@ fn erasure_keeps_a_suspension_but_removes_its_reason() {
         let what = Suspendable::Subject(subject("alice"));
         let reason = Some("fraud".into());
         state.execute(Operation::Suspend(Suspend { what, reason })).unwrap();
+
+        // The suspension must survive a repeated erasure, too.
         for _ in 0..2 {
             erase_all(&mut state, "alice", rows_max);
             advance_and_sweep(&mut state, 25 * 3_600);
@@ -226,8 +242,10 @@ fn erasure_keeps_a_suspension_but_removes_its_reason() {
             assert_eq!(count_rows_containing(&state, "alice"), BTreeMap::from([("suspension", 1)]));
             assert_eq!(count_rows_containing(&state, "fraud"), BTreeMap::new());
         }
+
         resume(&mut state, "alice");
-        // A day passes without a jump of the clock, which would keep the event of `Resume` longer.
+        // Let 25 hours pass in small steps. After a clock jump, the feed would retain the `Resume`
+        // event, which contains the name, for longer.
         for _ in 0..25 * 5 {
             advance_and_sweep(&mut state, 60);
         }
@@ -241,17 +259,20 @@ fn interrupted_erasure_keeps_logins_revoked() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     state.execute(family(|_| {})).unwrap();
+
+    // Run only the first step of the erasure, and then let two days pass.
     let cursor = erase_step(&mut state, "alice", None, 1);
     advance_and_sweep(&mut state, 2 * 86_400);
     let cutoff = |state: &State| count_rows_containing(state, "alice").get("cutoff").copied();
-    assert_eq!(cutoff(&state), Some(1), "it still revokes her family");
+    assert_eq!(cutoff(&state), Some(1), "the cutoff must remain while her family exists");
     assert!(cursor.is_some());
+
     erase_all(&mut state, "alice", 1);
     advance_and_sweep(&mut state, 2 * 86_400);
     assert_eq!(
         count_rows_containing(&state, "alice"),
         BTreeMap::new(),
-        "once it is complete, nothing stays"
+        "no row should contain the name after a complete erasure"
     );
 }
 
@@ -263,12 +284,13 @@ fn revocation_after_erasure_survives_the_erasure_cleanup() {
     let matching = Criteria { subject: Some(subject("alice")), ..Criteria::default() };
     let revoke = RevokeWhere { matching, ..RevokeWhere::default() };
     state.execute(Operation::RevokeWhere(Box::new(revoke))).unwrap();
+
     let mut advance_days = |days: u64| {
         advance_and_sweep(&mut state, days * 86_400);
         count_rows_containing(&state, "alice")
     };
     assert_eq!(advance_days(2), BTreeMap::from([("cutoff", 1), ("expiry", 1)]));
-    assert_eq!(advance_days(900), BTreeMap::new(), "it is reclaimed one day");
+    assert_eq!(advance_days(900), BTreeMap::new(), "the cutoff should eventually be removed");
 }
 
 #[test]
@@ -279,6 +301,7 @@ fn export_pages_with_large_values_fit_in_a_response() {
         let roots = RecordRoots { subject: Some(subject("alice")), ..RecordRoots::default() };
         state.execute(record(key, &"x".repeat(200_000), roots)).unwrap();
     }
+
     let mut cursor = None;
     let mut count = 0;
     loop {
@@ -292,12 +315,13 @@ fn export_pages_with_large_values_fit_in_a_response() {
         }
     }
     assert_eq!(count, 20);
+
     erase_all(&mut state, "alice", 1_000);
     let remaining = state.tables.rows().filter(|(key, _)| inspect::kind_name(key) == "record");
     assert_eq!(remaining.count(), 0);
 }
 
-/// Rows that are created under an erased name are swept normally.
+/// Logins that a subject creates while it is being erased expire and are swept like any others.
 #[test]
 fn sweep_removes_logins_created_during_an_erasure() {
     for rows_max in [1, 1_000] {
@@ -305,6 +329,8 @@ fn sweep_removes_logins_created_during_an_erasure() {
         state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
         create_personal_data(&mut state, "alice", 1);
         resume(&mut state, "alice");
+
+        // Between the erasure steps, Alice logs in again, at most 40 times.
         let mut cursor = erase_step(&mut state, "alice", None, rows_max);
         let mut number = 500;
         while cursor.is_some() {
@@ -312,6 +338,7 @@ fn sweep_removes_logins_created_during_an_erasure() {
             if number >= 900 {
                 continue;
             }
+
             number += 10;
             let cap = FamilyCap { max: 99, scope: CapScope::Subject, policy: CapPolicy::Deny };
             let login = family(|new| {
@@ -321,6 +348,8 @@ fn sweep_removes_logins_created_during_an_erasure() {
             let request = RequireReauthentication { subject: subject("alice"), reason: None };
             state.execute(Operation::RequireReauthentication(request)).unwrap();
         }
+
+        // Once everything has expired, no row contains her name.
         for days in [1, 2, 30, 500, 900] {
             advance_and_sweep(&mut state, days * 86_400);
         }
@@ -335,13 +364,16 @@ fn first_erasure_step_revokes_existing_logins() {
     create_personal_data(&mut state, "alice", 1);
     let cursor = erase_step(&mut state, "alice", None, 1);
     assert!(cursor.is_some());
+
     let update = RevokeFamily { family: FamilyId(number(1)), reason: None };
     let done = state.execute(Operation::RevokeFamily(update)).unwrap();
     assert_eq!(done, Done::Revoked { already: true }, "revoked by the first step");
+
+    // A step with a cursor is refused for a subject whose erasure never started.
     let unknown = SubjectId::new("carol").unwrap();
     let cursor = Some(SubjectCursor::default());
     let step = EraseSubject { tenant: acme(), subject: unknown, place: cursor, rows_max: 9 };
-    assert!(state.execute(Operation::EraseSubject(Box::new(step))).is_err(), "it was never begun");
+    assert!(state.execute(Operation::EraseSubject(Box::new(step))).is_err(), "no erasure started");
 }
 
 #[test]
@@ -349,6 +381,7 @@ fn erased_subjects_are_listed_in_pages() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     ["ann", "ben", "eve"].into_iter().for_each(|name| erase_all(&mut state, name, 1_000));
+
     let first = list_erasures(&state.tables, None, 2).unwrap();
     let second = list_erasures(&state.tables, first.last(), 2).unwrap();
     let names: Vec<_> = first.iter().chain(&second).map(|((_, name), _)| name.as_str()).collect();

@@ -10,6 +10,7 @@ use jeton_core::{inspect, read};
 
 use crate::fixture::{State, T0, acme, family, number};
 
+/// A number of sessions that is large enough to be reported in several batches.
 const SESSION_COUNT: u64 = 300;
 
 fn upgraded_state() -> State {
@@ -18,6 +19,7 @@ fn upgraded_state() -> State {
     state
 }
 
+/// Creates the stream `rp`, whose receiver polls for events, and returns its id.
 fn add_stream(state: &mut State) -> StreamId {
     let id = StreamId::new("rp").unwrap();
     let stream = Stream {
@@ -32,11 +34,13 @@ fn add_stream(state: &mut State) -> StreamId {
         opaque_subjects: false,
         redirected: false,
     };
+
     let set = SetStream { tenant: acme(), id: id.clone(), stream: Some(stream), version: 0 };
     state.execute(Operation::SetStream(Box::new(set))).unwrap();
     id
 }
 
+/// Returns an operation that creates a session for `alice` on the device `phone`.
 fn session(name: u64) -> Operation {
     Operation::CreateSession(Box::new(CreateSession {
         session: SessionId::new(&name.to_string()).unwrap(),
@@ -64,6 +68,7 @@ fn revoke(state: &mut State, matching: Criteria) {
     state.execute(Operation::RevokeWhere(Box::new(revocation))).unwrap();
 }
 
+/// Runs all pending revocation sweeps to completion.
 fn finish_sweeps(state: &mut State) {
     while let Some(due) = read::next_revocation_sweep(&state.tables, None).unwrap() {
         let step = SweepRevocation { tenant: due.tenant, revocation: due.revocation, rows_max: 40 };
@@ -82,11 +87,13 @@ fn advance_hours(state: &mut State, hours: u64) {
     }
 }
 
+/// Returns the changes that the tenant's feed still retains.
 fn changes(state: &State) -> Vec<Change> {
     let entries = feed::entries(&state.tables, &acme(), Position(0), 1_000).unwrap();
     entries.into_iter().flat_map(|entry| entry.changes).collect()
 }
 
+/// Returns the sorted ids of the sessions that the feed reports as ended, including duplicates.
 fn logouts(state: &State) -> Vec<u64> {
     let mut names = Vec::new();
     for change in changes(state) {
@@ -95,6 +102,7 @@ fn logouts(state: &State) -> Vec<u64> {
             names.extend(ended.sessions.iter().map(|name| name.as_str().parse::<u64>().unwrap()));
         }
     }
+
     names.sort_unstable();
     names
 }
@@ -116,9 +124,13 @@ fn logout_event_is_sent_once_and_only_for_revoked_sessions() {
         let mut state = upgraded_state();
         add_stream(&mut state);
         state.execute_batch((0..SESSION_COUNT).map(session).collect());
+
+        // Only the revocation by device leaves the feed incomplete until its sweep has run.
         state.execute(Operation::RevokeWhere(Box::new(revocation.clone()))).unwrap();
         let views_wait = feed::is_incomplete(&state.tables, &acme()).unwrap();
         assert_eq!(views_wait, revocation.matching.device.is_some(), "{revocation:?}");
+
+        // A session that is created after the revocation must not be reported.
         state.execute(session(SESSION_COUNT)).unwrap();
         finish_sweeps(&mut state);
         let first = revocation.except.sessions.len() as u64;
@@ -135,6 +147,7 @@ fn repeated_revocations_share_one_report_that_misses_no_session() {
         state.execute(session(name)).unwrap();
         revoke(&mut state, Criteria::default());
     }
+
     assert_eq!(count_rows(&state, "report"), 1);
     finish_sweeps(&mut state);
     assert_eq!(logouts(&state), Vec::from_iter(0..SESSION_COUNT));
@@ -147,11 +160,14 @@ fn device_revocation_ends_legacy_session_before_and_after_backfill() {
         state.execute(Operation::RaiseLevel(Level::RELEASE_0_3)).unwrap();
         add_stream(&mut state);
         state.execute(session(7)).unwrap();
+
+        // After the upgrade, a sweep adds the existing sessions to the index by device.
         state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
         assert!(!feed::is_incomplete(&state.tables, &acme()).unwrap());
         if is_indexed {
             finish_sweeps(&mut state);
         }
+
         revoke(&mut state, phone());
         finish_sweeps(&mut state);
         assert_eq!(logouts(&state), [7]);
@@ -160,13 +176,15 @@ fn device_revocation_ends_legacy_session_before_and_after_backfill() {
     }
 }
 
-/// Returns a state with a device session and an exchanged family, which expire within an hour.
+/// Returns a state with the two kinds of logins that the feed indexes: a session with a device, and
+/// a family created by token exchange. Both expire within an hour.
 fn with_indexed_logins() -> State {
     let mut state = upgraded_state();
     let lifetime = Some(DurationMs::from_secs(3_600));
     let Operation::CreateSession(mut short) = session(0) else { unreachable!() };
     short.lifetime = lifetime;
     state.execute(Operation::CreateSession(short)).unwrap();
+
     state.execute(family(|parent| parent.lifetime = lifetime)).unwrap();
     let child = family(|child| {
         child.parent = Some(child.family);
@@ -179,8 +197,12 @@ fn with_indexed_logins() -> State {
 /// Returns a state that contains every kind of row that only the feed uses.
 pub fn with_all_rows() -> State {
     let mut state = with_indexed_logins();
+
+    // Let an event expire, so that the feed records where its retained history starts.
     revoke(&mut state, Criteria { client: ClientId::new("other").ok(), ..Criteria::default() });
     advance_hours(&mut state, 25);
+
+    // Revoke more sessions than one command can report, which leaves a pending report.
     state.execute_batch((1..SESSION_COUNT).map(session).collect());
     revoke(&mut state, phone());
     state
@@ -191,6 +213,7 @@ fn index_entries_are_removed_with_expired_and_with_erased_logins() {
     let entries = |state: &State| {
         ["exchange", "exchange_index", "device_session"].map(|kind| count_rows(state, kind))
     };
+
     let mut state = with_indexed_logins();
     assert_eq!(entries(&state), [1, 3, 1]);
     advance_hours(&mut state, 27);
@@ -211,6 +234,8 @@ fn events_are_retained_for_a_week_for_an_offline_receiver() {
         let (_, progress) = stream::load(&state.tables, &acme(), &id).unwrap().unwrap();
         stream::has_missed_events(&state.tables, &acme(), &progress, state.now).unwrap()
     };
+
+    // The receiver never acknowledges this event, which is removed after exactly a week.
     revoke(&mut state, alice());
     advance_hours(&mut state, 7 * 24 - 1);
     assert_eq!((changes(&state).len(), has_missed(&state)), (1, false));
@@ -218,18 +243,24 @@ fn events_are_retained_for_a_week_for_an_offline_receiver() {
     assert_eq!((changes(&state).len(), has_missed(&state)), (0, true));
 }
 
+/// The horizon describes the oldest access tokens that a view can check. A longer token lifetime
+/// must not move it back, because the feed has already removed older events.
 #[test]
 fn a_raised_access_ttl_leaves_the_horizon_at_the_last_removed_event() {
     let mut state = upgraded_state();
     revoke(&mut state, alice());
     let revoked = state.machine.meta().position;
+
     // A new stream doesn't retain events from before its creation.
     add_stream(&mut state);
     advance_hours(&mut state, 25);
     assert_eq!(changes(&state), []);
+
     let mut raise = SetTenant { version: None, changes: Default::default() };
     raise.changes.access_ttl_max = Some(DurationMs::from_secs(7 * 24 * 3_600));
     state.execute(Operation::SetTenant(raise)).unwrap();
+
+    // The expected time includes the five seconds that are allowed for clock skew.
     let mut cursor = HorizonCursor::default();
     let horizon = cursor.advance(&state.tables, state.machine.meta(), &acme(), state.now).unwrap();
     assert_eq!((horizon.position, horizon.issued_at), (revoked, T0.plus(DurationMs(5_000))));

@@ -42,11 +42,12 @@ pub fn golden(name: &str, lines: &[(String, String)]) -> Vec<(String, String)> {
         let text: String = lines.iter().map(|(name, text)| format!("{name} {text}\n")).collect();
         std::fs::write(path(name), text).unwrap();
     }
+
     let text = std::fs::read_to_string(path(name)).unwrap();
     let golden_lines = text.lines().map(|line| line.rsplit_once(' ').unwrap());
     let golden_lines: Vec<_> =
         golden_lines.map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
-    assert_eq!(golden_lines, lines, "{name} changed: that breaks what is on disks");
+    assert_eq!(golden_lines, lines, "{name} changed: this breaks existing data on disk");
     golden_lines
 }
 
@@ -121,6 +122,7 @@ fn acquire(holder: &str, wait: u64) -> Acquire {
     }
 }
 
+/// Returns the lease that the holder `a` gets if its `Acquire` is the log entry `index`.
 fn lease(index: u64) -> LeaseName {
     let Acquire { lock, holder, .. } = acquire("a", 0);
     LeaseName { lock, holder, fence: Position::new(0, LogIndex(index), 0).into() }
@@ -186,6 +188,7 @@ fn record_operations() -> Vec<(&'static str, Operation)> {
     let delete = DeleteRecord { kind: kind.clone(), key, version: Some(1), created: None };
     let cut = DeleteRecords { kind: kind.clone(), index: KeyDigest([0xc1; 16]) };
     let collect = CollectExpired { kind: kind.clone(), before: TIMESTAMP, rows_max: 10 };
+
     vec![
         ("set record kind", Operation::SetRecordKind(set)),
         ("put record", Operation::PutRecord(Box::new(put_record(Some(DurationMs::from_secs(60)))))),
@@ -270,6 +273,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
     let suspend = Suspend { what, reason: Some(Arc::from("abuse")) };
     let family = FamilyId([0xfc; 16]);
     let bound = CreateFamily { family, session: Some(session.clone()), ..create() };
+
     let mut operations = vec![
         ("create tenant", Operation::CreateTenant(tenant)),
         ("set tenant", Operation::SetTenant(SetTenant { changes, version: Some(1) })),
@@ -311,8 +315,8 @@ fn operations() -> Vec<(&'static str, Operation)> {
     operations
 }
 
-/// Returns the operations that gained fields later, and the operations added at the same time,
-/// ordered by their encoding tags.
+/// Returns examples of the operations that gained fields after their first release, with those
+/// fields set, and of the operations that were added with them. They are ordered by encoding tag.
 fn extended_operations() -> Vec<(&'static str, Operation)> {
     let grant = || Some(GrantId::new("consent-1").unwrap());
     let RecordKey { kind, key } = source();
@@ -363,6 +367,7 @@ fn extended_operations() -> Vec<(&'static str, Operation)> {
     };
     let consume = Consume { guesser: None, family: None, keep_value: true, ..consume() };
     let revoke = RevokeGrant { grant: grant().unwrap(), reason: Some(Arc::from("why")) };
+
     vec![
         ("put record whole", put.into()),
         ("put record from another", derived.into()),
@@ -375,6 +380,7 @@ fn extended_operations() -> Vec<(&'static str, Operation)> {
     ]
 }
 
+/// Returns the kind and key of the record that `put_record` stores.
 fn source() -> RecordKey {
     let Consume { kind, key, .. } = consume();
     RecordKey { kind, key }
@@ -382,6 +388,7 @@ fn source() -> RecordKey {
 
 #[test]
 fn extended_operation_encodings_are_stable() {
+    // First check the log entries: each operation alone, and then inside a transaction.
     let operations = extended_operations();
     let parts = operations
         .iter()
@@ -395,14 +402,17 @@ fn extended_operation_encodings_are_stable() {
     let entries =
         entries.into_iter().map(|(index, (name, operation))| (name, entry(index, operation)));
     let entries: Vec<_> = entries.collect();
+
     let lines: Vec<_> = entries
         .iter()
         .map(|(name, entry)| ((*name).to_owned(), hex::encode(&codec::encode_entry(entry))))
         .collect();
+
     for ((_, entry), (name, bytes)) in entries.iter().zip(golden("entries-2.txt", &lines)) {
         assert_eq!(codec::decode_entry(&hex::decode(&bytes).unwrap()).unwrap(), *entry, "{name}");
     }
 
+    // Then apply the operations, and check the rows that they write.
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -421,9 +431,11 @@ fn extended_operation_encodings_are_stable() {
         let entry = entry(60 + index, operation);
         machine.apply(&mut tables, LogIndex(index as u64 + 1), &entry, &mut replies).unwrap();
     }
+
     // Creating the family already consumed the code, so the second use is refused.
     let refused: Vec<_> = replies.0.iter().filter(|reply| reply.outcome.is_err()).collect();
     assert!(matches!(refused[..], [Reply { outcome: Err(Refusal::Already { .. }), .. }]));
+
     let is_relevant = |key: &[u8]| {
         matches!(inspect::kind_name(key), "record" | "family" | "session" | "grant_cut" | "denied")
     };
@@ -432,6 +444,7 @@ fn extended_operation_encodings_are_stable() {
         .filter(|(key, _)| is_relevant(key))
         .map(|(key, value)| (hex::encode(key), hex::encode(value)))
         .collect();
+
     let golden_lines = golden("rows-2.txt", &lines);
     for (key, value) in golden_lines {
         let key = hex::decode(&key).unwrap();
@@ -448,6 +461,7 @@ fn transact() -> Transact {
     let others = record_operations().into_iter().map(|(_, operation)| operation);
     let session = create_session();
     let mut then: Vec<_> = others.filter_map(|other| Part::try_from(other).ok()).collect();
+
     let touch = TouchSession {
         session: session.session.clone(),
         version: None,
@@ -464,6 +478,7 @@ fn transact() -> Transact {
         grace: None,
     };
     let end = EndSession { session: session.session.clone(), reason: None };
+
     then.extend([
         Part::CreateFamily(Box::new(create())),
         Part::Rotate(Box::new(rotate(0))),
@@ -474,6 +489,7 @@ fn transact() -> Transact {
         Part::TouchSession(Box::new(touch)),
         Part::EndSession(end),
     ]);
+
     let LeaseName { lock, fence, .. } = lease(1);
     let compare = vec![
         Comparison::RecordVersion { kind: kind.clone(), key, version: 1, created: None },
@@ -482,6 +498,7 @@ fn transact() -> Transact {
         Comparison::FamilyAlive { family: FamilyId([0xfa; 16]) },
         Comparison::LockHeld { lock, fence },
     ];
+
     let otherwise = vec![Part::Touch(Touch { token: token(1).into() })];
     Transact { compare, then, otherwise }
 }
@@ -500,6 +517,7 @@ fn create_session() -> CreateSession {
     }
 }
 
+/// Wraps `operation` in a log entry for the tenant `acme`, with a fixed timestamp.
 pub fn entry(request_number: usize, operation: Operation) -> Entry {
     let name = RequestName { id: RequestId([request_number as u8; 16]), age: DurationMs(5) };
     let command = Command { tenant: Some(acme()), request: Some(name), operation };
@@ -511,10 +529,12 @@ fn entry_encodings_are_stable() {
     let entries = operations().into_iter().enumerate();
     let entries: Vec<_> =
         entries.map(|(index, (name, operation))| (name, entry(index, operation))).collect();
+
     let lines: Vec<_> = entries
         .iter()
         .map(|(name, entry)| ((*name).to_owned(), hex::encode(&codec::encode_entry(entry))))
         .collect();
+
     let golden_lines = golden("entries-1.txt", &lines);
     for ((_, entry), (name, bytes)) in entries.iter().zip(golden_lines) {
         assert_eq!(codec::decode_entry(&hex::decode(&bytes).unwrap()).unwrap(), *entry, "{name}");
@@ -522,10 +542,14 @@ fn entry_encodings_are_stable() {
 }
 
 /// Builds a state with many kinds of rows: a tenant, its keys, cutoffs, a suspension, a session,
-/// families (one with a full ring), replies, a lock with a waiter and a result, and all indexes.
+/// families, cached replies, a lock with a waiter and a result, and all indexes. One family has
+/// been rotated often enough to fill its ring buffer of recent tokens.
 fn populated_state() -> (Machine, MemTables) {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
+
+    // These are indexes into `operations()`. Index 5 is `Rotate`, which must present the next
+    // generation each time.
     let order = [0, 2, 3, 4, 5, 5, 5, 5, 5, 5, 7, 10, 13, 20, 21, 25, 22, 23];
     let mut replies = ReplyCollector(Vec::new());
     for (step, operation) in order.into_iter().enumerate() {
@@ -536,6 +560,7 @@ fn populated_state() -> (Machine, MemTables) {
         let index = LogIndex(step as u64 + 1);
         machine.apply(&mut tables, index, &entry(step, what), &mut replies).unwrap();
     }
+
     // Add a held lock with a waiter and a result, and a revoked access token.
     let next_index = order.len() as u64 + 1;
     let rest = [
@@ -550,6 +575,7 @@ fn populated_state() -> (Machine, MemTables) {
         machine.apply(&mut tables, index, &entry, &mut replies).unwrap();
     }
     assert!(replies.0.iter().all(|reply| reply.outcome.is_ok()), "{:?}", replies.0);
+
     // Add a record kind, a record, a failed lookup, a one-time proof and a bulk deletion.
     let records = record_operations();
     let records = [0, 1, 2, 7, 4].map(|at| records[at].1.clone());
@@ -561,6 +587,7 @@ fn populated_state() -> (Machine, MemTables) {
         }
         machine.apply(&mut tables, index, &entry(50 + offset, what), &mut replies).unwrap();
     }
+
     (machine, tables)
 }
 
@@ -585,6 +612,7 @@ fn row_encodings_are_stable_and_decode() {
     let mut lines: Vec<_> =
         tables.rows().map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
     lines.push(("meta".to_owned(), hex::encode(&codec::encode(machine.meta()))));
+
     let mut golden_lines = golden("rows-1.txt", &lines);
     let (_, meta) = golden_lines.pop().unwrap();
     let meta: Meta = codec::decode(&hex::decode(&meta).unwrap(), 1_024).unwrap();
@@ -597,9 +625,11 @@ fn row_encodings_are_stable_and_decode() {
     let rows = tables.rows().map(|(key, value)| row_digest(key, value));
     assert_eq!(rows.fold(0, u128::wrapping_add), meta.rows);
     assert_eq!(meta.digest().to_string(), machine.meta().digest().to_string());
+
     let family = FamilyId([0xfa; 16]);
     let view = read::family(&tables, TIMESTAMP, &acme(), family).unwrap();
     assert_eq!((view.generation, view.version), (Generation(6), 2));
+
     let mut replies = ReplyCollector(Vec::new());
     let next = entry(99, Operation::Rotate(Box::new(rotate(6))));
     Machine::restore(&meta).apply(&mut tables, LogIndex(100), &next, &mut replies).unwrap();
@@ -616,9 +646,12 @@ fn level_encoding_is_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     machine.apply(&mut tables, LogIndex(1), &entry, &mut ReplyCollector(Vec::new())).unwrap();
+
     let mut lines = vec![("raise level".to_owned(), hex::encode(&codec::encode_entry(&entry)))];
     lines.extend(tables.rows().map(|(key, value)| (hex::encode(key), hex::encode(value))));
     let golden_lines = golden("levels-1.txt", &lines);
+
+    // The golden bytes must decode to the same entry and level.
     assert_eq!(codec::decode_entry(&hex::decode(&golden_lines[0].1).unwrap()).unwrap(), entry);
     let mut tables = MemTables::new();
     tables.put(hex::decode(&golden_lines[1].0).unwrap(), hex::decode(&golden_lines[1].1).unwrap());
@@ -641,6 +674,7 @@ fn identity_and_member_name_encodings_are_stable() {
         Operation::SetIdentity(Box::new(set_identity(ROLES))),
         Operation::NameMember(named),
     ];
+
     for (index, operation) in (1..).zip(steps) {
         machine
             .apply(
@@ -651,6 +685,7 @@ fn identity_and_member_name_encodings_are_stable() {
             )
             .unwrap();
     }
+
     let is_relevant = |key: &[u8]| matches!(inspect::kind_name(key), "identity" | "member_name");
     let lines: Vec<_> = tables
         .rows()
@@ -658,6 +693,8 @@ fn identity_and_member_name_encodings_are_stable() {
         .map(|(key, value)| (hex::encode(key), hex::encode(value)))
         .collect();
     let golden_lines = golden("identities-1.txt", &lines);
+
+    // Read the identity and the member name back from the golden rows.
     let mut tables = MemTables::new();
     golden_lines.iter().for_each(|(key, value)| {
         tables.put(hex::decode(key).unwrap(), hex::decode(value).unwrap())
@@ -677,21 +714,27 @@ fn audit_log_progress_encoding_is_stable() {
     let note = NoteAudit { node: 2, key: key.clone(), sequence: 300, code };
     let steps = [Operation::RaiseLevel(Level::OF_AUDIT), Operation::NoteAudit(note.clone())];
     let entries = steps.map(|operation| entry(0, operation));
+
     for (index, entry) in (1..).zip(&entries) {
         machine
             .apply(&mut tables, LogIndex(index), entry, &mut ReplyCollector(Vec::new()))
             .unwrap();
     }
+
     let bytes = hex::encode(&codec::encode_entry(&entries[1]));
     let mut lines = vec![("note audit".to_owned(), bytes)];
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "audit");
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
     let golden_lines = golden("audit-1.txt", &lines);
+
+    // Read the entry and the head of the audit chain back from the golden bytes.
     assert_eq!(codec::decode_entry(&hex::decode(&golden_lines[0].1).unwrap()).unwrap(), entries[1]);
     let mut tables = MemTables::new();
     tables.put(hex::decode(&golden_lines[1].0).unwrap(), hex::decode(&golden_lines[1].1).unwrap());
     let id = ChainId::from_key(&key);
     assert_eq!(chain(&tables, id).unwrap().map(|head| (head.node, head.sequence)), Some((2, 300)));
+
+    // The JSON shows the chain's id, but not its secret key, whose bytes are 165 (0xa5).
     let json = inspect::json(
         &hex::decode(&golden_lines[1].0).unwrap(),
         &hex::decode(&golden_lines[1].1).unwrap().into(),
@@ -722,6 +765,7 @@ fn oauth_client_encoding_is_stable() {
         }),
         version: 0,
     };
+
     let steps = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_OAUTH_CLIENTS),
@@ -733,11 +777,14 @@ fn oauth_client_encoding_is_stable() {
             .apply(&mut tables, LogIndex(index), entry, &mut ReplyCollector(Vec::new()))
             .unwrap();
     }
+
     let bytes = hex::encode(&codec::encode_entry(&entries[2]));
     let mut lines = vec![("set oauth client".to_owned(), bytes)];
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "oauth_client");
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
     let golden_lines = golden("oauth-1.txt", &lines);
+
+    // Read the entry and the client back from the golden bytes.
     assert_eq!(codec::decode_entry(&hex::decode(&golden_lines[0].1).unwrap()).unwrap(), entries[2]);
     let mut tables = MemTables::new();
     golden_lines[1..].iter().for_each(|(key, value)| {
@@ -766,6 +813,7 @@ fn issuer_and_stream_encodings_are_stable() {
     let url = "https://id.example".into();
     let endpoints = "https://jeton.example".into();
     let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
+
     let authorization = Some(Hidden(b"Bearer secret".to_vec()));
     let stream = Stream {
         owner: "rp".into(),
@@ -779,12 +827,14 @@ fn issuer_and_stream_encodings_are_stable() {
         opaque_subjects: false,
         redirected: false,
     };
+
     let id = StreamId::new("s").unwrap();
     let acknowledged = Acknowledged {
         through: EventPosition { position: Position(9_000), part: 7 },
         at: TIMESTAMP,
         ahead: vec![EventPosition { position: Position(9_001), part: 2 }],
     };
+
     let claims = AccessClaims {
         jti: Some(Jti::new("t").unwrap()),
         subject: Some(SubjectId::new("alice").unwrap()),
@@ -800,6 +850,7 @@ fn issuer_and_stream_encodings_are_stable() {
     };
     let tenant_id = acme;
     let set = SetStream { tenant: tenant_id(), id: id.clone(), stream: Some(stream), version: 0 };
+
     let steps = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_SIGNALS),
@@ -815,11 +866,13 @@ fn issuer_and_stream_encodings_are_stable() {
     ];
     let entries = steps.into_iter().enumerate().map(|(index, operation)| entry(index, operation));
     let entries: Vec<_> = entries.collect();
+
     for (index, entry) in (1..).zip(&entries) {
         machine
             .apply(&mut tables, LogIndex(index), entry, &mut ReplyCollector(Vec::new()))
             .unwrap();
     }
+
     let name = |entry: &Entry| entry.commands[0].operation.name().to_owned();
     let bytes = |entry: &Entry| hex::encode(&codec::encode_entry(entry));
     let mut lines: Vec<_> = entries[2..].iter().map(|entry| (name(entry), bytes(entry))).collect();
@@ -827,11 +880,15 @@ fn issuer_and_stream_encodings_are_stable() {
     let rows = tables.rows().filter(|(key, _)| kinds.contains(&inspect::kind_name(key)));
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
     let golden_lines = golden("signals-1.txt", &lines);
+
+    // The golden file holds five log entries, followed by the rows that they wrote.
     let (commands, rows) = golden_lines.split_at(5);
     for ((_, bytes), entry) in commands.iter().zip(&entries[2..]) {
         assert_eq!(codec::decode_entry(&hex::decode(bytes).unwrap()).unwrap(), *entry);
     }
-    assert_eq!(rows.len(), 6, "a list has a row for each token, and one for all");
+    assert_eq!(rows.len(), 6, "expected two `tracked` rows, and one row of each other kind");
+
+    // The JSON must hide the bearer token and the private key, whose bytes are 165.
     for (key, value) in rows {
         let key = hex::decode(key).unwrap();
         let value = hex::decode(value).unwrap().into();
@@ -841,8 +898,8 @@ fn issuer_and_stream_encodings_are_stable() {
     }
 }
 
-/// Covers the kinds of rows that no golden file above contains. To add a kind, add operations that
-/// write it.
+/// Covers the kinds of rows that the golden files of the tests above don't contain. To cover a new
+/// kind, add operations that write such a row to `steps`, and its name to `kinds`.
 #[test]
 fn remaining_row_encodings_are_stable() {
     let mut machine = Machine::new();
@@ -856,10 +913,13 @@ fn remaining_row_encodings_are_stable() {
         let matching = Criteria { ip: Some(ip.parse().unwrap()), ..Criteria::default() };
         Operation::RevokeWhere(Box::new(RevokeWhere { matching, ..RevokeWhere::default() }))
     };
+
+    // The first revocation below is log entry 4. It is swept, while the second stays pending.
     let revocation = Position::new(0, LogIndex(4), 0);
     let sweep = SweepRevocation { tenant: acme(), revocation, rows_max: 10 };
     let subject = SubjectId::new("bob").unwrap();
     let erase = EraseSubject { tenant: acme(), subject, place: None, rows_max: 10 };
+
     let steps = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_OAUTH_CLIENTS),
@@ -870,12 +930,14 @@ fn remaining_row_encodings_are_stable() {
         revoke("192.0.2.0/24"),
         Operation::EraseSubject(Box::new(erase)),
     ];
+
     let mut replies = ReplyCollector(Vec::new());
     for (step, operation) in steps.into_iter().enumerate() {
         let index = LogIndex(step as u64 + 1);
         machine.apply(&mut tables, index, &entry(step, operation), &mut replies).unwrap();
     }
     assert!(replies.0.iter().all(|reply| reply.outcome.is_ok()), "{:?}", replies.0);
+
     let kinds = ["predicate", "ancestor", "revocation", "erased"];
     let rows = tables.rows().filter(|(key, _)| kinds.contains(&inspect::kind_name(key)));
     let lines: Vec<_> = rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
@@ -893,11 +955,13 @@ fn tenant_tombstone_encoding_is_stable() {
     };
     let delete = Operation::DeleteTenant(DeleteTenant { tenant: acme(), rows_max: 1 });
     let steps = [Operation::CreateTenant(tenant), Operation::RaiseLevel(Level::OF_BUDGETS), delete];
+
     for (step, operation) in steps.into_iter().enumerate() {
         let index = LogIndex(step as u64 + 1);
         let entry = entry(step, operation);
         machine.apply(&mut tables, index, &entry, &mut ReplyCollector(Vec::new())).unwrap();
     }
+
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "deleted_tenant");
     let lines: Vec<_> = rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
     golden("rows-deleted-tenant.txt", &lines);
@@ -911,12 +975,14 @@ fn local_checks_setting_encoding_is_stable() {
     let [first, second] = ["session", "at"].map(|kind| RecordKind::new(kind).unwrap());
     let all =
         [SetLocalChecks::Off, SetLocalChecks::On(vec![first]), SetLocalChecks::AddKind(second)];
+
     for (step, set) in all.into_iter().enumerate() {
         let index = LogIndex(step as u64 + 1);
         let entry = entry(step, Operation::SetLocalChecks(set));
         machine.apply(&mut tables, index, &entry, &mut ReplyCollector(Vec::new())).unwrap();
         lines.push((format!("entry {step}"), hex::encode(&codec::encode_entry(&entry))));
     }
+
     lines.extend(tables.rows().map(|(key, value)| (hex::encode(key), hex::encode(value))));
     golden("local-checks.txt", &lines);
 }
@@ -946,11 +1012,13 @@ fn trail_encoding_is_stable_and_old_trails_are_removed() {
         machine.apply(tables, LogIndex(index as u64), &entry, &mut replies).unwrap();
         assert!(replies.0[0].outcome.is_ok(), "{:?}", replies.0);
     };
+
     let rows = |tables: &MemTables| -> Vec<_> {
         let kinds = ["family", "trail_page"];
         let rows = tables.rows().filter(|(key, _)| kinds.contains(&inspect::kind_name(key)));
         rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect()
     };
+
     let tenant = CreateTenant {
         settings: TenantSettings::default(),
         key: KeyMaterial([7; 32]),
@@ -959,21 +1027,26 @@ fn trail_encoding_is_stable_and_old_trails_are_removed() {
     apply(&mut tables, 0, Operation::CreateTenant(tenant));
     apply(&mut tables, 0, Operation::RaiseLevel(Level::OF_BUDGETS));
     apply(&mut tables, 0, CreateFamily { lifetime: None, ..create() }.into());
+
+    // Rotate often enough that the family's trail overflows into a separate row.
     for generation in 0..22 {
         apply(&mut tables, generation, Operation::Rotate(Box::new(rotate(generation))));
     }
+
     let golden_lines = golden("trails-1.txt", &rows(&tables));
     assert_eq!(golden_lines.len(), 2);
+
     // Advance in small steps, because a clock jump delays the sweep.
     for minutes in 1..=25 * 60 {
         apply(&mut tables, minutes * 60, Operation::Sweep(Sweep { rows_max: 100 }));
     }
+
     let remaining = rows(&tables);
     assert_eq!(remaining.len(), 1, "the page has expired");
     let payload = hex::encode(&create().payload);
     assert!(
         remaining[0].1.ends_with(&payload) && !golden_lines[0].1.ends_with(&payload),
-        "no trail follows"
+        "the sweep should remove the trail that follows the payload in the family's row"
     );
 }
 
@@ -996,6 +1069,7 @@ fn all_users_logout_and_record_kind_encodings_are_stable() {
         Operation::RevokeWhere(Box::new(revoke(true))),
         Operation::SetRecordKind(SetRecordKind { kind, settings, logins: Some(false) }),
     ];
+
     let mut lines = Vec::new();
     for (step, operation) in operations.into_iter().enumerate() {
         lines.push((format!("operation {step}"), hex::encode(&codec::encode(&operation))));
@@ -1004,6 +1078,7 @@ fn all_users_logout_and_record_kind_encodings_are_stable() {
             .apply(&mut tables, index, &entry(step, operation), &mut ReplyCollector(Vec::new()))
             .unwrap();
     }
+
     let kinds = ["tenant", "record_kind"];
     let rows = tables.rows().filter(|(key, _)| kinds.contains(&inspect::kind_name(key)));
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
@@ -1022,12 +1097,14 @@ fn reusable_tenant_name_encoding_is_stable() {
         Operation::CreateTenant(create),
         Operation::DeleteTenant(DeleteTenant { tenant: acme(), rows_max: 100 }),
     ];
+
     for (step, operation) in operations.into_iter().enumerate() {
         let index = LogIndex(step as u64 + 1);
         machine
             .apply(&mut tables, index, &entry(step, operation), &mut ReplyCollector(Vec::new()))
             .unwrap();
     }
+
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "deleted_tenant");
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
     golden("reused-tenant-name-1.txt", &lines);
@@ -1042,12 +1119,14 @@ fn repeated_cutoff_encoding_is_stable() {
         key: KeyMaterial([7; 32]),
         reuse_name: false,
     };
+
     let revoke = |reason: &str| {
         let subject = Some(SubjectId::new("bob").unwrap());
         let matching = Criteria { subject, ..Criteria::default() };
         let revoke = RevokeWhere { matching, reason: Some(reason.into()), ..Default::default() };
         Operation::RevokeWhere(Box::new(revoke))
     };
+
     let raise = Operation::RaiseLevel(Level::OF_BUDGETS);
     let steps = [Operation::CreateTenant(tenant), raise, revoke("first"), revoke("second")];
     let mut replies = ReplyCollector(Vec::new());
@@ -1055,6 +1134,7 @@ fn repeated_cutoff_encoding_is_stable() {
         let index = LogIndex(step as u64 + 1);
         machine.apply(&mut tables, index, &entry(step, operation), &mut replies).unwrap();
     }
+
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key).ends_with("cutoff"));
     let lines: Vec<_> = rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
     assert_eq!(lines.len(), 2);
@@ -1070,23 +1150,28 @@ fn revoked_unknown_tokens_row_is_stable_and_bounded() {
         key: KeyMaterial([7; 32]),
         reuse_name: false,
     };
+
     let revoke = |last: u8| {
         let token = Presented::Opaque(SecretDigest(u128::from(last).to_be_bytes()));
         Operation::RevokeToken(RevokeToken { token, client: ClientId::new("web").unwrap() })
     };
+
     let first = [Operation::CreateTenant(tenant), Operation::RaiseLevel(Level::OF_BUDGETS)];
     let mut replies = ReplyCollector(Vec::new());
     for (step, operation) in first.into_iter().chain((0..20).map(revoke)).enumerate() {
         let index = LogIndex(step as u64 + 1);
         machine.apply(&mut tables, index, &entry(step, operation), &mut replies).unwrap();
     }
+
+    // The row must be smaller than ten digests of 16 bytes, at two hex digits per byte.
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "unknown_tokens");
     let lines: Vec<_> = rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
     assert!(matches!(&lines[..], [(_, row)] if row.len() < 2 * 10 * 16), "{lines:?}");
     golden("unknown-tokens-1.txt", &lines);
 }
 
-/// Issued tokens contain their indices, so the assignment of indices must never change.
+/// An issued access token contains its index in the status list, so the order in which indices are
+/// assigned must never change.
 #[test]
 fn status_list_indices_are_evenly_spread_and_stable() {
     let mut machine = Machine::new();
@@ -1096,6 +1181,7 @@ fn status_list_indices_are_evenly_spread_and_stable() {
         key: KeyMaterial([7; 32]),
         reuse_name: false,
     };
+
     let private = Hidden(vec![165; 3]);
     let signs_from = TIMESTAMP;
     let key = SigningKey { id: "k1".into(), private, signs_from, ends_at: None };
@@ -1103,12 +1189,14 @@ fn status_list_indices_are_evenly_spread_and_stable() {
     let endpoints = "https://jeton.example".into();
     let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
     let token = || TrackAccessToken { claims: AccessClaims::default(), expires_at: None };
+
     let steps = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_SHUFFLED_LISTS),
         Operation::SetIssuer(Box::new(SetIssuer { tenant: acme(), issuer, version: 0 })),
     ];
     let tokens = (0..1_000).map(|_| Operation::TrackAccessToken(Box::new(token())));
+
     let mut replies = ReplyCollector(Vec::new());
     for (index, operation) in (1..).zip(steps.into_iter().chain(tokens)) {
         let id = RequestId(u128::from(index).to_be_bytes());
@@ -1117,6 +1205,8 @@ fn status_list_indices_are_evenly_spread_and_stable() {
         let entry = Entry { stamp: TIMESTAMP, lease_advance: DurationMs(1), commands };
         machine.apply(&mut tables, LogIndex(index), &entry, &mut replies).unwrap();
     }
+
+    // Divide the list into 16 equal ranges. Each should get about 62 of the 1,000 tokens.
     let index = |reply: &Reply| match &reply.outcome {
         Ok(Done::AccessTokenTracked(place)) => place.index,
         other => panic!("{other:?}"),
@@ -1140,12 +1230,14 @@ fn every_row_kind_has_a_golden_example_that_decodes() {
     for file in std::fs::read_dir(path("")).unwrap() {
         let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
         for (key, value) in text.lines().filter_map(|line| line.split_once(' ')) {
+            // Only lines that hold a row have a hexadecimal key instead of a name.
             let (Some(key), Some(value)) = (hex::decode(key), hex::decode(value)) else { continue };
             let json = inspect::json(&key, &value.into());
             assert!(!json.contains("damaged"), "{json}");
             missing.retain(|kind| *kind != inspect::kind_name(&key));
         }
     }
+
     assert!(missing.is_empty(), "no golden file has a row of these kinds: {missing:?}");
 }
 
@@ -1162,6 +1254,7 @@ fn interruption_and_default_grace_encodings_are_stable() {
         Operation::Suspend(Suspend { what: Suspendable::Tenant, reason: None }),
         Operation::Resume(Resume { what: Suspendable::Tenant }),
     ];
+
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     for (index, operation) in (1..).zip(operations) {
@@ -1171,6 +1264,7 @@ fn interruption_and_default_grace_encodings_are_stable() {
             .apply(&mut tables, LogIndex(index), &entry, &mut ReplyCollector(Vec::new()))
             .unwrap();
     }
+
     let lines: Vec<_> = tables
         .rows()
         .filter(|(key, _)| ["tenant", "outages", "resumed"].contains(&inspect::kind_name(key)))
@@ -1191,9 +1285,12 @@ fn clock_jump_encoding_is_stable() {
             .apply(&mut tables, LogIndex(index), &entry, &mut ReplyCollector(Vec::new()))
             .unwrap();
     }
+
     let lines: Vec<_> =
         tables.rows().map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
     let golden_lines = golden("clock-1.txt", &lines);
+
+    // Read the jump back from the golden rows.
     let mut tables = MemTables::new();
     golden_lines.iter().for_each(|(key, value)| {
         tables.put(hex::decode(key).unwrap(), hex::decode(value).unwrap())
@@ -1212,6 +1309,7 @@ fn token_text_format_is_stable() {
     let mac = mac::compute(&key, &acme(), family, generation, secret.digest());
     let token = NativeToken { kid: Kid(3), tenant_tag, family, generation, secret, mac };
     let text = token.format();
+
     let lines = [
         ("tenant tag".to_owned(), hex::encode(&tenant_tag)),
         ("digest".to_owned(), hex::encode(&token.secret.digest().0)),
@@ -1231,16 +1329,21 @@ fn only_canonical_token_text_is_accepted() {
     assert_eq!(NativeToken::parse(""), Err(TokenError::Prefix));
     assert!(matches!(NativeToken::parse(&text[..90]), Err(TokenError::Length { .. })));
     assert!(matches!(NativeToken::parse(&format!("{text}=")), Err(TokenError::Length { .. })));
+
+    // The first character after the prefix encodes part of the format version.
     let newer = text.replacen("jrt_A", "jrt_B", 1);
     assert!(matches!(NativeToken::parse(&newer), Err(TokenError::Version { .. })));
-    // 79 bytes leave four bits over in the last character: only zeros are canonical.
+
+    // A token has 79 bytes, so its last base64 character carries two data bits and four padding
+    // bits. The padding must be zero, which leaves four valid characters, including the original
+    // one.
     let last = text.len() - 1;
     let others =
         ('A'..='Z').chain('a'..='z').chain('0'..='9').chain(['-', '_', '+', '/', '.', 'é']);
     let others = others.filter(|other| !text.ends_with(*other));
     let accepted =
         others.filter(|other| NativeToken::parse(&format!("{}{other}", &text[..last])).is_ok());
-    assert_eq!(accepted.count(), 3, "four of 64 characters carry two bits each");
+    assert_eq!(accepted.count(), 3, "only three other characters have zero padding bits");
 }
 
 #[test]
@@ -1251,6 +1354,8 @@ fn debug_output_hides_secrets() {
     let (presented, mac) = token.presented();
     let printed =
         format!("{token:?} {:?} {presented:?} {mac:?} {:?}", token.format(), KeyMaterial([7; 32]));
+
+    // Search for the token's text, its secret in decimal and hexadecimal, and the key.
     for secret in [&text[4..20], "94, 94", "5e5e", "7, 7"] {
         assert!(!printed.contains(secret), "{printed}");
     }
@@ -1268,6 +1373,7 @@ fn mac_depends_on_every_input() {
         mac::compute(&key(1), &acme(), FamilyId([1; 16]), Generation(2), SecretDigest([1; 16])),
         mac::compute(&key(1), &acme(), FamilyId([1; 16]), Generation(1), SecretDigest([2; 16])),
     ];
+
     for (index, mac) in macs.iter().enumerate() {
         assert!(macs[..index].iter().all(|earlier| earlier != mac));
     }
@@ -1279,11 +1385,13 @@ fn stored_tenant_keys_verify_token_macs() {
     let keys = read::tenant_keys(&tables, &acme()).unwrap().unwrap();
     let token = token(4);
     let mac = keys.mac(Kid(1), token.family, token.generation, token.digest).unwrap();
+
     assert_eq!(keys.current(), Kid(2));
     assert!(keys.verify(&token, &mac));
     assert!(!keys.verify(&PresentedToken { kid: Kid(2), ..token }, &mac));
     assert!(!keys.verify(&PresentedToken { kid: Kid(9), ..token }, &mac));
     assert!(!keys.verify(&PresentedToken { generation: Generation(5), ..token }, &mac));
+
     assert!(read::tenant_keys(&tables, &TenantId::new("nobody").unwrap()).unwrap().is_none());
     let page = read::tenants(&tables, None, 10).unwrap();
     assert_eq!(page.len(), 1);
@@ -1302,11 +1410,13 @@ fn malformed_bytes_fail_to_decode_with_a_specific_error() {
     assert!(matches!(codec::decode_entry(shorter), Err(DecodeError::Malformed(_))));
     let max = good.len() - 1;
     assert!(matches!(codec::decode::<Entry>(&good, max), Err(DecodeError::TooLarge { .. })));
-    // The decoder must not trust a huge length prefix.
+
+    // The decoder must not trust a huge length prefix. The marker 253 introduces a 64-bit length.
     let claims = [&[1][..], &[253], &[0xff; 8]].concat();
     assert!(codec::decode::<Bytes>(&claims, 100).is_err());
     assert!(codec::decode::<String>(&claims, 100).is_err());
     assert!(codec::decode::<Vec<u64>>(&claims, 100).is_err());
+
     // Decoding validates identifiers, too.
     for bad in ["", "a\nb", &"x".repeat(257)] {
         assert!(codec::decode::<TenantId>(&codec::encode(&bad), 1_000).is_err());

@@ -1,4 +1,8 @@
 //! Tests which user owns a Redis key, and that a revoked user's keys can't be written back.
+//!
+//! A *late save* comes from a web request that loaded a session before it ended, and writes it back
+//! afterwards. The state machine drops such a write and counts it in `KeysRan::late`. It recognizes
+//! late saves by a tombstone, a row of the kind `redis_ended`.
 
 use jeton_core::backup::{self, Header, Plan, Survey};
 use jeton_core::command::*;
@@ -16,8 +20,11 @@ use crate::fixture::{State, acme};
 use crate::golden::golden;
 use crate::story::redis::{format_reply, parse};
 
+/// Any key may be a session, and its field `id` names the user.
 const PLAIN_RULES: &[&str] = &["id"];
+/// Only keys whose names begin with `s` are sessions.
 const PREFIX_RULES: &[&str] = &["prefix=s id"];
+/// Like `PREFIX_RULES`, but declares that every login gets a new key name.
 const UNIQUE_NAME_RULES: &[&str] = &["prefix=s names=unique id"];
 pub const ADOPT_COMMAND: &str = "JETON.ADOPT s 1000";
 const DAY: DurationMs = DurationMs::from_secs(24 * 60 * 60);
@@ -44,6 +51,7 @@ impl App {
         app
     }
 
+    /// Replaces the rules with the given entries of the `redis_subjects` setting.
     fn configure(&mut self, entries: &[&str]) {
         self.rules = entries.iter().map(|entry| OwnerRule::parse(entry).unwrap().1).collect();
     }
@@ -66,6 +74,7 @@ impl App {
         self.try_run(lines, false).unwrap()
     }
 
+    /// Runs `lines` and returns the formatted reply of each executed command.
     fn replies(&mut self, lines: &str) -> Vec<String> {
         self.run(lines).answers.unwrap().iter().map(format_reply).collect()
     }
@@ -81,6 +90,7 @@ impl App {
         }
     }
 
+    /// Revokes all of Alice's logins, and returns the position of the revocation.
     fn revoke(&mut self) -> Position {
         let revoke = RevokeWhere { matching: alice_criteria(), ..RevokeWhere::default() };
         let command =
@@ -88,6 +98,7 @@ impl App {
         self.state.apply_entry(vec![command])[0].position
     }
 
+    /// Erases Alice's personal data completely.
     fn erase(&mut self) {
         let mut cursor = None;
         loop {
@@ -101,6 +112,7 @@ impl App {
         }
     }
 
+    /// Backs up the state and restores it, which revokes the logins of all users.
     fn restore(&mut self) {
         let State { machine, tables, index, now, .. } = &mut self.state;
         let mut survey = Survey::default();
@@ -112,6 +124,7 @@ impl App {
                 copy.put(key.to_vec(), value.to_vec());
             }
         }
+
         let cluster = ClusterId([1; 16]);
         let meta = machine.meta().clone();
         let release = "test".into();
@@ -128,13 +141,16 @@ impl App {
         };
         let meta = backup::restore(&mut copy, &header, &survey, &plan).unwrap();
         (*machine, *tables, *index) = (Machine::restore(&meta), copy, 2);
-        // Requests from the instant of the restore may have been sent before it.
+
+        // Move past the instant of the restore. A request with exactly that time would be refused
+        // as stale, because it may have been sent before the restore.
         self.state.now = now.plus(DurationMs(100));
     }
 
     /// Advances the clock and runs the sweep to completion.
     fn advance_and_sweep(&mut self, time: DurationMs) {
         self.state.now = self.state.now.plus(time);
+
         // After a clock jump, the sweep waits until the new time is accepted.
         for _ in 0..if time > DurationMs::from_secs(60) { 30 } else { 1 } {
             let sweep = || Operation::Sweep(Sweep { rows_max: 100 });
@@ -150,6 +166,8 @@ impl App {
         rows.map(|(key, row)| (key.to_vec(), row.to_vec())).collect()
     }
 
+    /// Counts what a revocation matches. Returns the number of records, the number of Redis keys,
+    /// and whether both numbers are exact.
     fn count(&self, matching: Criteria, scope: MatchScope) -> (u64, u64, bool) {
         let mut scan = MatchCounter::new(matching, scope);
         loop {
@@ -203,18 +221,24 @@ fn unparsable_value_keeps_its_owner_and_is_counted() {
         assert_eq!(app.run(first).unreadable, 0);
         assert_eq!((app.run(then).unreadable, app.owner("s")), (1, "alice".into()), "{then}");
     }
-    assert_eq!(App::new(PLAIN_RULES).run("INCR s").unreadable, 0, "it may be any counter");
+
+    // Without a prefix in the rule, a number is not assumed to be a session.
+    assert_eq!(App::new(PLAIN_RULES).run("INCR s").unreadable, 0, "counters are ignored");
     assert_eq!(App::new(PREFIX_RULES).run("SET s compressed ; INCR t").unreadable, 1);
 }
 
 #[test]
 fn logout_removes_only_keys_owned_solely_by_the_user() {
     let mut app = App::new(PLAIN_RULES);
+
+    // Without a prefix in the rule, keys that look like denylists or locks get no owner. Neither do
+    // lists, sets, or hashes with several users.
     let surviving = ["jwt:blacklist:1", "denylist_1", "lock:order:1", "all", "list", "set"];
     app.run("MSET jwt:blacklist:1 @alice denylist_1 @alice lock:order:1 @alice");
     app.run("MSET jwtBlacklist:1 @alice revokedTokens:1 @alice userLock:1 @alice a:xDenyA @alice");
     app.run("HSET all 1 @alice ; RPUSH list @alice ; SADD set @alice");
     app.run("HSET all 2 @bob ; MSET smart-lock:sess:1 @alice clock @alice ; HSET h any @alice");
+
     app.revoke();
     assert_eq!(surviving.map(|name| app.owner(name)), ["nobody"; 6]);
     let camel_case = ["jwtBlacklist:1", "revokedTokens:1", "userLock:1"];
@@ -222,9 +246,11 @@ fn logout_removes_only_keys_owned_solely_by_the_user() {
     let gone = ["smart-lock:sess:1", "clock", "h", "a:xDenyA"];
     assert_eq!(gone.map(|name| app.owner(name)), ["gone"; 4]);
 
+    // With prefixes, the rules alone determine which keys are sessions.
     let mut app = App::new(&["prefix=s id", "prefix=token: .", "prefix=h: user.id"]);
     app.run("MSET s1 @alice s:lock @alice token:1 alice other @alice ; HSET h:1 user @alice");
     app.run("HSET s2 typed @alice ; COPY s1 archive");
+
     app.revoke();
     assert_eq!(["other", "s2", "archive"].map(|name| app.owner(name)), ["nobody"; 3]);
     assert_eq!(["s1", "s:lock", "token:1", "h:1"].map(|name| app.owner(name)), ["gone"; 4]);
@@ -244,15 +270,20 @@ fn late_save_is_dropped_regardless_of_intervening_commands() {
                 end(&mut app);
                 app.run(line);
                 app.advance_and_sweep(time);
+
                 let before = app.owner("s");
                 let is_stored =
                     line == "SET s @bob" || line == "SET s {}" && entries == PLAIN_RULES;
                 assert_eq!(before != "gone", is_stored, "{number}, {line}");
+
+                // Each late save is dropped, and leaves the key as it was.
                 for late in ["SET s @alice EX 900", "DEL t ; HSET t id alice ; RENAME t s"] {
                     let result = app.run(late);
                     let case = format!("{entries:?}, end {number}, {line}, {late}");
                     assert_eq!((result.late, app.owner("s")), (1, before.clone()), "{case}");
                 }
+
+                // Bob's session survives, except after a flush or the restore (termination 2).
                 assert_eq!(app.owner("s2") == "bob", number < 2 && line != "FLUSHDB");
                 app.run("SET s3 @alice");
                 assert_eq!(app.owner("s3"), "alice", "she can log in again");
@@ -271,8 +302,11 @@ fn late_save_is_dropped_when_logout_precedes_revocation() {
             app.run(logout);
             app.advance_and_sweep(DurationMs(1));
             end(&mut app);
+
             assert_eq!(app.run("SET s @alice").late, 1, "{logout}");
             assert_eq!(app.run("SET s {}").late, 0, "{logout}: the browser keeps its session");
+
+            // The key name is blocked only for a short time.
             app.advance_and_sweep(limits::KEY_ENDED_REUSED);
             app.run("SET s @alice");
             assert_eq!(app.owner("s"), "alice", "{logout}: she can log in under that name");
@@ -292,6 +326,7 @@ fn late_save_is_dropped_when_session_was_revoked_during_clock_jump() {
         let mut app = App::new(PREFIX_RULES);
         app.run("SET s @alice EX 3600");
         app.state.now = app.state.now.plus(DAY);
+
         end(&mut app);
         assert_eq!(app.run("SET s @alice EX 3600").late, 1, "end {number}");
     }
@@ -307,6 +342,7 @@ fn clock_jump_does_not_unblock_a_revoked_key_name() {
         let mut app = App::new(entries);
         app.run("SET s @alice EX 3600");
         end(&mut app);
+
         app.state.now = app.state.now.plus(DurationMs(40 * DAY.0));
         app.run("DEL s");
         assert_eq!(app.run("SET s @alice EX 3600").late, 1, "{entries:?}");
@@ -321,6 +357,7 @@ fn repeated_logouts_do_not_evict_a_revoked_sessions_tombstone() {
     for line in ["SET s @bob", "DEL s"].repeat(10) {
         app.run(line);
     }
+
     assert_eq!(app.run("SET s @alice").late, 1);
 }
 
@@ -347,6 +384,7 @@ fn every_kind_of_logout_blocks_a_unique_key_name_for_an_hour() {
             for line in logout.split(" ; ") {
                 app.run(line);
             }
+
             app.state.now = app.state.now.plus(DurationMs::from_secs(20));
             assert_eq!(app.run("SET s @alice").late, 1, "{logout}, before the sweep");
             app.advance_and_sweep(DurationMs(limits::KEY_LOGGED_OUT.0 / 2));
@@ -376,10 +414,12 @@ fn flush_impersonation_and_rule_change_do_not_block_a_unique_key_name() {
             app.run("SET s @alice EX 5");
             app.run(line);
             app.configure(entries);
+
             app.state.now = app.state.now.plus(DurationMs::from_secs(6));
             if sweeps {
                 app.advance_and_sweep(DurationMs(1));
             }
+
             app.run("SET s @alice");
             assert_eq!(app.owner("s"), "alice", "{line}");
         }
@@ -392,14 +432,18 @@ fn a_user_who_is_revoked_while_impersonating_others_cannot_switch_back() {
     for end in ends {
         let mut app = App::new(UNIQUE_NAME_RULES);
         app.run("SET s @alice");
+
+        // Alice impersonates twelve users in turn, all in the same session.
         for number in 0..12 {
             app.run(&format!(r#"SET s {{"id":"user{number}"}}"#));
         }
+
         app.advance_and_sweep(DurationMs::from_secs(2 * 60 * 60));
         end(&mut app);
         app.advance_and_sweep(DurationMs::from_secs(20 * 24 * 60 * 60));
         assert_eq!(app.run("SET s @alice").late, 1);
         assert_eq!(app.owner("s"), "user11");
+
         app.run(r#"MSET s {"id":"user0"} new @alice"#);
         assert_eq!([app.owner("s"), app.owner("new")], ["user0", "alice"]);
     }
@@ -411,24 +455,33 @@ fn a_logout_of_all_users_ends_their_sessions_and_keeps_other_keys() {
     app.run("MSET s1 @alice s2 @bob s3 {} denied @alice");
     let revoke = RevokeWhere { all_users: true, ..RevokeWhere::default() };
     app.state.execute(Operation::RevokeWhere(Box::new(revoke))).unwrap();
+
     app.run("MSET s1 @alice s4 @alice");
     let owners = ["s1", "s2", "s3", "denied", "s4"].map(|name| app.owner(name));
     assert_eq!(owners, ["gone", "gone", "nobody", "nobody", "alice"]);
 }
 
+/// Creates Alice's session as a string.
 const TEXT_LOGIN: &str = "SET s @alice EX 600";
+/// Creates Alice's session as a hash.
 const HASH_LOGIN: &str = "HSET s id alice cart 1 ; EXPIRE s 600";
+/// Creates Alice's session as a hash whose user field expires after five seconds.
 const EXPIRING_LOGIN: &str = "HSET s id alice cart 1 ; HEXPIRE s 5 FIELDS 1 id";
 
-/// Runs `line` while the session `s` is suspended. Returns `ended`, or, if the session's rows are
-/// unchanged, `refused` or `ignored`.
+/// Creates the session `s` with `login`, suspends its user, and runs the command `line`.
+///
+/// Returns `ended` if the session's rows changed. Otherwise returns `refused` if the command failed
+/// because of the suspension, or else `ignored`.
 fn outcome_while_suspended(login: &str, line: &str, atomic: bool) -> &'static str {
     let mut app = App::new(PREFIX_RULES);
     app.run(login);
     let session = [app.rows("redis_key"), app.rows("redis_page")].concat();
+
+    // Create the source keys for commands such as `RENAME` and `SMOVE`.
     app.run("SET text {} ; RPUSH list 1 ; SADD members 1");
     let what = Suspendable::Subject(alice());
     app.state.execute(Operation::Suspend(Suspend { what, reason: None })).unwrap();
+
     let result = app.try_run(line, atomic).unwrap();
     let rows = [app.rows("redis_key"), app.rows("redis_page")].concat();
     let refusal = RedisAnswer::from(RedisError::OwnerSuspended);
@@ -470,6 +523,7 @@ fn a_logout_ends_a_suspended_session_and_other_changes_are_refused() {
 
 #[test]
 fn only_logout_commands_end_a_suspended_session() {
+    // Try every write command with each of these argument lists that it accepts.
     let arguments = "s, s 1, s 1 1, s text, text s, list s, members s 1, s 1 members, \
         list s LEFT LEFT, s BEFORE 1 1, s - +, s FIELDS 1 cart, s 1 FIELDS 1 cart, \
         s FIELDS 1 cart 2, 1 s LEFT, 1 s MIN, s none 0 1, SYNC";
@@ -477,9 +531,11 @@ fn only_logout_commands_end_a_suspended_session() {
         let lines = arguments.split(", ").map(|args| format!("{} {args}", spec.name));
         let lines: Vec<_> = lines.filter(|line| parse(line, 0).0.is_ok()).collect();
         assert!(!lines.is_empty(), "add arguments for {}", spec.name);
+
         for line in lines {
             if outcome_while_suspended(HASH_LOGIN, &line, true) == "ended" {
-                // Some deletions accept only strings.
+                // The command must also log Alice out if she is not suspended. Try both session
+                // types, because some deleting commands accept only strings.
                 let is_logout = [HASH_LOGIN, TEXT_LOGIN].into_iter().any(|login| {
                     let mut app = App::new(PREFIX_RULES);
                     app.run(&format!("{login} ; SET text {{}} ; RPUSH list 1 ; SADD members 1"));
@@ -498,6 +554,7 @@ fn expiry_of_the_user_field_blocks_a_unique_key_name() {
         let mut app = App::new(UNIQUE_NAME_RULES);
         app.run(EXPIRING_LOGIN);
         assert_eq!(app.run("HSET s cart 2").late, 0);
+
         app.state.now = app.state.now.plus(DurationMs::from_secs(6));
         if sweeps {
             app.advance_and_sweep(DurationMs(1));
@@ -516,6 +573,7 @@ fn revocation_blocks_a_unique_key_name_for_its_previous_owner() {
         app.run("SET s @alice");
         app.revoke();
         app.run(line);
+
         assert_eq!(app.run("SET s @bob").late, 1, "{line}");
         assert_eq!(app.run("SET s2 @bob").late, 0, "{line}");
     }
@@ -536,9 +594,15 @@ fn adopting_a_key_assigns_its_owner_and_applies_revocations() {
     app.run("MSET s1 @alice s2 @alice s3 @bob s4 {}");
     app.revoke();
     app.configure(UNIQUE_NAME_RULES);
+
+    // `s2` is adopted with a time after the revocation, so it survives.
     app.run(&format!("JETON.ADOPT s2 {}", app.state.now.0 + 1));
+
+    // A time that is mistakenly given in microseconds is refused.
     let micros = app.state.now.0 * 1_000;
     assert!(app.replies(&format!("JETON.ADOPT s1 {micros}"))[0].contains("in the future"));
+
+    // Time 0 is before the revocation, so adopting Alice's other key revokes it.
     let names = ["s1", "s2", "s3", "s4", "s5"];
     for name in names {
         assert_eq!(app.replies(&format!("JETON.ADOPT {name} 0")), ["OK"]);
@@ -551,10 +615,12 @@ fn blocked_key_name_encoding_is_stable() {
     let mut app = App::new(UNIQUE_NAME_RULES);
     app.run("MSET s1 @alice s2 @bob");
     app.run("DEL s1");
+
     let command = app.command(ADOPT_COMMAND, false);
     let mut lines = vec![("command".to_owned(), hex::encode(&codec::encode(&command)))];
     let rows = [app.rows("redis_key"), app.rows("redis_ended")].concat();
     lines.extend(rows.iter().map(|(key, row)| (hex::encode(key), hex::encode(row))));
+
     let golden_lines = golden("closed-names-1.txt", &lines);
     let bytes = hex::decode(&golden_lines[0].1).unwrap();
     assert_eq!(codec::decode::<RunKeys>(&bytes, 1_000).unwrap(), command);
@@ -613,6 +679,7 @@ fn reused_key_name_is_unblocked_after_ten_seconds() {
         let mut app = App::new(before);
         app.run(&format!("SET {name} @alice"));
         app.erase();
+
         app.configure(after);
         app.advance_and_sweep(limits::KEY_ENDED_REUSED);
         app.run(&format!("SET {name} @alice"));
@@ -627,6 +694,7 @@ fn erasure_tombstone_has_no_personal_data_and_eventually_expires() {
     app.erase();
     app.run("SET secret @alice");
     app.advance_and_sweep(DurationMs(20 * DAY.0));
+
     let report = owner::report(&app.state.tables, app.state.now, &acme(), 0, b"secret", &app.rules);
     assert_eq!(report.unwrap(), OwnerReport::Ended);
     assert_eq!((app.rows("cutoff").len(), app.rows("redis_ended").len()), (0, 1));
@@ -634,6 +702,7 @@ fn erasure_tombstone_has_no_personal_data_and_eventually_expires() {
         let bytes = String::from_utf8_lossy(&[&key[..], &row[..]].concat()).into_owned();
         assert!(!bytes.contains("alice") && !bytes.contains("secret"), "{bytes}");
     }
+
     app.advance_and_sweep(DurationMs(10 * DAY.0));
     assert_eq!(app.rows("redis_ended"), []);
 }
@@ -643,10 +712,14 @@ fn write_for_blocked_owner_is_refused_without_affecting_other_commands() {
     let mut app = App::new(PLAIN_RULES);
     app.run("SET s @alice");
     app.revoke();
+
+    // Conditional writes to the revoked session get an error.
     let revoked = [RedisError::OwnerRevoked.to_string()];
     for line in ["SET s @alice NX", "SETNX s @alice", "MSETNX t 1 s @alice", "HSETNX s id alice"] {
         assert_eq!(app.replies(line), revoked, "{line}");
     }
+
+    // Writes for a suspended user fail, too. A batch stops at such a write.
     app.run("SET old @alice");
     let what = Suspendable::Subject(alice());
     app.state.execute(Operation::Suspend(Suspend { what, reason: None })).unwrap();
@@ -654,6 +727,8 @@ fn write_for_blocked_owner_is_refused_without_affecting_other_commands() {
     assert_eq!(app.replies("SET a @bob ; SET t @alice NX ; SET b 1"), ["OK"]);
     assert_eq!(app.replies("SET t @alice NX ; SET b 1"), suspended);
     assert_eq!(app.replies("SET old compressed"), suspended);
+
+    // An atomic batch is refused as a whole.
     let whole = app.try_run("SET b 1 ; SET t @alice", true).unwrap();
     assert_eq!(whole.refused, Some(RedisError::OwnerSuspended));
     assert_eq!(["a", "b", "t"].map(|name| app.owner(name)), ["bob", "gone", "gone"]);
@@ -661,6 +736,7 @@ fn write_for_blocked_owner_is_refused_without_affecting_other_commands() {
 
 #[test]
 fn parsing_values_is_charged_to_the_budget() {
+    // Each of the 40 rules parses the value again, which exceeds the budget for 250 kB.
     let mut app = App::new(&["id"; 40]);
     assert_eq!(app.replies("SET a 1 ; SET s x*250000"), ["OK"]);
     assert_eq!(app.replies("SET s x*250000"), [RedisError::TooCostly.to_string()]);
@@ -671,6 +747,8 @@ fn parsing_values_is_charged_to_the_budget() {
 #[test]
 fn a_revocation_counts_its_records_and_keys() {
     let mut app = App::new(PLAIN_RULES);
+
+    // Flushed, expired and unowned keys must not be counted.
     app.run("SET flushed @alice");
     app.run("FLUSHDB");
     app.run("SET expired @alice EX 1 ; SET other @bob ; SET counter 1");
@@ -683,6 +761,7 @@ fn a_revocation_counts_its_records_and_keys() {
         let roots = RecordRoots { subject, client, ..RecordRoots::default() };
         app.state.execute(crate::erasure::record(number, "value", roots)).unwrap();
     }
+
     app.state.now = app.state.now.plus(DurationMs::from_secs(2));
     let dry_run = || MatchScope::Proposed(Except::default());
     assert_eq!(app.count(alice_criteria(), dry_run()), (2, 20, true));
@@ -693,6 +772,7 @@ fn a_revocation_counts_its_records_and_keys() {
         app.count(Criteria { region: Some("eu".into()), ..alice_criteria() }, dry_run()),
         (0, 0, true)
     );
+
     let position = app.revoke();
     assert_eq!(app.count(alice_criteria(), MatchScope::Applied(position)), (2, 20, true));
     assert_eq!(app.count(alice_criteria(), dry_run()), (0, 0, true));
@@ -705,12 +785,14 @@ fn owner_rule_owner_and_tombstone_encodings_are_stable() {
     app.erase();
     let command = app.command("SET s1 @alice ; SET s3 compressed", false);
     let result = app.run("SET s1 @alice ; SET s3 compressed");
+
     let mut lines = vec![
         ("command".to_owned(), hex::encode(&codec::encode(&command))),
         ("reply".to_owned(), hex::encode(&codec::encode(&result))),
     ];
     let rows = [app.rows("redis_key"), app.rows("redis_ended")].concat();
     lines.extend(rows.iter().map(|(key, row)| (hex::encode(key), hex::encode(row))));
+
     let golden_lines = golden("key-owners-1.txt", &lines);
     let bytes = |line: usize| hex::decode(&golden_lines[line].1).unwrap();
     assert_eq!(codec::decode::<RunKeys>(&bytes(0), 1_000).unwrap(), command);
@@ -731,6 +813,7 @@ fn paged_session_with_long_name_is_size_limited_and_erased_with_its_user() {
         app.run(&format!("HSETEX {name} EX 100 FIELDS 1 more 1"));
         assert!(app.replies(&format!("HSET {name} large x*260000"))[0].contains("has at most"));
         assert_eq!(app.owner(&name), "alice");
+
         app.erase();
         assert_eq!(app.run(&format!("HSET {name} {field}{extra_fields}")).late, 1);
         assert_eq!([app.rows("redis_key"), app.rows("redis_page")].concat(), []);
@@ -742,6 +825,9 @@ fn a_late_save_never_leaves_two_keys_with_the_same_pages() {
     let mut app = App::new(PREFIX_RULES);
     app.run("SET s1 @alice");
     app.revoke();
+
+    // The list is large enough to be stored in pages. Dropping only the late `SET` would leave both
+    // names pointing to those pages, so the whole batch is refused.
     app.run("RPUSH s1 x*20000");
     let result = app.try_run("RENAME s1 other ; SET s1 @alice", true).unwrap();
     assert_eq!(result.refused, Some(RedisError::OwnerRevoked));

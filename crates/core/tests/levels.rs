@@ -1,5 +1,5 @@
-//! Tests the cluster's level: a log entry raises it, it is never lowered, and a release that
-//! doesn't support it stops.
+//! Tests the cluster's level. A log entry raises the level, and nothing lowers it. A node stops if
+//! its release doesn't support the level in force.
 
 use std::sync::Arc;
 
@@ -47,6 +47,7 @@ fn a_level_is_raised_and_never_lowered() {
     let mut state = State::new();
     state.machine = Machine::restore(state.machine.meta()).with_supported_level(FUTURE_LEVEL);
     assert_eq!(level::in_force(&state.tables).unwrap(), Level::FIRST);
+
     let rows = state.tables.clone();
     for (raised, in_force) in [(0, 0), (2, 2), (1, 2), (2, 2)] {
         let done = state.execute(Operation::RaiseLevel(Level(raised)));
@@ -55,6 +56,8 @@ fn a_level_is_raised_and_never_lowered() {
         assert_eq!(level::in_force(&state.tables).unwrap(), Level(in_force));
         assert_eq!(state.tables == rows, in_force == 0, "the first level has no row");
     }
+
+    // The state's digest must include the row that stores the level.
     let digest =
         state.tables.rows().map(|(key, value)| jeton_core::tables::digest::row_digest(key, value));
     assert_eq!(digest.fold(0, u128::wrapping_add), state.machine.meta().rows);
@@ -66,16 +69,20 @@ fn older_release_refuses_entry_and_state_of_a_newer_level() {
     let mut tables = MemTables::new();
     let mut older = Machine::new();
     let expected = UnsupportedLevel { in_force: FUTURE_LEVEL, known: Level::KNOWN };
+
     let error = apply(&mut older, &mut tables, 1, Operation::RaiseLevel(FUTURE_LEVEL)).unwrap_err();
     assert!(matches!(error, ApplyError::UnsupportedLevel(actual) if actual == expected), "{error}");
     assert_eq!(tables, MemTables::new(), "nothing was written");
+
     apply(&mut machine, &mut tables, 1, Operation::RaiseLevel(FUTURE_LEVEL)).unwrap();
+
     // Start an older release on the state that the newer release wrote.
     let mut older = Machine::restore(machine.meta());
     let error = apply(&mut older, &mut tables, 2, Operation::DigestAt).unwrap_err();
     assert!(matches!(error, ApplyError::UnsupportedLevel(actual) if actual == expected), "{error}");
     let message = error.to_string();
     assert!(message.contains("start the release that the other members run"), "{message}");
+
     // The newer release applies the next entry.
     let mut restarted = Machine::restore(machine.meta()).with_supported_level(FUTURE_LEVEL);
     apply(&mut restarted, &mut tables, 2, Operation::DigestAt).unwrap();
@@ -86,6 +93,7 @@ fn older_release_refuses_entry_and_state_of_a_newer_level() {
 fn backup_preserves_the_level_and_newer_levels_are_refused() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+
     let mut survey = Survey::default();
     for (key, value) in state.tables.rows() {
         let stripped = backup::strip(key, value).unwrap();
@@ -96,7 +104,9 @@ fn backup_preserves_the_level_and_newer_levels_are_refused() {
     let mut newer = Machine::new().with_supported_level(FUTURE_LEVEL);
     let mut tables = MemTables::new();
     apply(&mut newer, &mut tables, 1, Operation::RaiseLevel(FUTURE_LEVEL)).unwrap();
-    // The level comes first, so it is reported before any row that this release can't read.
+
+    // Add a row of an unknown kind. The level's row sorts first, so the error reports the
+    // unsupported level rather than the unreadable row.
     tables.put(vec![0x3f, 0, 0], vec![9, 9, 9]);
     let (key, value) = tables.rows().next().unwrap();
     let error = Survey::default().add(key, value).unwrap_err();
@@ -105,6 +115,7 @@ fn backup_preserves_the_level_and_newer_levels_are_refused() {
 
 #[test]
 fn unknown_row_kind_error_mentions_a_newer_release() {
+    // No kind of row has the tag 0x3f.
     let key = [0x3f, 0, 0];
     let value = vec![9, 9, 9].into();
     let error = inspect::check(&key, &value).unwrap_err();
@@ -118,6 +129,7 @@ fn unknown_operation_error_mentions_a_newer_release() {
     // The operation's tag is the byte before the level.
     let tag_offset = bytes.len() - 2;
     assert_eq!(codec::decode_entry(&bytes).unwrap(), entry(Operation::RaiseLevel(Level(1))));
+
     bytes[tag_offset] = 250;
     let error = codec::decode_entry(&bytes).unwrap_err();
     assert!(error.to_string().contains("a newer release wrote it"), "{error}");

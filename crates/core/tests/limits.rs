@@ -1,8 +1,8 @@
 //! Tests every limit: a value at the limit is accepted, and a value over it is refused with an
 //! error that names the limit.
 //!
-//! The last test reads the constants from the source. Each new limit needs a test here, or an entry
-//! in one of the lists at the end of this file.
+//! The last test reads the names of all limits from `crates/types/src/limits.rs`. Each new limit
+//! needs a test here, or an entry in one of the lists at the end of this file.
 
 use std::sync::Arc;
 
@@ -50,6 +50,7 @@ fn rotate(change: impl FnOnce(&mut Rotate)) -> Operation {
         binding: Binding::default(),
         origin: Origin::default(),
     };
+
     change(&mut rotate);
     Operation::Rotate(Box::new(rotate))
 }
@@ -79,15 +80,18 @@ fn record(change: impl FnOnce(&mut PutRecord)) -> Operation {
         made_from: None,
         created: None,
     };
+
     change(&mut put);
     put.into()
 }
 
+/// Returns `count` preconditions whose names are padded to `name` bytes.
 fn preconditions(count: usize, name: usize) -> Vec<Precondition> {
     let names = (0..count).map(|n| Arc::from(format!("{n:0name$}")));
     names.map(|name| Precondition { name, digest: KeyDigest([1; 16]) }).collect()
 }
 
+/// Returns an operation that declares the record kind `name`.
 fn kind(name: &str, attempts: Option<AttemptLimits>) -> Operation {
     let settings = RecordKindSettings { attempts, ..RecordKindSettings::default() };
     let kind = RecordKind::new(name).unwrap();
@@ -114,6 +118,7 @@ fn session_with_methods(session: &str, methods: Vec<Arc<str>>) -> Operation {
     create.into()
 }
 
+/// Returns an operation that limits a tenant to `misses` failed lookups per `window`.
 fn attempts(misses: u32, window: DurationMs) -> Operation {
     let limits = AttemptLimits { misses_per_guesser: 1, misses_per_tenant: misses, window };
     kind("user_code", Some(limits))
@@ -151,12 +156,15 @@ type Case = (&'static str, Operation, Operation);
 fn cases() -> Vec<Case> {
     let minute = DurationMs(60_000);
     let none = SettingsChange::default();
+
+    // Each closure builds an operation in which one field has the given size or value.
     let family_lifetime =
         |n| settings(SettingsChange { family_lifetime_max: Some(n), ..none.clone() });
     let access = |n| settings(SettingsChange { access_ttl_max: Some(n), ..none.clone() });
     let burst = |n| settings(SettingsChange { rotation_burst: Some(n), ..none.clone() });
     let rate = |n| settings(SettingsChange { rotations_per_s: Some(n), ..none.clone() });
     let ancestors = |n| settings(SettingsChange { ancestors_max: Some(n), ..none.clone() });
+
     let payload = |n| family(|f| f.payload = bytes(n));
     let ip = |n| family(|f| f.ip = Some(text(n)));
     let thumbprint = |n| family(|f| f.binding.jkt = Some(text(n)));
@@ -167,6 +175,7 @@ fn cases() -> Vec<Case> {
     let scope = CapScope::Subject;
     let policy = CapPolicy::EvictOldest;
     let cap = |max| family(|f| f.cap = Some(FamilyCap { max, scope, policy }));
+
     let seal = |n| rotate(|r| r.seal = bytes(n));
     let reason = |n| {
         let reason = Some(text(n));
@@ -176,14 +185,17 @@ fn cases() -> Vec<Case> {
         let except = Except { families: vec![FamilyId([7; 16]); n], sessions: Vec::new() };
         Operation::RevokeWhere(Box::new(RevokeWhere { except, ..RevokeWhere::default() }))
     };
+
     let stored = |n| record(|r| r.value = bytes(n));
     let index = |n: usize| record(|r| r.index = (0..n).map(|n| KeyDigest([n as u8; 16])).collect());
     let precondition_count = |n| record(|r| r.preconditions = preconditions(n, 4));
     let precondition_name = |n| record(|r| r.preconditions = preconditions(1, n));
     let record_lifetime = |n| record(|r| r.lifetime = Some(n));
+
     let ttl = |n| acquire("l", "a", n, DurationMs(0));
     let wait = |n| acquire("l", "a", minute, n);
     let renew = |n| Operation::Renew(Renew { leases: vec![lease(); n] });
+
     vec![
         (
             "settings.family_lifetime_max_ms",
@@ -260,7 +272,7 @@ fn value_at_limit_is_accepted_and_value_over_limit_is_refused() {
         assert_eq!(
             violated_limit(&State::new().execute(over_limit)),
             Some(limit),
-            "{limit}: beyond it"
+            "{limit}: over the limit"
         );
     }
 }
@@ -282,6 +294,8 @@ fn request_older_than_ten_minutes_is_stale() {
 #[test]
 fn cluster_has_at_most_4096_tenants() {
     let mut state = State::new();
+
+    // The state already contains one tenant.
     for n in 1..TENANTS_MAX {
         state.execute_as(&format!("tenant {n}"), tenant(), DurationMs(0)).unwrap();
     }
@@ -293,6 +307,8 @@ fn cluster_has_at_most_4096_tenants() {
 fn tenant_has_at_most_64_keys() {
     let mut state = State::new();
     let key = || Operation::RotateTenantKey(RotateTenantKey { key: KeyMaterial([8; 32]) });
+
+    // The tenant already has one key.
     for _ in 1..TENANT_KEYS_MAX {
         state.execute(key()).unwrap();
     }
@@ -315,9 +331,12 @@ fn grant_has_at_most_1000_families() {
     for n in 0..GRANT_FAMILIES_MAX {
         state.execute(linked_family(n, Some("g"), None)).unwrap();
     }
+
     let one_more = |grant| linked_family(GRANT_FAMILIES_MAX, Some(grant), None);
     assert_eq!(violated_limit(&state.execute(one_more("g"))), Some("GRANT_FAMILIES_MAX"));
     assert_eq!(violated_limit(&state.execute(one_more("h"))), None);
+
+    // Revoking the full grant ends all of its families, but not the family of the other grant.
     let revoke = RevokeGrant { grant: GrantId::new("g").unwrap(), reason: None };
     state.execute(Operation::RevokeGrant(revoke)).unwrap();
     let end_reason = |state: &State, n| {
@@ -335,6 +354,7 @@ fn family_has_at_most_64_ancestors() {
     for n in 1..=PARENTS_MAX {
         state.execute(linked_family(n, None, Some(n - 1))).unwrap();
     }
+
     let refused = state.execute(linked_family(PARENTS_MAX + 1, None, Some(PARENTS_MAX)));
     assert_eq!(violated_limit(&refused), Some("PARENTS_MAX"));
 }
@@ -351,10 +371,13 @@ fn newest_record_lookup_scans_at_most_1000_records() {
         let acme = fixture::acme();
         jeton_core::read::newest_record(&state.tables, state.now, &acme, &kind, &index)
     };
+
+    // Store the records in descending order, so that the newest one has the key 0.
     for n in (0..NEWEST_RECORDS_MAX).rev() {
         state.execute(put(n)).unwrap();
     }
     assert_eq!(newest(&state).unwrap().key, KeyDigest([0; 16]));
+
     state.execute(put(NEWEST_RECORDS_MAX)).unwrap();
     let refused = newest(&state).unwrap_err().refusal().unwrap();
     assert_eq!(violated_limit(&Err(refused)), Some("NEWEST_RECORDS_MAX"));
@@ -368,6 +391,8 @@ fn local_checks_cover_at_most_64_kinds() {
     let on = |count| SetLocalChecks::On((0..count).map(kind).collect());
     assert_eq!(violated_limit(&set(on(LOCAL_KINDS_MAX + 1))), Some("LOCAL_KINDS_MAX"));
     set(on(LOCAL_KINDS_MAX)).unwrap();
+
+    // At the limit, adding a kind succeeds but changes nothing.
     let one_more = set(SetLocalChecks::AddKind(kind(LOCAL_KINDS_MAX)));
     assert_eq!(one_more, Ok(Done::LocalChecksSet { already: true }));
 }
@@ -392,6 +417,7 @@ fn lock_has_at_most_10000_waiters() {
         let queued = state.execute(acquire("l", &n.to_string(), hour, minute));
         assert!(matches!(queued, Ok(Done::Queued { .. })), "{n}: {queued:?}");
     }
+
     let refused = state.execute(acquire("l", "one more", hour, minute));
     assert_eq!(violated_limit(&refused), Some("LOCK_WAITERS_MAX"));
 }
@@ -407,15 +433,20 @@ fn entry_holds_at_most_1024_commands() {
         let commands = commands.to_vec();
         codec::encode_entry(&Entry { stamp: T0, lease_advance: DurationMs(0), commands })
     };
+
     assert!(codec::decode_entry(&entry(&commands)).is_ok());
+
+    // With one more command, the entry no longer decodes.
     commands.push(state.command("acme", Operation::DigestAt, DurationMs(0)));
     let error = codec::decode_entry(&entry(&commands)).unwrap_err();
-    let reason = std::error::Error::source(&error).expect("a reason").to_string();
+    let reason = std::error::Error::source(&error).expect("the error has a source").to_string();
     assert!(reason.contains("length 1025, expected at most 1024"), "{reason}");
+
+    // If such an entry is applied anyway, only the excess command is refused.
     let replies = state.apply_entry(commands);
     assert!(
         violated_limit(&replies[BATCH_COMMANDS_MAX].outcome).is_some(),
-        "the last one is refused"
+        "the command over the limit should be refused"
     );
     assert!(violated_limit(&replies[BATCH_COMMANDS_MAX - 1].outcome).is_none());
 }
@@ -434,8 +465,11 @@ fn identity_certificates_keys_and_grants_are_limited() {
         let name = IdentityName::new("web").unwrap();
         Operation::SetIdentity(Box::new(SetIdentity { name, identity: Some(identity), version: 0 }))
     };
+
     let max = [IDENTITY_CERTIFICATES_MAX, IDENTITY_KEYS_MAX, IDENTITY_GRANTS_MAX];
     assert_eq!(set(max[0], max[1], max[2]).check(), Ok(()));
+
+    // Exceed one of the three limits at a time.
     for (nth, field) in ["certificates", "keys", "grants"].into_iter().enumerate() {
         let more = |index: usize| max[index] + usize::from(index == nth);
         assert_eq!(set(more(0), more(1), more(2)).check().unwrap_err().field, field);
@@ -455,6 +489,7 @@ fn oauth_client_secret_count_is_limited() {
             version: 0,
         }))
     };
+
     assert_eq!(set(OAUTH_SECRETS_MAX as u32).check(), Ok(()));
     assert_eq!(set(OAUTH_SECRETS_MAX as u32 + 1).check().unwrap_err().field, "secrets");
 }
@@ -463,6 +498,7 @@ fn oauth_client_secret_count_is_limited() {
 fn issuers_and_streams_have_limits() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(jeton_core::level::Level::KNOWN)).unwrap();
+
     let issuer = |url: &str, keys: usize| {
         let key = |n: usize| SigningKey {
             id: Arc::from(n.to_string()),
@@ -476,6 +512,7 @@ fn issuers_and_streams_have_limits() {
         let issuer = Some(issuer);
         Operation::SetIssuer(Box::new(SetIssuer { tenant, issuer, version: 0 }))
     };
+
     let long = |len: usize| format!("https://{}", "a".repeat(len - 8));
     assert_eq!(issuer(&long(URL_BYTES_MAX), SIGNING_KEYS_MAX).check(), Ok(()));
     assert_eq!(issuer(&long(URL_BYTES_MAX + 1), 1).check().unwrap_err().field, "url");
@@ -499,8 +536,10 @@ fn issuers_and_streams_have_limits() {
         let id = StreamId::new(&id.to_string()).unwrap();
         Operation::SetStream(Box::new(SetStream { tenant, id, stream: Some(stream), version: 0 }))
     };
+
     assert_eq!(stream(0, STREAM_BYTES_MAX).check(), Ok(()));
     assert_eq!(stream(0, STREAM_BYTES_MAX + 1).check().unwrap_err().field, "stream");
+
     for id in 0..STREAMS_MAX {
         state.execute(stream(id, 0)).unwrap();
     }
@@ -508,11 +547,14 @@ fn issuers_and_streams_have_limits() {
         Err(Refusal::LimitReached { limit: Arc::from(limit), max: max as u64 })
     };
     assert_eq!(state.execute(stream(STREAMS_MAX, 0)), refused("STREAMS_MAX", STREAMS_MAX));
+
+    // A new stream fits as soon as the existing streams count as abandoned.
     state.now = state.now.plus(DurationMs(STREAM_ABANDONED_AFTER.0 - 1));
     assert_eq!(state.execute(stream(STREAMS_MAX, 0)), refused("STREAMS_MAX", STREAMS_MAX));
     state.now = state.now.plus(DurationMs(1));
     assert_eq!(state.execute(stream(STREAMS_MAX, 0)), Ok(Done::StreamSet { version: 1 }));
 
+    // A receiver may acknowledge only a limited number of events out of order.
     let acknowledge = |ahead: usize| {
         let event = |n| EventPosition { position: Position(u64::MAX), part: n };
         let ahead = (0..ahead as u64).map(event).collect();
@@ -521,6 +563,7 @@ fn issuers_and_streams_have_limits() {
         let acknowledged = Acknowledged { ahead, ..Acknowledged::default() };
         Operation::AcknowledgeEvents(Box::new(AcknowledgeEvents { tenant, id, acknowledged }))
     };
+
     assert_eq!(state.execute(acknowledge(ACKNOWLEDGED_AHEAD_MAX)), Ok(Done::Acknowledged));
     // Acknowledgements over the limit are dropped, so those events are resent.
     assert_eq!(state.execute(acknowledge(ACKNOWLEDGED_AHEAD_MAX + 1)), Ok(Done::Acknowledged));
@@ -533,9 +576,11 @@ fn issuers_and_streams_have_limits() {
         let details = format!("{}{{}}", " ".repeat(bytes - 2)).into();
         Operation::SendSignal(Box::new(Signal { subject: None, stream: None, event, details }))
     };
+
     assert_eq!(signal(SIGNAL_BYTES_MAX).check(), Ok(()));
     assert_eq!(signal(SIGNAL_BYTES_MAX + 1).check().unwrap_err().field, "details");
 
+    // If a revocation ends more sessions than one change can list, the feed gets two changes.
     for session in 0..=ENDED_MAX {
         state.execute(session_with_methods(&session.to_string(), Vec::new())).unwrap();
     }
@@ -555,6 +600,7 @@ fn issuers_and_streams_have_limits() {
 fn identities_and_members_are_bounded() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(jeton_core::level::Level::KNOWN)).unwrap();
+
     let identity = |n: usize| {
         let name = IdentityName::new(&n.to_string()).unwrap();
         let identity = Identity::default();
@@ -577,6 +623,7 @@ fn identities_and_members_are_bounded() {
         let key = KeyMaterial(std::array::from_fn(|index| (n >> (index % 8 * 8)) as u8));
         Operation::NoteAudit(NoteAudit { node: 1, key, sequence: 1, code: Mac([0; 16]) })
     };
+
     type OperationFactory = fn(usize) -> Operation;
     let all = [
         (identity as OperationFactory, IDENTITIES_MAX, "IDENTITIES_MAX"),
@@ -584,6 +631,7 @@ fn identities_and_members_are_bounded() {
         (member, MEMBERS_MAX, "MEMBERS_MAX"),
         (audited, AUDIT_CHAINS_MAX, "AUDIT_CHAINS_MAX"),
     ];
+
     for (make, max, limit) in all {
         for n in 0..max {
             state.execute(make(n)).unwrap();
@@ -605,19 +653,23 @@ fn keys_of_the_redis_protocol_have_limits() {
             other => format!("{other:?}"),
         }
     };
+
     let now = DurationMs(0);
     let x = |count: usize| "x".repeat(count);
     assert!(!run(KEY_DATABASES - 1, KEYS_TTL, "GET a").contains("Err"));
     assert!(run(KEY_DATABASES, now, "GET a").contains("is out of range"));
     assert!(run(0, DurationMs(KEYS_TTL.0 + 1), "GET a").contains("StaleRequest"));
+
     for (size, is_refused) in [(KEY_NAME_BYTES_MAX, false), (KEY_NAME_BYTES_MAX + 1, true)] {
         assert_eq!(run(0, now, &format!("SET {} v", x(size))).contains("NameToo"), is_refused);
     }
     for (size, is_refused) in [(KEY_VALUE_BYTES_MAX + 1, true), (KEY_VALUE_BYTES_MAX, false)] {
         assert_eq!(run(0, now, &format!("SET a {}", x(size))).contains("ValueToo"), is_refused);
     }
+
     let reads = KEY_READ_BYTES_MAX / KEY_VALUE_BYTES_MAX + 1;
     assert!(run(0, now, &format!("MGET{}", " a".repeat(reads))).contains("TooMuch"));
+
     assert!(parse(&format!("SRANDMEMBER s -{KEY_CHOICES_MAX}"), 0).0.is_ok());
     assert!(parse(&format!("SRANDMEMBER s -{}", KEY_CHOICES_MAX + 1), 0).0.is_err());
 }
@@ -634,8 +686,12 @@ fn command_with_oversized_reply_has_no_effect() {
             other => panic!("{other:?}"),
         }
     };
+
+    // A second copy of `large` doesn't fit in the reply, so the batch stops before `GETDEL`.
     let large = format!("SET large {}", "x".repeat(KEY_ANSWER_BYTES_MAX / 2));
     assert_eq!(run(&[&large, "SET small 1", "GET large", "GETDEL large", "SET small 2"]).len(), 3);
+
+    // Neither `GETDEL` nor the command after it has taken effect.
     let found = format!("{:?}", run(&["STRLEN large", "GET small"]));
     assert_eq!(found, format!("[Int({}), Text(b\"1\")]", KEY_ANSWER_BYTES_MAX / 2));
 }
@@ -698,12 +754,14 @@ const INTERNAL_LIMITS: &[&str] = &[
 
 #[test]
 fn every_limit_is_tested_or_listed() {
+    // A limit counts as tested if its name occurs in this file, above the two lists.
     let this_file = include_str!("limits.rs");
     let tested = this_file.split("const TESTED_ELSEWHERE").next().unwrap();
     let source = include_str!("../../types/src/limits.rs");
     let constants = source.lines().filter_map(|line| line.strip_prefix("pub const "));
     let names: Vec<&str> = constants.filter_map(|line| line.split(':').next()).collect();
     assert!(names.len() > 50, "{names:?}");
+
     for name in &names {
         let coverage = [
             tested.contains(name),
@@ -711,8 +769,9 @@ fn every_limit_is_tested_or_listed() {
             INTERNAL_LIMITS.contains(name),
         ];
         let count = coverage.into_iter().filter(|is_covered| *is_covered).count();
-        assert!(count > 0, "{name} is a limit without a test: put it into a table here");
+        assert!(count > 0, "{name} has no test: test it in this file, or add it to a list");
     }
+
     for listed in TESTED_ELSEWHERE.iter().chain(INTERNAL_LIMITS) {
         assert!(names.contains(listed), "{listed} is no longer a limit");
     }

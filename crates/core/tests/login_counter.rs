@@ -13,10 +13,11 @@ use serde_json::Value;
 
 use crate::fixture::{State, acme, family, number};
 
-/// Checks a `LoginCounter`. Holds the counter and a copy of the rows that it last saw.
+/// Feeds the writes of a test to a `LoginCounter`, and compares its counts with a full scan.
 #[derive(Default)]
 pub struct CounterChecker {
     counter: LoginCounter,
+    /// The rows at the previous check, from which the writes since then are derived.
     seen: MemTables,
     checks: usize,
 }
@@ -28,6 +29,7 @@ impl CounterChecker {
     /// Notifies the counter of rows written since the last call. If the counter has caught up,
     /// compares its counts with a full scan.
     pub fn update_and_check(&mut self, tables: &MemTables, now: UnixMs) {
+        // Compare the old and new rows in both directions, to detect deletions as well.
         for (source, other) in [(tables, &self.seen), (&self.seen, tables)] {
             for (key, value) in source.rows() {
                 if LoginCounter::write_hint(key, None).is_some()
@@ -40,7 +42,9 @@ impl CounterChecker {
         }
         self.seen = tables.clone();
         self.checks += 1;
-        // On every third call, leave rows pending, so that later writes overlap with them.
+
+        // On every third call, let the counter process only one row. This tests writes that arrive
+        // while the counter still has a backlog.
         let rows_max = if self.checks.is_multiple_of(3) { 1 } else { 10_000 };
         if self.counter.catch_up(tables, now, rows_max).unwrap() {
             assert_eq!(incremental_counts(&mut self.counter, now), full_scan_counts(tables, now));
@@ -50,9 +54,11 @@ impl CounterChecker {
     /// Compares the counts with those of a counter rebuilt from scratch.
     pub fn check_against_rebuild(&mut self, tables: &MemTables, now: UnixMs) {
         while !self.counter.catch_up(tables, now, 3).unwrap() {}
+
         let mut rebuilt = LoginCounter::default();
         rebuilt.restart(tables).unwrap();
         while !rebuilt.catch_up(tables, now, 2).unwrap() {}
+
         let position = Position(7);
         assert_eq!(rebuilt.count(now, position), self.counter.count(now, position));
         assert_eq!(incremental_counts(&mut rebuilt, now), full_scan_counts(tables, now));
@@ -69,6 +75,7 @@ fn incremental_counts(counter: &mut LoginCounter, now: UnixMs) -> Counts {
             counts.insert((tenant.to_string(), client), count);
         }
     }
+
     counts.retain(|_, count| *count > 0);
     counts
 }
@@ -76,11 +83,14 @@ fn incremental_counts(counter: &mut LoginCounter, now: UnixMs) -> Counts {
 /// Counts the active logins by reading every family and session.
 fn full_scan_counts(tables: &MemTables, now: UnixMs) -> Counts {
     let mut counts = Counts::new();
+
+    // Round down to whole seconds, which is the counter's resolution.
     let now = UnixMs(now.0 / 1_000 * 1_000);
     for (key, value) in tables.rows() {
         let row: Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
         let field = |name: &str| row[name].as_str().unwrap_or_default().to_owned();
         let Ok(tenant) = TenantId::new(&field("tenant")) else { continue };
+
         let client = match &*field("kind") {
             "family" => {
                 let family = FamilyId(hex::decode_array(&field("family")).unwrap());
@@ -94,6 +104,7 @@ fn full_scan_counts(tables: &MemTables, now: UnixMs) -> Counts {
             }
             _ => None,
         };
+
         if let Some(client) = client {
             *counts.entry((tenant.to_string(), client)).or_default() += 1;
         }
@@ -119,6 +130,7 @@ fn counts_follow_suspension_and_revocation_of_parent_logins() {
     let mut state = State::new();
     let mut checker = CounterChecker::default();
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+
     let active_families = |checker: &mut CounterChecker, state: &State| {
         checker.update_and_check(&state.tables, state.now);
         while !checker.counter.catch_up(&state.tables, state.now, 5).unwrap() {}
@@ -128,26 +140,35 @@ fn counts_follow_suspension_and_revocation_of_parent_logins() {
         );
         checker.counter.count(state.now, Position(1))[&acme()].families
     };
+
+    // Families 1 to 3 are a chain of token exchanges by Alice. Family 4 belongs to Bob.
     login(&mut state, 1, |_| {});
     login(&mut state, 2, |new| new.parent = Some(FamilyId(number(1))));
     login(&mut state, 3, |new| new.parent = Some(FamilyId(number(2))));
     login(&mut state, 4, |new| new.subject = subject("bob"));
     assert_eq!(active_families(&mut checker, &state), 4);
+
+    // Suspending the first family also suspends its descendants.
     let what = Suspendable::Family(FamilyId(number(1)));
     state.execute(Operation::Suspend(Suspend { what: what.clone(), reason: None })).unwrap();
-    assert_eq!(active_families(&mut checker, &state), 1, "bob's");
+    assert_eq!(active_families(&mut checker, &state), 1, "only bob's family should be active");
     state.execute(Operation::Resume(Resume { what })).unwrap();
     assert_eq!(active_families(&mut checker, &state), 4);
+
+    // All four families belong to the client `web`.
     let what = Suspendable::Client(ClientId::new("web").unwrap());
     state.execute(Operation::Suspend(Suspend { what: what.clone(), reason: None })).unwrap();
     assert_eq!(active_families(&mut checker, &state), 0);
     state.execute(Operation::Resume(Resume { what })).unwrap();
     assert_eq!(active_families(&mut checker, &state), 4);
+
     let matching = Criteria { subject: Some(subject("alice")), ..Criteria::default() };
     let revocation = RevokeWhere { matching, ..RevokeWhere::default() };
     state.execute(Operation::RevokeWhere(Box::new(revocation))).unwrap();
     assert_eq!(active_families(&mut checker, &state), 1);
+
+    // After 401 days, Bob's family has expired, although no row was written.
     state.now = state.now.plus(DurationMs(401 * 86_400_000));
-    assert_eq!(active_families(&mut checker, &state), 0, "expiry needs no write");
+    assert_eq!(active_families(&mut checker, &state), 0, "expired families must not count");
     checker.check_against_rebuild(&state.tables, state.now);
 }

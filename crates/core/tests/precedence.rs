@@ -1,10 +1,10 @@
 //! Tests which refusal takes precedence when several apply. The scripts are `ladders/*.txt`, in the
 //! language of the `story` module.
 //!
-//! Each paragraph starts with a command that has every error at once, and fixes one error after
-//! another. Each reply thus proves that its cause takes precedence over the remaining ones. The
-//! order is stored in `order.txt`, which a server test compares with the operations' reference
-//! pages. To regenerate the scripts and the order:
+//! A *ladder* is a paragraph that starts with a command that has every error at once, and repeats
+//! it with one error after another fixed. Each refusal thus proves that its cause takes precedence
+//! over the errors that remain. The resulting order is stored in `order.txt`, which a server test
+//! compares with the operations' reference pages. To regenerate the scripts and the order:
 //!
 //! ```text
 //! JETON_TRANSCRIPTS=write cargo test --test rules precedence
@@ -20,8 +20,9 @@ const ORDER_FILE_HEADER: &str = "\
 # JETON_TRANSCRIPTS=write cargo test --test rules precedence
 ";
 
-/// Formats the sequence of replies to the operation under test, which is the paragraph's last
-/// operation.
+/// Formats one line of `order.txt` from a paragraph's operation names and outcomes. The line lists
+/// the outcomes of the operation under test, which is the one that the paragraph ends with. Returns
+/// `None` if that operation had fewer than two different outcomes.
 fn format_order(replies: &[(String, String)]) -> Option<String> {
     let (operation, _) = replies.last()?;
     let matching = replies.iter().filter(|(name, _)| name == operation);
@@ -49,21 +50,25 @@ fn refusals_follow_the_documented_precedence() {
     let entries = std::fs::read_dir(tests.join("ladders")).unwrap();
     let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
-    assert!(!paths.is_empty(), "the ladders have moved");
+    assert!(!paths.is_empty(), "no scripts found in tests/ladders");
+
     let mut orders = ORDER_FILE_HEADER.to_owned();
     for path in paths {
         let text = std::fs::read_to_string(&path).unwrap();
         let (output, file_orders) = run_ladders(&text);
         orders.push_str(&file_orders);
+
         if should_write {
             std::fs::write(&path, output).unwrap();
             continue;
         }
+
         for (line, (want, got)) in text.lines().zip(output.lines()).enumerate() {
             assert_eq!(want, got, "{}, line {}", path.display(), line + 1);
         }
         assert_eq!(text, output, "{} differs in length", path.display());
     }
+
     let path = tests.join("order.txt");
     if should_write {
         std::fs::write(&path, &orders).unwrap();

@@ -50,6 +50,7 @@ struct ModelObject {
     revoked_position: Option<Position>,
 }
 
+/// A step of a random history. Small numbers stand for ids, addresses and regions.
 #[derive(Debug, Clone)]
 enum Step {
     Session { name: u8, subject: u8, region: u8 },
@@ -72,9 +73,13 @@ struct RevocationSpec {
     session: u8,
     ip: u8,
     region: u8,
+    /// Selects one of the `created_before` times in `World::build_revocation`.
     before: u8,
+    /// Whether the revocation is restricted to the client `web`.
     client: bool,
+    /// The families that are exempt from the revocation.
     families: Vec<u8>,
+    /// The sessions that are exempt from the revocation.
     sessions: Vec<u8>,
 }
 
@@ -85,6 +90,8 @@ fn cut() -> impl Strategy<Value = RevocationSpec> {
         |((subject, device, session, client), ip, region, before, families, sessions)| {
             RevocationSpec {
                 subject,
+
+                // The subtraction makes 0, which leaves the criterion unset, more likely.
                 device: device.saturating_sub(1),
                 session: session.saturating_sub(3),
                 ip,
@@ -134,6 +141,7 @@ fn address(ip: u8) -> Option<Arc<str>> {
     (ip > 0).then(|| Arc::from(format!("10.{ip}.0.1")))
 }
 
+/// A state machine, and the model that it is compared with.
 struct World {
     machine: Machine,
     tables: MemTables,
@@ -143,7 +151,9 @@ struct World {
     sweeps_enabled: bool,
     families: BTreeMap<u8, ModelObject>,
     sessions: BTreeMap<u8, ModelObject>,
+    /// For each family name, how often it was given a new id after a revocation.
     incarnations: BTreeMap<u8, u8>,
+    /// For each family name, the generation and digest of its current token.
     heads: BTreeMap<u8, (u64, SecretDigest)>,
 }
 
@@ -160,6 +170,7 @@ impl World {
             incarnations: BTreeMap::new(),
             heads: BTreeMap::new(),
         };
+
         let settings = TenantSettings { rotations_per_s: 0, ..TenantSettings::default() };
         let key = KeyMaterial([7; 32]);
         world.apply(
@@ -170,12 +181,14 @@ impl World {
         world
     }
 
+    /// Applies `operation` as the next log entry. The request id defaults to the log index.
     fn apply(&mut self, operation: Operation, id: Option<u64>) -> (Reply, Vec<Event>) {
         self.index += 1;
         let is_internal = matches!(
             operation,
             Operation::SweepRevocation(_) | Operation::DigestAt | Operation::RaiseLevel(_)
         );
+
         let mut name = [0; 16];
         name[..8].copy_from_slice(&id.unwrap_or(self.index).to_be_bytes());
         let request = RequestName { id: RequestId(name), age: DurationMs(0) };
@@ -184,14 +197,16 @@ impl World {
             request: (!is_internal).then_some(request),
             operation,
         };
+
         let commands = vec![Arc::new(command)];
         let entry = Entry { stamp: self.now, lease_advance: DurationMs(0), commands };
         let mut collector = ReplyCollector::default();
         let index = LogIndex(self.index);
         self.machine.apply(&mut self.tables, index, &entry, &mut collector).unwrap();
+
         let rows = self.tables.rows().map(|(key, value)| row_digest(key, value));
         let digest = rows.fold(0_u128, u128::wrapping_add);
-        assert_eq!(self.machine.meta().rows, digest, "the digest follows the rows");
+        assert_eq!(self.machine.meta().rows, digest, "the digest must match the rows");
         (collector.0.remove(0), collector.1)
     }
 
@@ -201,12 +216,14 @@ impl World {
         FamilyId(id)
     }
 
+    /// Returns a token digest that is unique to the current log index.
     fn digest(&self) -> SecretDigest {
         let mut digest = [1; 16];
         digest[..8].copy_from_slice(&self.index.to_be_bytes());
         SecretDigest(digest)
     }
 
+    /// Returns the current token of a family, or an unknown token if the family doesn't exist.
     fn head(&self, name: u8) -> Presented {
         let (generation, digest) = self.heads.get(&name).copied().unwrap_or((0, self.digest()));
         let kid = Kid(1);
@@ -219,6 +236,7 @@ impl World {
     fn step(&mut self, step: &Step) -> Option<Reply> {
         let subject = |subject_number: u8| SubjectId::new(&format!("u{subject_number}")).unwrap();
         let digest = self.digest();
+
         let (operation, id) = match step {
             Step::Pause { ms } => {
                 self.now = self.now.plus(DurationMs(*ms));
@@ -231,6 +249,8 @@ impl World {
                     revocation: due.revocation,
                     rows_max: *rows,
                 });
+
+                // Without a sweep, apply a no-op, so that all worlds keep the same positions.
                 self.apply(sweep.map_or(Operation::DigestAt, Operation::SweepRevocation), None);
                 return None;
             }
@@ -244,7 +264,8 @@ impl World {
                     lifetime: None,
                     idle: None,
                     authenticated_at: None,
-                    // A session with a proof uses a different row format.
+                    // A session with a proof of authentication has a different row format, so cover
+                    // both.
                     proof: (*region_number > 1)
                         .then(|| Proof { context: Some("gold".into()), ..Proof::default() }),
                 }
@@ -323,10 +344,14 @@ impl World {
                 (operation, None)
             }
             Step::Revoke { cut, again } => {
+                // With `again`, all revocations share one request id, as retries do.
                 (Operation::RevokeWhere(Box::new(self.cut(cut))), again.then_some(1 << 40))
             }
         };
+
         let (reply, _) = self.apply(operation.clone(), id);
+
+        // A cached reply has an earlier position, and its effect is already in the model.
         if reply.position == Position::new(0, LogIndex(self.index), 0) {
             self.update_model(step, &operation, &reply);
         }
@@ -361,6 +386,7 @@ impl World {
         let created = reply.position;
         let created_at = reply.at;
         let Ok(done) = &reply.outcome else { return };
+
         match (step, operation) {
             (Step::Session { name, subject, region }, _) => {
                 let subject = *subject;
@@ -402,18 +428,18 @@ impl World {
             (Step::Rotate { name, ip }, Operation::Rotate(rotate)) => {
                 let Done::Rotated(rotated) = done else { return };
                 let object = self.families.get_mut(name).unwrap();
-                assert_eq!(object.revoked_position, None, "nothing succeeds after a revocation");
+                assert_eq!(object.revoked_position, None, "a revoked login accepted a write");
                 object.ip = (*ip > 0).then_some(*ip).or(object.ip);
                 self.heads.insert(*name, (rotated.generation.0, rotate.successor));
             }
             (Step::Update { name, region }, _) => {
                 let object = self.families.get_mut(name).unwrap();
-                assert_eq!(object.revoked_position, None, "nothing succeeds after a revocation");
+                assert_eq!(object.revoked_position, None, "a revoked login accepted a write");
                 object.region = *region;
             }
             (Step::TouchSession { name, region }, _) => {
                 let object = self.sessions.get_mut(name).unwrap();
-                assert_eq!(object.revoked_position, None, "nothing succeeds after a revocation");
+                assert_eq!(object.revoked_position, None, "a revoked login accepted a write");
                 object.region = region.unwrap_or(object.region);
             }
             (Step::Revoke { cut, .. }, Operation::RevokeWhere(request)) => {
@@ -436,6 +462,7 @@ impl World {
                 && request.matching.created_before.is_none_or(|before| object.created_at < before)
                 && object.revoked_position.is_none()
         };
+
         let spared = |name: Option<u8>| name.is_some_and(|name| cut.sessions.contains(&name));
         let mut revoked_sessions = Vec::new();
         for (name, object) in &mut self.sessions {
@@ -444,6 +471,8 @@ impl World {
                 revoked_sessions.push(*name);
             }
         }
+
+        // A family ends with its session, even if the family itself is excepted.
         for (name, object) in &mut self.families {
             let excepted = cut.families.contains(name) || spared(object.session);
             let bound = object.session.is_some_and(|session| revoked_sessions.contains(&session));
@@ -453,11 +482,13 @@ impl World {
                 object.revoked_position = Some(position);
             }
         }
+
+        // The reply lists the excepted families that the revocation has kept.
         let Ok(Done::RevokedWhere(revoked)) = &reply.outcome else { panic!("{reply:?}") };
         for family in &revoked.kept.families {
             let view = read::family(&self.tables, self.now, &tenant(), *family).unwrap();
             let is_retained = matches!(view.dead, None | Some(Refusal::Revoked(_)));
-            assert!(is_retained, "what is kept lives, or is suspended: {view:?}");
+            assert!(is_retained, "a kept family must be active or suspended: {view:?}");
         }
     }
 
@@ -472,6 +503,7 @@ impl World {
             if view.created != object.created {
                 continue;
             }
+
             let revoked_at = match &view.dead {
                 Some(Refusal::Revoked(by)) if by.cause != RevocationCause::Suspension => {
                     Some(by.position)
@@ -483,6 +515,7 @@ impl World {
                 "family {name} of {object:?}: {view:?}"
             );
         }
+
         for (name, object) in &self.sessions {
             let view = read::session(&self.tables, self.now, &id, &session_id(*name));
             let view = view.unwrap();
@@ -516,12 +549,14 @@ impl World {
             let access = read::check_access(tables, now, &id, &[claims]).unwrap();
             results.push(format!("{access:?}"));
         }
+
         for subject in ["u1", "u2"] {
             let subject = Some(SubjectId::new(subject).unwrap());
             let query = FamilyQuery { subject, ..FamilyQuery::default() };
             let slice = read::families(tables, now, &id, &query, None, 100).unwrap();
             results.push(format!("{:?}", slice.families));
         }
+
         results
     }
 }
@@ -552,7 +587,8 @@ proptest! {
         counting.check_against_rebuild(&world.tables, world.now);
     }
 
-    /// The sweep marks rows without any effect that callers can observe.
+    /// The sweep records in each matching row that it is revoked. Callers must get the same replies
+    /// whether or not the sweep has run.
     #[test]
     fn revocation_sweep_does_not_change_replies(steps in prop::collection::vec(step(), 1..90)) {
         let mut swept = World::new(true);
@@ -565,13 +601,15 @@ proptest! {
 }
 
 /// At the limit of active predicates, a further revocation is refused until the oldest predicate is
-/// swept. Its retries use the same request id, and neither sweep nor change anything.
+/// swept. The caller retries with the same request id. A refused retry changes no row, and doesn't
+/// advance the sweep.
 #[test]
 fn revocation_over_the_predicate_limit_waits_for_the_oldest_sweep() {
     let mut world = World::new(true);
     for name in 0..6 {
         world.step(&Step::Create { name, subject: 1, session: None, ip: name % 4, region: 1 });
     }
+
     let cut = |region: u8, ip: u8| RevocationSpec {
         subject: 0,
         device: 0,
@@ -583,6 +621,8 @@ fn revocation_over_the_predicate_limit_waits_for_the_oldest_sweep() {
         families: Vec::new(),
         sessions: Vec::new(),
     };
+
+    // Create as many predicates as the limit allows.
     let mut positions = Vec::new();
     for index in 0..limits::PREDICATES_MAX {
         let due = read::next_revocation_sweep(&world.tables, None).unwrap();
@@ -593,18 +633,22 @@ fn revocation_over_the_predicate_limit_waits_for_the_oldest_sweep() {
         assert!(reply.outcome.is_ok(), "{reply:?}");
         positions.push(reply.position);
     }
+
+    // One more predicate is refused, however often it is retried.
     let one_more = Step::Revoke { cut: cut(0, 2), again: true };
     for _ in 0..3 {
         let before = world.tables.clone();
         let refused = world.step(&one_more).unwrap();
         let retry_after = limits::PREDICATE_RETRY_DELAY;
         assert_eq!(refused.outcome, Err(Refusal::SweepsPending { retry_after }));
-        assert_eq!(world.tables, before, "it has changed nothing");
+        assert_eq!(world.tables, before, "a refused revocation must not change any row");
         world.check();
     }
+
+    // A revocation by subject alone is a cutoff, so the limit doesn't apply to it.
     let exact = RevocationSpec { subject: 2, ..cut(0, 0) };
     let cutoff = world.step(&Step::Revoke { cut: exact, again: false }).unwrap();
-    assert!(cutoff.outcome.is_ok(), "exact keys need no sweep: {cutoff:?}");
+    assert!(cutoff.outcome.is_ok(), "a cutoff must not wait for a sweep: {cutoff:?}");
 
     let sweep = |world: &World, position: Position| {
         let view = read::revocation(&world.tables, T0, &tenant(), position).unwrap();
@@ -617,9 +661,10 @@ fn revocation_over_the_predicate_limit_waits_for_the_oldest_sweep() {
     }
     assert_eq!(sweep(&world, positions[0]).families, 2);
     let all_swept = positions.iter().all(|position| sweep(&world, *position).done_at.is_some());
-    assert!(all_swept, "one walk is for all that were active when it began");
+    assert!(all_swept, "one sweep should cover all predicates that were active at its start");
+
     let accepted = world.step(&one_more).unwrap();
     assert!(accepted.outcome.is_ok() && accepted.position > cutoff.position, "{accepted:?}");
     world.check();
-    assert_eq!(world.step(&one_more), Some(accepted), "and now it is remembered");
+    assert_eq!(world.step(&one_more), Some(accepted), "a retry should get the cached reply");
 }

@@ -21,6 +21,8 @@ use crate::world::{
     self, ReplyCollector, StatusListChecker, Step, World, lock_steps, record_steps, steps,
 };
 
+/// Backs up and restores the state of `world`, and asserts that the result can be swept to
+/// completion. `keep_logins` selects whether the restore keeps or revokes the logins.
 pub fn assert_restored_state_works(world: &World, keep: bool) {
     let mut survey = Survey::default();
     let mut tables = MemTables::new();
@@ -28,11 +30,14 @@ pub fn assert_restored_state_works(world: &World, keep: bool) {
         let json: serde_json::Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
         assert!(json.get("damaged").is_none(), "{json}");
         let Some(value) = backup::strip(key, value).unwrap() else { continue };
-        assert_eq!(backup::strip(key, &value).unwrap().as_ref(), Some(&value), "it is left alone");
+
+        // Stripping a row for a second time must not change it.
+        assert_eq!(backup::strip(key, &value).unwrap().as_ref(), Some(&value), "not idempotent");
         survey.add(key, &value).unwrap();
         tables.put(key.to_vec(), value.to_vec());
     }
-    assert!(!survey.kinds.contains_key("other"), "every kind has a name: {:?}", survey.kinds);
+    assert!(!survey.kinds.contains_key("other"), "unnamed row kind: {:?}", survey.kinds);
+
     let meta = world.machine.meta().clone();
     let cluster = ClusterId([1; 16]);
     let now = meta.clock;
@@ -43,7 +48,9 @@ pub fn assert_restored_state_works(world: &World, keep: bool) {
     let index = LogIndex(2);
     let plan = Plan { base, index, now, proofs_until: now, keep, revokes_credentials: true };
     let meta = backup::restore(&mut tables, &header, &survey, &plan).unwrap();
-    assert_eq!(world::digest(&tables), meta.rows, "the digest follows");
+    assert_eq!(world::digest(&tables), meta.rows, "the digest must match the restored rows");
+
+    // Sweep 3,000 days later, when everything with a lifetime has expired.
     let mut machine = Machine::restore(&meta);
     let stamp = UnixMs(now.0 + 3_000 * 86_400_000);
     for index in 3.. {
@@ -55,7 +62,7 @@ pub fn assert_restored_state_works(world: &World, keep: bool) {
         machine.apply(&mut tables, LogIndex(index), &entry, &mut collector).unwrap();
         assert_eq!(world::digest(&tables), machine.meta().rows);
         match &collector.replies[0].outcome {
-            Ok(Done::Swept { more: true, .. }) => assert!(index < 1_000, "it comes to an end"),
+            Ok(Done::Swept { more: true, .. }) => assert!(index < 1_000, "endless sweep"),
             other => return assert!(other.is_ok(), "{other:?}"),
         }
     }
@@ -66,7 +73,8 @@ pub fn config() -> ProptestConfig {
     let is_overridden = std::env::var("PROPTEST_CASES").is_ok();
     let default = ProptestConfig::default();
     let cases = if is_overridden { default.cases } else { 64 };
-    // With PROPTEST_CASES, each run uses a new seed.
+
+    // The seed is fixed by default. With `PROPTEST_CASES`, each run uses a new random seed.
     let rng_seed =
         if is_overridden { default.rng_seed } else { proptest::test_runner::RngSeed::Fixed(1) };
     ProptestConfig { cases, rng_seed, failure_persistence: None, ..default }
@@ -75,7 +83,8 @@ pub fn config() -> ProptestConfig {
 proptest! {
     #![proptest_config(config())]
 
-    /// A status list agrees with `CheckAccess` on every token, regardless of its cached state.
+    /// An incrementally updated status list denies exactly the tokens that `CheckAccess` denies.
+    /// The level is raised at a random step.
     #[test]
     fn a_status_list_agrees_with_every_check(steps in steps(60), raised in 0_usize..60) {
         let mut world = World::default();
@@ -84,7 +93,8 @@ proptest! {
             if number == raised {
                 world.maintain(Operation::RaiseLevel(Level::KNOWN));
             }
-            // Avoid clock jumps: at higher levels, any entry records a jump in a row.
+            // Keep the delay too short to count as a clock jump. At higher levels, a jump makes
+            // even an otherwise read-only entry write a row.
             let delay_ms = step.delay_ms.min(30_000);
             world.step(&Step { retry_after_ms: None, delay_ms, ..step.clone() });
             lists.track(&mut world);
@@ -136,8 +146,8 @@ proptest! {
         }
     }
 
-    /// Every row can be backed up and read back, the backup contains no value that could be issued
-    /// again, and the restored state can be swept to completion.
+    /// Every row can be backed up and read back. The backup omits values that a restored cluster
+    /// could hand out a second time, and the restored state can be swept to completion.
     #[test]
     fn every_history_can_be_backed_up_and_restored(
         steps in steps(60),
@@ -164,6 +174,8 @@ proptest! {
         for (at, step) in steps.iter().enumerate() {
             if at % sweep_interval == 0 {
                 swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
+
+                // Apply a no-op, so that both worlds keep the same positions.
                 unswept.maintain(Operation::DigestAt);
             }
             prop_assert_eq!(swept.step(step), unswept.step(step), "step {:?}", step);
@@ -181,6 +193,8 @@ proptest! {
         for (at, step) in steps.iter().enumerate() {
             if at % sweep_interval == 0 {
                 swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
+
+                // Apply a no-op, so that both worlds keep the same positions.
                 unswept.maintain(Operation::DigestAt);
             }
             let with = swept.step(step);
@@ -213,6 +227,7 @@ proptest! {
             let views = world.family_views().into_iter();
             views.map(|view| view.map(|view| FamilyView { opaque: false, ..view })).collect()
         };
+
         let one: Vec<_> = views(&native);
         let other: Vec<_> = views(&opaque);
         prop_assert_eq!(one, other);
@@ -226,6 +241,8 @@ proptest! {
         for step in &steps {
             world.step(step);
         }
+
+        // Replay the log on a new state machine.
         let mut machine = Machine::new();
         let mut tables = MemTables::new();
         let mut collector = ReplyCollector::default();
@@ -237,6 +254,7 @@ proptest! {
             let entry = codec::decode_entry(bytes).unwrap();
             machine.apply(&mut tables, LogIndex(*index), &entry, &mut collector).unwrap();
         }
+
         prop_assert_eq!(&collector.replies, &world.output.replies);
         prop_assert_eq!(&collector.events, &world.output.events);
         prop_assert_eq!(machine.meta(), world.machine.meta());
@@ -251,8 +269,10 @@ proptest! {
         steps.iter().for_each(|step| drop(world.step(step)));
         let commands: Vec<_> = world.log.iter()
             .flat_map(|(_, bytes)| codec::decode_entry(bytes).unwrap().commands)
-            // Fences are log positions, which depend on the batching.
+            // Skip commands that contain a fence. A fence is a position, and batching changes
+            // positions.
             .filter(|command| !contains_fence(&command.operation)).collect();
+
         let run = |size: usize| {
             let mut machine = Machine::new();
             let mut tables = MemTables::new();
@@ -265,6 +285,7 @@ proptest! {
             }
             collector.replies.iter().map(world::outcome_name).collect::<Vec<_>>()
         };
+
         prop_assert_eq!(run(1), run(size));
     }
 
@@ -282,6 +303,9 @@ proptest! {
         let parts = world.parts(&steps);
         let transaction = world.transaction(compare, parts);
         world.apply(vec![transaction]);
+
+        // Replay the log with corruption. Of every three entries, one is partly overwritten and
+        // truncated, one has a single byte changed, and one stays intact.
         let mut machine = Machine::new();
         let mut tables = MemTables::new();
         for (index, bytes) in &world.log {
@@ -296,6 +320,7 @@ proptest! {
                 let at = at % bytes.len();
                 bytes[at] = bytes[at].wrapping_add(garbage[0]);
             }
+
             let Ok(entry) = codec::decode_entry(&bytes) else { continue };
             let mut collector = ReplyCollector::default();
             match machine.apply(&mut tables, LogIndex(*index), &entry, &mut collector) {
@@ -305,10 +330,12 @@ proptest! {
             }
             prop_assert_eq!(collector.replies.len(), entry.commands.len());
         }
+
         prop_assert_eq!(machine.meta().rows, world::digest(&tables));
     }
 
-    /// Uses extreme timestamps, request ages and generations.
+    /// The state machine applies entries with extreme timestamps, request ages and generations
+    /// without panicking, and its digest still matches the rows.
     #[test]
     fn hostile_numbers_never_panic(
         stamps in prop::collection::vec(prop_oneof![Just(u64::MAX), Just(0), any::<u64>()], 1..12),
@@ -325,11 +352,13 @@ proptest! {
             let parts = operations.filter_map(|operation| Part::try_from(operation).ok()).collect();
             let compare = world.comparisons(&steps);
             commands.push(world.transaction(compare, parts));
+
             for command in &mut commands {
                 if let Some(request) = &mut Arc::make_mut(command).request {
                     request.age = DurationMs(ages[at]);
                 }
             }
+
             let lease_advance = DurationMs(*stamp);
             let stamp = UnixMs(*stamp);
             let entry = Entry { stamp, lease_advance, commands };
@@ -346,7 +375,8 @@ fn contains_fence(operation: &Operation) -> bool {
     matches!(operation, Operation::Renew(_) | Operation::Release(_) | Operation::Publish(_))
 }
 
-/// Guards against generators whose histories are too trivial to test anything.
+/// Checks that the random histories produce every listed kind of reply. Otherwise the property
+/// tests could pass without reaching the cases that they are meant to test.
 #[test]
 fn random_histories_cover_every_reply_kind() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
@@ -357,12 +387,14 @@ fn random_histories_cover_every_reply_kind() {
             300..360 => lock_steps(120).new_tree(&mut runner).unwrap().current(),
             _ => record_steps(120).new_tree(&mut runner).unwrap().current(),
         };
+
         let mut world = World::default();
         steps.iter().for_each(|step| drop(world.step(step)));
         for reply in &world.output.replies {
             *seen.entry(world::outcome_name(reply)).or_insert(0) += 1;
         }
     }
+
     let expected = [
         "Err Already",
         "Err AlreadyExists",
@@ -421,13 +453,14 @@ fn random_histories_cover_every_reply_kind() {
         "Ok Touched",
         "Ok Withdrawn",
     ];
+
     let missing: Vec<_> = expected.iter().filter(|kind| !seen.contains_key(**kind)).collect();
     assert!(seen["Ok Rotated"] > 500, "{seen:?}");
-    assert!(missing.is_empty(), "never answered: {missing:?} of {seen:?}");
+    assert!(missing.is_empty(), "missing replies: {missing:?} of {seen:?}");
 }
 
-/// The state has the same size after 10 and after 165,000 rotations. A grant with that many
-/// rotations once caused an outage of another server.
+/// The state has the same size after 10 and after 165,000 rotations. In another authorization
+/// server, a grant with 165,000 rotations once caused an outage.
 #[test]
 fn family_size_is_independent_of_rotation_count() {
     let mut world = World::default();
@@ -439,6 +472,7 @@ fn family_size_is_independent_of_rotation_count() {
         }
         size(&world)
     };
+
     let ten = rotate(10);
     let many = rotate(164_990);
     assert_eq!(ten, many);
@@ -452,6 +486,8 @@ fn an_entry_that_is_too_long_is_refused() {
     let commands = vec![command(None); 3_000];
     let entry = Entry { stamp: world::T0, lease_advance: DurationMs(0), commands };
     assert!(codec::decode_entry(&codec::encode_entry(&entry)).is_err());
+
+    // Such an entry doesn't decode, so apply it directly.
     let mut collector = ReplyCollector::default();
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
@@ -465,13 +501,17 @@ fn an_entry_that_is_too_long_is_refused() {
 #[test]
 fn lock_queue_serves_10000_waiters_and_refuses_more() {
     let mut world = World::default();
+
+    // The first byte of a key is its row kind. The kinds that locks use begin at 0x4b.
     let rows = world.tables.rows().filter(|(key, _)| key[0] >= 0x4b).count();
     let max = jeton_core::limits::LOCK_WAITERS_MAX as usize;
+
     world.enqueue_waiters(max + 1);
     let queued = |reply: &&jeton_core::reply::Reply| world::outcome_name(reply) == "Ok Queued";
     assert_eq!(world.output.replies.iter().filter(queued).count(), max);
     assert_eq!(world::outcome_name(world.output.replies.last().unwrap()), "Err LimitReached");
+
     world.drain_waiters(max + 1);
     let left = world.tables.rows().filter(|(key, _)| key[0] >= 0x4b).count();
-    assert_eq!(left, rows, "a lock that nobody wants has no rows");
+    assert_eq!(left, rows, "an unused lock must leave no rows");
 }

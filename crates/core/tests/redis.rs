@@ -15,7 +15,7 @@ use crate::fixture::{State, acme};
 use crate::golden::{entry, golden};
 use crate::story::redis::parse;
 
-/// Every command of level 10, at least once.
+/// At least one example of every Redis command that level 10 supports.
 const LEVEL_10_COMMANDS: &[&str] = &[
     "EXISTS a b",
     "TOUCH a",
@@ -145,12 +145,14 @@ const LEVEL_10_COMMANDS: &[&str] = &[
     "ZPOPMAX z 2",
 ];
 
+/// Returns an operation that runs the Redis commands `steps`.
 fn run(steps: Vec<RedisCommand>) -> Operation {
     Operation::RunKeys(Box::new(RunKeys { steps, ..RunKeys::default() }))
 }
 
 #[test]
 fn command_and_key_encodings_are_stable() {
+    // Every supported command must have an example in one of the golden tests.
     for spec in RedisCommandSpec::all() {
         let uses_command =
             |line: &&&str| line.split(' ').next().unwrap().to_lowercase() == spec.name;
@@ -159,6 +161,7 @@ fn command_and_key_encodings_are_stable() {
         let mut all = LEVEL_10_COMMANDS.iter().chain(newer);
         assert!(all.any(|line| uses_command(&line)), "{} is not in the list", spec.name);
     }
+
     let all: Vec<_> =
         LEVEL_10_COMMANDS.iter().map(|line| (*line, parse(line, 7).0.unwrap())).collect();
     let mut lines: Vec<_> = all
@@ -166,6 +169,7 @@ fn command_and_key_encodings_are_stable() {
         .map(|(line, command)| ((*line).to_owned(), hex::encode(&codec::encode(command))))
         .collect();
 
+    // Store a key of each type in database 3, with one atomic batch.
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
     let keys = [
@@ -190,13 +194,16 @@ fn command_and_key_encodings_are_stable() {
     let atomic_batch = entry(1, Operation::RunKeys(Box::new(atomic_batch)));
     lines.push(("run keys".to_owned(), hex::encode(&codec::encode_entry(&atomic_batch))));
     state.apply_entry(atomic_batch.commands.clone());
+
+    // Flush database 0. Without a sweep, this leaves the flushed key and a flush marker.
     let more = ["SET b v", "FLUSHDB"].map(|line| parse(line, 0).0.unwrap());
     state.execute(run(more[..1].to_vec())).unwrap();
     state.execute(run(more[1..].to_vec())).unwrap();
+
     let is_redis_row = |key: &[u8]| inspect::kind_name(key).starts_with("redis");
     let stored = state.tables.rows().filter(|(key, _)| is_redis_row(key));
     let stored: Vec<_> = stored.map(|(key, row)| (hex::encode(key), hex::encode(row))).collect();
-    assert_eq!(stored.len(), keys.len() + 1, "six keys, another, and a flush");
+    assert_eq!(stored.len(), keys.len() + 1, "expected seven keys and a flush marker");
     let commands = lines.len();
     lines.extend(stored);
 
@@ -207,6 +214,8 @@ fn command_and_key_encodings_are_stable() {
     }
     let bytes = hex::decode(&golden_lines[commands - 1].1).unwrap();
     assert_eq!(codec::decode_entry(&bytes).unwrap(), atomic_batch);
+
+    // Every row must decode, and its JSON must not reveal the stored value `text`.
     for (key, row) in &golden_lines[commands..] {
         let key = hex::decode(key).unwrap();
         let row = hex::decode(row).unwrap().into();
@@ -223,16 +232,20 @@ fn a_refused_command_changes_nothing() {
     let mut execute_line = |line: &str| {
         unwrap_replies(state.execute(run(vec![parse(line, 0).0.unwrap()]))).swap_remove(0)
     };
+
+    // At this level, a list can hold one such element but not two, and the name is too long.
     let half = "x".repeat(200_000);
     let name = "x".repeat(2_000);
     for line in ["SET a v".to_owned(), format!("RPUSH l {half}"), format!("RPUSH m {half}")] {
         assert!(!matches!(execute_line(&line), RedisAnswer::Error(_)));
     }
+
     let rename = format!("RENAME a {name}");
     let set = format!("MSET a w {name} w");
     for line in [rename, set, "LMOVE l m LEFT LEFT".to_owned()] {
         assert!(matches!(execute_line(&line), RedisAnswer::Error(_)));
     }
+
     assert_eq!(execute_line("GET a"), RedisAnswer::Text(Bytes::from_static(b"v")));
     assert_eq!(execute_line("LLEN l"), RedisAnswer::Int(1));
 }
@@ -250,6 +263,7 @@ fn unwrap_replies(done: Result<Done, Refusal>) -> Vec<RedisAnswer> {
     }
 }
 
+/// Counts the rows of Redis keys and flush markers, including their entries in the expiry index.
 fn count_redis_rows(state: &State) -> usize {
     let is_redis_row = |key: &[u8]| {
         let json = inspect::json(key, &Bytes::from_static(&[1]));
@@ -269,19 +283,21 @@ proptest! {
         let mut unswept = State::new();
         for state in [&mut swept, &mut unswept] {
             state.execute(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
-            // Run past the initial period in which the sweep distrusts the clock and removes
-            // nothing.
+            // The first entry looks like a clock jump, after which the sweep removes nothing for a
+            // while. Advance in small steps until that period is over.
             for _ in 0..11 {
                 state.now = state.now.plus(DurationMs(59_000));
                 state.execute(Operation::DigestAt).unwrap();
             }
         }
+
         for (line, delay, seed) in &steps {
             let (command, writes) = parse(LEVEL_10_COMMANDS[*line], *seed);
             let command = command.unwrap();
             for state in [&mut swept, &mut unswept] {
                 state.now = state.now.plus(DurationMs(*delay));
             }
+
             let maintenance = Command {
                 tenant: None, request: None, operation: Operation::Sweep(Sweep { rows_max }),
             };
@@ -299,10 +315,13 @@ proptest! {
                     .map(|state| unwrap_replies(state.execute(run(vec![command.clone()]))));
                 prop_assert_eq!(&ran[0], &ran[1], "{}", LEVEL_10_COMMANDS[*line]);
             }
+
             let rows = swept.tables.rows();
             let digest = rows.map(|(key, row)| jeton_core::tables::digest::row_digest(key, row));
             prop_assert_eq!(digest.fold(0, u128::wrapping_add), swept.machine.meta().rows);
         }
+
+        // After a flush, the sweep must remove every row.
         for state in [&mut swept, &mut unswept] {
             state.execute(run(vec![parse("FLUSHALL", 0).0.unwrap()])).unwrap();
             for _ in 0..99 {
@@ -326,6 +345,7 @@ fn the_keys_of_an_erased_subject_are_removed() {
         state.execute(Operation::RunKeys(Box::new(run))).unwrap();
     }
     assert_eq!(count_redis_rows(&state), 4, "two keys and their expiry entries");
+
     let mut cursor = None;
     let subject = SubjectId::new("alice").unwrap();
     loop {

@@ -1,5 +1,6 @@
-//! Tests backup and restore. A backup omits values that could be issued twice, and a restore
-//! revokes everything that may have ended after the backup was taken.
+//! Tests backup and restore. A backup omits values that a restored cluster could hand out a second
+//! time. A restored cluster can't know which logins were revoked after the backup was taken, so by
+//! default it revokes all of them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,6 +61,8 @@ impl World {
         world
     }
 
+    /// Advances the clock by one second and applies `operation`. Equal request numbers give equal
+    /// request ids. `age` is the request's age in milliseconds.
     fn execute(
         &mut self,
         request_number: u8,
@@ -68,17 +71,20 @@ impl World {
     ) -> Result<Done, Refusal> {
         self.index += 1;
         self.now = self.now.plus(DurationMs(1_000));
+
         let request = RequestName { id: RequestId([request_number; 16]), age: DurationMs(age) };
         let tenant = Some(tenant());
         let request = Some(request);
         let commands = vec![Arc::new(Command { tenant, request, operation })];
         let entry = Entry { stamp: self.now, lease_advance: DurationMs(1), commands };
+
         let mut replies = ReplyCollector::default();
         let index = LogIndex(self.index);
         self.machine.apply(&mut self.tables, index, &entry, &mut replies).unwrap();
         replies.0.remove(0).outcome
     }
 
+    /// Presents a one-time DPoP proof to `SeenOnce`. `request_number` also identifies the proof.
     fn present_proof(
         &mut self,
         request_number: u8,
@@ -92,6 +98,7 @@ impl World {
         self.execute(request_number, age, Operation::SeenOnce(command))
     }
 
+    /// Stores a permanent record of `kind` under a fixed key. `change` overrides these defaults.
     fn put(&mut self, kind: &str, change: impl FnOnce(&mut PutRecord)) -> Result<Done, Refusal> {
         let mut put = PutRecord {
             kind: RecordKind::new(kind).unwrap(),
@@ -110,6 +117,8 @@ impl World {
             created: None,
         };
         change(&mut put);
+
+        // The offset of 100 avoids the request numbers that the tests choose themselves.
         self.execute(self.index as u8 + 100, 0, Operation::PutRecord(Box::new(put)))
     }
 
@@ -138,6 +147,7 @@ impl World {
                 tables.put(key.to_vec(), value.to_vec());
             }
         }
+
         let header = Header {
             cluster: ClusterId([1; 16]),
             node: 1,
@@ -150,18 +160,23 @@ impl World {
         (header, survey, tables)
     }
 
+    /// Backs up the state, and returns a world that was restored from the backup a minute later.
+    /// The restore revokes the tenant's logins, unless `keep_logins` is set.
     fn restore(&self, keep: bool) -> Self {
         let (header, survey, mut tables) = self.back_up();
         let now = self.now.plus(DurationMs(60_000));
         let plan = plan(now, keep);
         let meta = backup::restore(&mut tables, &header, &survey, &plan).unwrap();
+
         let mut sum = Survey::default();
         tables.rows().for_each(|(key, value)| sum.add(key, value).unwrap());
-        assert_eq!(sum.digest, meta.rows, "the digest follows what a restore writes");
+        assert_eq!(sum.digest, meta.rows, "the digest must match the rows");
         Self { machine: Machine::restore(&meta), tables, index: 2, now }
     }
 }
 
+/// Returns the plan for a restore at `now`. It assumes that a one-time proof is valid for at most
+/// ten minutes.
 fn plan(now: UnixMs, keep: bool) -> Plan {
     Plan {
         base: now.0 * 1_000,
@@ -186,6 +201,7 @@ fn backup_omits_replies_and_leases_and_fences_increase_after_restore() {
         assert!(!survey.kinds.contains_key(kind), "{kind} is in the backup");
     }
     assert!(survey.tenants.contains(&tenant()));
+
     let mut restored = world.restore(false);
     let new = restored.acquire_fence(3);
     assert!(new > old, "{new} is not above {old}");
@@ -197,11 +213,14 @@ fn a_proof_that_may_have_been_seen_is_a_replay() {
     let time_after = |world: &World, ms| world.now.plus(DurationMs(ms));
     let known = time_after(&world, 700_000);
     assert_eq!(world.present_proof(2, 0, known), Ok(Done::Fresh));
+
+    // A proof that expires within ten minutes of the restore may have been used after the backup.
     let mut restored = world.restore(false);
     let early = time_after(&restored, 600_000);
     let late = time_after(&restored, 600_001);
     assert_eq!(restored.present_proof(3, 0, early), Err(Refusal::Replay));
     assert_eq!(restored.present_proof(4, 0, late), Ok(Done::Fresh));
+
     // If the restore keeps logins, only proofs recorded in the backup count as replays.
     let mut with_logins_kept = world.restore(true);
     assert_eq!(with_logins_kept.present_proof(3, 0, early), Ok(Done::Fresh));
@@ -222,13 +241,18 @@ fn a_proof_that_was_issued_after_the_restore_is_fresh() {
         };
         restored.execute(request, 0, Operation::SeenOnce(command))
     };
-    assert_eq!(present(2, 1, Some(60_000)), Err(Refusal::Replay), "a clock may have been ahead");
-    assert_eq!(present(3, 2, Some(200_000)), Err(Refusal::Replay), "its time is not credible");
+
+    // A proof must be issued more than a minute after the restore, because its issuer's clock may
+    // be ahead. An issue time far in the future is not trusted either.
+    assert_eq!(present(2, 1, Some(60_000)), Err(Refusal::Replay), "within the clock skew");
+    assert_eq!(present(3, 2, Some(200_000)), Err(Refusal::Replay), "too far in the future");
     assert_eq!(present(4, 3, Some(60_001)), Ok(Done::Fresh));
-    assert_eq!(present(4, 3, None), Ok(Done::Fresh), "a retry at a node that drops the time");
+    assert_eq!(present(4, 3, None), Ok(Done::Fresh), "a retry may omit the issue time");
     assert_eq!(present(5, 3, Some(60_001)), Err(Refusal::Replay));
 }
 
+/// A new cluster can't vouch for access tokens that were issued before it was formed.
+/// `forming::horizon` returns that time limit, or 0 if none applies.
 #[test]
 fn forming_horizon_applies_only_to_new_clusters_and_ignores_wrong_clocks() {
     let horizon = |world: &World, formed_at, host_now| {
@@ -239,12 +263,15 @@ fn forming_horizon_applies_only_to_new_clusters_and_ignores_wrong_clocks() {
     let later = NOW.plus(hour);
     let mut world = World::new();
     let created_at = world.now;
-    assert_eq!(horizon(&world, NOW, later), UnixMs(0), "below the level");
+
+    assert_eq!(horizon(&world, NOW, later), UnixMs(0), "no limit applies at an older level");
     world.execute(2, 0, Operation::RaiseLevel(Level::OF_FORMING_TIME)).unwrap();
     assert_eq!(horizon(&world, NOW, later), NOW.minus(DurationMs(5_000)));
-    assert_eq!(horizon(&world, UnixMs(0), later), UnixMs(0), "an id without a time");
-    assert!(horizon(&world, later, later) < created_at, "an id with a wrong time");
-    assert!(horizon(&world, NOW, NOW.minus(hour)) < NOW.minus(hour), "a corrected host");
+    assert_eq!(horizon(&world, UnixMs(0), later), UnixMs(0), "the cluster id has no timestamp");
+    assert!(horizon(&world, later, later) < created_at, "the cluster id's timestamp is too late");
+    assert!(horizon(&world, NOW, NOW.minus(hour)) < NOW.minus(hour), "host clock was set back");
+
+    // A restored cluster has no such limit.
     for keep in [false, true] {
         assert_eq!(horizon(&world.restore(keep), NOW, later), UnixMs(0));
     }
@@ -266,6 +293,7 @@ fn restore_revokes_sessions_unless_logins_are_kept() {
             proof: None,
         }))
     };
+
     let touch = || {
         let session = SessionId::new("s").unwrap();
         let command = TouchSession {
@@ -278,14 +306,18 @@ fn restore_revokes_sessions_unless_logins_are_kept() {
         };
         Operation::TouchSession(Box::new(command))
     };
+
     let before = Position::new(0, LogIndex(world.index + 1), 0);
     world.execute(2, 0, session("s", None)).unwrap();
+
+    // The restore revokes the session, and refuses new sessions from an earlier authentication.
     let mut restored = world.restore(false);
     for (name, command) in [(3, touch()), (4, session("made of an old one", Some(before)))] {
         let refused = restored.execute(name, 0, command);
         let Err(Refusal::Revoked(by)) = refused else { panic!("{refused:?}") };
         assert_eq!(by.reason.as_deref(), Some("restored from a backup"));
     }
+
     let read = jeton_core::read::session(
         &restored.tables,
         restored.now,
@@ -293,6 +325,8 @@ fn restore_revokes_sessions_unless_logins_are_kept() {
         &SessionId::new("s").unwrap(),
     );
     assert!(matches!(read.unwrap().dead, Some(Refusal::Revoked(_))));
+
+    // A new login works, and so does the old session if the restore keeps logins.
     restored.execute(5, 0, session("new", None)).unwrap();
     world.restore(true).execute(6, 0, touch()).unwrap();
 }
@@ -308,15 +342,19 @@ fn restore_revokes_expiring_records_even_from_an_older_level() {
     world.put("session", set_one_day_lifetime).unwrap();
     world.put("client", |_| {}).unwrap();
     assert!(world.restore(true).has_record("session"));
+
     let mut restored = world.restore(false);
     assert_eq!([restored.has_record("session"), restored.has_record("client")], [false, true]);
     assert_eq!(level::in_force(&restored.tables).unwrap(), Level::KNOWN);
+
+    // A write that is based on an authentication before the restore is refused.
     let late = restored.put("session", |put| {
         set_one_day_lifetime(put);
         put.authenticated_at = Some(before);
     });
     assert!(matches!(late, Err(Refusal::Revoked(_))), "{late:?}");
-    assert!(!restored.restore(true).has_record("session"), "a later restore doesn't bring it back");
+    assert!(!restored.restore(true).has_record("session"), "a second restore revived the record");
+
     // The revoked record's key can be reused, and a permanent record can be given a lifetime.
     for kind in ["session", "client"] {
         restored.put(kind, set_one_day_lifetime).unwrap();
@@ -326,17 +364,20 @@ fn restore_revokes_expiring_records_even_from_an_older_level() {
 
 #[test]
 fn restore_uses_record_kind_declarations_from_the_backup() {
+    // Declares whether the records of a kind are logins.
     let declare = |world: &mut World, kind: &str, logins: bool| {
         let kind = RecordKind::new(kind).unwrap();
         let settings = RecordKindSettings::default();
         let set = SetRecordKind { kind, settings, logins: Some(logins) };
         world.execute(world.index as u8 + 100, 0, Operation::SetRecordKind(set)).unwrap();
     };
+
     let mut world = World::new();
     world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
     declare(&mut world, "denied", false);
     declare(&mut world, "consent", false);
     declare(&mut world, "api-token", true);
+
     world.put("denied", set_one_day_lifetime).unwrap();
     world.put("session", set_one_day_lifetime).unwrap();
     world.put("api-token", |_| {}).unwrap();
@@ -345,9 +386,13 @@ fn restore_uses_record_kind_declarations_from_the_backup() {
         put.roots.subject = Some(SubjectId::new("alice").unwrap());
     };
     world.put("consent", assign_to_alice).unwrap();
+
+    // Only the record that is declared not to be a login, and has no subject, survives.
     let kinds = ["denied", "session", "api-token", "consent"];
     let mut restored = world.restore(false);
     assert_eq!(kinds.map(|kind| restored.has_record(kind)), [true, false, false, false]);
+
+    // Changed declarations don't affect the past restore, only the next one.
     declare(&mut restored, "denied", true);
     declare(&mut restored, "session", false);
     declare(&mut restored, "api-token", false);
@@ -370,6 +415,7 @@ fn recreated_tenant_invalidates_the_deleted_tenants_status_lists() {
         world
             .execute(4, 1_500, Operation::CreateTenant(create))
             .expect("a retry gets the same reply");
+
         let allocation = tracked::load_slots(&world.tables, &tenant()).unwrap();
         assert!(allocation.has_lost(list));
         list = allocation.next / STATUS_LIST_LEN;
@@ -380,14 +426,18 @@ fn recreated_tenant_invalidates_the_deleted_tenants_status_lists() {
 fn second_restore_does_not_revive_one_time_records() {
     let mut world = World::new();
     world.put("invitation", |_| {}).unwrap();
+
+    // A second record with a precondition shows the restore that this kind is for one-time use.
     let other = |put: &mut PutRecord| put.key = KeyDigest([2; 16]);
     let guarded = world.put("invitation", |put| {
         other(put);
         put.preconditions = vec![Precondition { name: "a".into(), digest: KeyDigest([3; 16]) }];
     });
     guarded.unwrap();
+
     let mut restored = world.restore(false);
-    // Nothing in the next backup shows that this kind is consumed.
+    // Overwrite the second record without its precondition. The next backup then contains no sign
+    // that this kind is for one-time use.
     restored.put("invitation", other).unwrap();
     assert!(!restored.restore(false).has_record("invitation"));
 }
@@ -398,6 +448,7 @@ fn a_record_from_a_backup_is_consumed_only_after_it_was_written_again() {
     world.put("invitation", |_| {}).unwrap();
     let mut restored = world.restore(false);
     assert!(restored.has_record("invitation"));
+
     let consume = Operation::Consume(Box::new(Consume {
         kind: RecordKind::new("invitation").unwrap(),
         key: KeyDigest([1; 16]),
@@ -407,7 +458,8 @@ fn a_record_from_a_backup_is_consumed_only_after_it_was_written_again() {
         revoke_on_replay: false,
         keep_value: false,
     }));
-    // It may have been consumed after the backup.
+
+    // The old cluster may have consumed the record after the backup, so this could be a second use.
     assert_eq!(restored.execute(2, 0, consume.clone()), Err(Refusal::NotFound));
     restored.put("invitation", |_| {}).unwrap();
     restored.execute(3, 0, consume).unwrap();
@@ -421,10 +473,12 @@ fn backup_lists_certificate_names_and_restore_can_revoke_them() {
         Some(Identity { certificates: vec!["web.example".into()], ..Identity::default() });
     let set = SetIdentity { name: IdentityName::new("web").unwrap(), identity, version: 0 };
     world.execute(3, 0, Operation::SetIdentity(Box::new(set))).unwrap();
+
     let (header, survey, mut tables) = world.back_up();
     let listed: Vec<_> =
         survey.credentials.iter().map(|credential| (&*credential.name, &credential.kind)).collect();
     assert_eq!(listed, [("web", &CredentialKind::Certificate("web.example".into()))]);
+
     let plan = Plan { revokes_credentials: true, ..plan(world.now, false) };
     backup::restore(&mut tables, &header, &survey, &plan).unwrap();
     assert_eq!(identity::identities(&tables).unwrap()[0].1.identity, Identity::default());
@@ -436,6 +490,8 @@ fn request_sent_before_a_restore_is_refused_as_stale() {
     for keep in [false, true] {
         let mut restored = world.restore(keep);
         let late = restored.now.plus(DurationMs(700_000));
+
+        // The request arrives 1,000 ms after the restore, so at an age of 1,001 ms it predates it.
         assert_eq!(
             restored.present_proof(2, 1_001, late),
             Err(Refusal::StaleRequest),
@@ -452,9 +508,11 @@ fn restore_refuses_lagging_clock_low_base_and_unknown_tenant() {
     let behind = plan(UnixMs(world.now.0 - 60_000), false);
     let refused = backup::restore(&mut tables, &header, &survey, &behind);
     assert!(matches!(refused, Err(RestoreError::ClockBehind { behind_ms: 60_000 })));
+
     let low = Plan { base: 0, ..plan(world.now, false) };
     let refused = backup::restore(&mut tables, &header, &survey, &low);
     assert!(matches!(refused, Err(RestoreError::PositionTooLow { .. })));
+
     let mut foreign = plan(world.now, false);
     foreign.keep.insert(TenantId::new("nobody").unwrap());
     let refused = backup::restore(&mut tables, &header, &survey, &foreign);
@@ -474,6 +532,8 @@ fn status_list_indices_are_not_reused_after_a_restore() {
         let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
         let set = SetIssuer { tenant: tenant(), issuer, version: 0 };
         world.execute(3, 0, Operation::SetIssuer(Box::new(set))).unwrap();
+
+        // Tracks a new access token, and returns its list number and its index in that list.
         let track = |world: &mut World, name: u8| {
             let track = TrackAccessToken { claims: AccessClaims::default(), expires_at: None };
             match world.execute(name, 0, Operation::TrackAccessToken(Box::new(track))) {
@@ -485,24 +545,29 @@ fn status_list_indices_are_not_reused_after_a_restore() {
                 other => panic!("{other:?}"),
             }
         };
+
         let mut early = world.restore(keep);
         let (list, known) = track(&mut world, 4);
         assert_eq!(list, 0);
-        // This backup predates all tracked tokens, so list 0 may have been used after it.
+        // This backup contains no tracked token. The old cluster may have used list 0 after the
+        // backup, so the restored cluster treats that list as lost.
         let allocation = tracked::load_slots(&early.tables, &tenant()).unwrap();
         assert!(allocation.has_list(0) && allocation.has_lost(0));
         assert_eq!(track(&mut early, 5).0, 64);
+
         let mut restored = world.restore(keep);
         // This index is assigned after the backup, so the restored state doesn't know it.
         assert_eq!(track(&mut world, 5).0, 0);
         let (list, _) = track(&mut restored, 6);
-        // No list fills in a second, and the backup is a minute old.
+        // Filling a list takes more than a second, so the restore skips one list for each second of
+        // the backup's age, which is a minute.
         assert_eq!(list, 62);
         let allocation = tracked::load_slots(&restored.tables, &tenant()).unwrap();
         let lost = [(1, list * STATUS_LIST_LEN)];
         assert_eq!(allocation.lost, lost);
         assert!(!allocation.has_lost(0) && allocation.has_lost(1) && !allocation.has_lost(list));
         assert!(allocation.has_list(list) && !allocation.has_list(list + 1));
+
         // Every token that may have been issued after the backup is denied. The restore also
         // revokes the known token, unless it keeps the tenant's logins.
         let mut first = StatusList::new(0);
@@ -522,6 +587,7 @@ fn import_of_pre_restore_token_is_refused_unless_logins_were_kept() {
         let mut world = World::new();
         world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
         let mut world = world.restore(keep);
+
         let subject = SubjectId::new("alice").unwrap();
         let client = ClientId::new("web").unwrap();
         let new = CreateFamily::new(FamilyId([1; 16]), SecretDigest([1; 16]), subject, client);

@@ -1,4 +1,5 @@
-//! Tests the limits on building a subject's roster, which happens at its first login with a cap.
+//! Tests the limits on a subject's roster, which is the list of families that count towards its
+//! cap. The roster is built at the subject's first login with a cap.
 
 use jeton_core::command::*;
 use jeton_core::ids::*;
@@ -7,7 +8,7 @@ use jeton_core::reply::*;
 
 use crate::fixture::{State, family, number};
 
-/// A tenant in which alice logs in often.
+/// A state in which `alice` creates many families, and the number of her login attempts so far.
 struct Logins {
     state: State,
     count: u64,
@@ -26,6 +27,7 @@ impl Logins {
         })
     }
 
+    /// Creates `count` families without a cap, in log entries of at most 1,000 commands.
     fn create_uncapped(&mut self, count: usize) {
         for from in (0..count).step_by(1_000) {
             let batch_size = (count - from).min(1_000);
@@ -34,6 +36,7 @@ impl Logins {
         }
     }
 
+    /// Tries to create a family with a cap of three families per subject.
     fn create_capped(&mut self, policy: CapPolicy) -> Result<Done, Refusal> {
         let cap = FamilyCap { max: 3, scope: CapScope::Subject, policy };
         let login = self.login(Some(cap));
@@ -64,9 +67,13 @@ fn first_capped_login_evicts_up_to_the_roster_size_limit() {
     logins.create_uncapped(limits::ROSTER_MEMBERS_MAX + 1);
     assert_eq!(exceeded_limit(logins.create_capped(CapPolicy::EvictOldest)), "ROSTER_MEMBERS_MAX");
     assert_eq!(exceeded_limit(logins.create_capped(CapPolicy::Deny)), "ROSTER_MEMBERS_MAX");
-    // A roster doesn't list revoked families, so it fits after the revocation.
+
+    // Revoked families don't count, so after a revocation the roster can be filled exactly to its
+    // limit.
     logins.revoke_all();
     logins.create_uncapped(limits::ROSTER_MEMBERS_MAX);
+
+    // The cap of three leaves the new family and two old ones.
     assert_eq!(
         evicted_count(logins.create_capped(CapPolicy::EvictOldest)),
         limits::ROSTER_MEMBERS_MAX - 2
@@ -74,7 +81,7 @@ fn first_capped_login_evicts_up_to_the_roster_size_limit() {
     assert_eq!(
         evicted_count(logins.create_capped(CapPolicy::EvictOldest)),
         1,
-        "three live, the oldest goes"
+        "with three active families, only the oldest should be evicted"
     );
 }
 
@@ -83,8 +90,9 @@ fn first_capped_login_scans_a_bounded_number_of_families() {
     let mut logins = Logins::new();
     logins.create_uncapped(limits::ROSTER_SEARCH_MAX);
     logins.revoke_all();
-    assert_eq!(evicted_count(logins.create_capped(CapPolicy::Deny)), 0, "all of them are dead");
+    assert_eq!(evicted_count(logins.create_capped(CapPolicy::Deny)), 0, "all are revoked");
 
+    // With one more family, the scan exceeds its limit, even though all families are revoked.
     let mut logins = Logins::new();
     logins.create_uncapped(limits::ROSTER_SEARCH_MAX + 1);
     logins.revoke_all();
@@ -98,8 +106,11 @@ fn oversized_roster_is_dropped_and_rebuilt() {
     logins.create_uncapped(limits::ROSTER_MEMBERS_MAX - 1);
     let full = Err(Refusal::CapReached { max: 3 });
     assert_eq!(logins.create_capped(CapPolicy::Deny), full, "the roster is at its limit");
+
+    // One more family drops the roster, and there are too many families to rebuild it.
     logins.create_uncapped(1);
     assert_eq!(exceeded_limit(logins.create_capped(CapPolicy::Deny)), "ROSTER_MEMBERS_MAX");
+
     logins.revoke_all();
     assert_eq!(evicted_count(logins.create_capped(CapPolicy::Deny)), 0, "the roster was rebuilt");
     logins.create_uncapped(2);

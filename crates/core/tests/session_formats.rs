@@ -1,5 +1,6 @@
-//! Tests the parsers that extract the user from a serialized session. `sessions/values.txt` was
-//! written by the real libraries, through the two programs in that directory.
+//! Tests the parsers that extract the user from a serialized web session. The samples in
+//! `sessions/values.txt` come from real session libraries. The two programs in that directory
+//! generate them.
 
 use jeton_core::command::{OwnerRule, OwnerRuleError};
 use jeton_core::ids::SubjectId;
@@ -27,13 +28,14 @@ fn real_sessions() -> impl Iterator<Item = (&'static str, &'static str, PathCont
     })
 }
 
-/// Most samples also contain the decoy `mallory`, in nested fields of the same name and in user
-/// input.
+/// Most samples also contain the name `mallory` as a decoy, which the parser must ignore. It occurs
+/// in user input, and in nested fields that are named like the user field.
 #[test]
 fn user_is_extracted_from_sessions_of_real_libraries() {
     for (name, field_path, content, bytes) in real_sessions() {
         assert_eq!(read(&bytes, field_path), content, "{name}");
     }
+
     for library in ["django-2", "django-redis", "flask", "php_serialize", "laravel", "symfony"] {
         assert!(real_sessions().any(|(name, ..)| name == library), "{library} is missing");
     }
@@ -42,11 +44,13 @@ fn user_is_extracted_from_sessions_of_real_libraries() {
 #[test]
 fn truncated_session_is_not_mistaken_for_another_user_or_a_logout() {
     for (name, field_path, content, bytes) in real_sessions() {
-        // An empty value is PHP's empty session, and one byte is msgpack's.
+        // Start at two bytes, because an empty session has no bytes in PHP and one byte in
+        // MessagePack.
         for end in 2..bytes.len() {
             let found = read(&bytes[..end], field_path);
             let is_unparsable = matches!(found, PathContent::Malformed | PathContent::OtherFormat);
-            // PHP's session format has no terminator.
+            // PHP's session format has no terminator, so a session that is truncated between two
+            // fields is still valid.
             let looks_complete = ["php", "symfony"].contains(&name)
                 && (found == content || found == PathContent::Nothing);
             assert!(is_unparsable || looks_complete, "{name}, {end} bytes: {found:?}");
@@ -80,6 +84,8 @@ fn json_parsing_matches_common_application_parsers() {
     ] {
         assert_eq!(read(value, "id"), content, "{value}");
     }
+
+    // JSON inside a string may be user input, so the parser must not descend into it.
     let typed = r#"{"passport":"{\"user\":\"bob\"}"}"#;
     assert_eq!(read(typed, "passport.user"), PathContent::Nothing);
 }
@@ -87,6 +93,8 @@ fn json_parsing_matches_common_application_parsers() {
 #[test]
 fn user_is_found_after_deeply_nested_values() {
     let repeated = |part: &[u8]| part.repeat(100_000);
+
+    // The formats are JSON, MessagePack, pickle and PHP.
     for parts in [
         [&b"{\"a\":"[..], &repeated(b"["), &repeated(b"]"), b",\"id\":\"alice\"}"],
         [b"\x82\xa1a", &repeated(b"\x91"), b"\xc0", b"\xa2id\xa5alice"],
@@ -124,9 +132,11 @@ fn owner_rules_parse_or_fail_with_a_specific_error() {
     assert_eq!(tenant, Some(crate::fixture::acme()));
     assert_eq!((&*rule.prefix, &*rule.place), ("s:", "a.b"));
     assert!(rule.reuses_names && !rule.closes_names);
+
     let unique = OwnerRule { reuses_names: false, closes_names: true, ..rule };
     assert_eq!(unique.to_string(), "prefix=s: names=unique a.b");
     assert_eq!(OwnerRule::parse(&unique.to_string()), Ok((None, unique)));
+
     let plain = OwnerRule {
         prefix: "".into(),
         place: "user id".into(),
@@ -134,6 +144,7 @@ fn owner_rules_parse_or_fail_with_a_specific_error() {
         closes_names: false,
     };
     assert_eq!(OwnerRule::parse("user id"), Ok((None, plain)));
+
     let option = |word: &str| OwnerRuleError::Option(word.to_owned());
     for (entry, error) in [
         ("prefix=s:", OwnerRuleError::NoFieldPath),

@@ -67,8 +67,10 @@ fn end_session_reply_lists_clients_up_to_the_limit() {
         for client in 0..clients {
             store.bind_family(client).unwrap();
         }
+
         let ended = store.end();
         assert_eq!((ended.clients.len(), ended.more), (limits::NOTIFIED_CLIENTS_MAX, more));
+
         // The remaining clients can be listed even after the session has ended.
         let last = ended.clients.last();
         let rest = read::session_clients(&store.0.tables, T0, &acme(), &sid("s"), last, 10);
@@ -84,14 +86,20 @@ fn session_client_count_is_limited() {
     for client in 0..limits::SESSION_CLIENTS_MAX {
         store.bind_family(client).unwrap();
     }
+
     let before = store.0.tables.clone();
     let rows = store.0.tables.rows().count();
     let refusal = store.bind_family(limits::SESSION_CLIENTS_MAX).unwrap_err();
     assert!(matches!(refusal, Refusal::LimitReached { max: 1_024, .. }), "{refusal:?}");
+
     // Only two rows were added: the cached refusal and its expiry entry.
     assert_eq!(store.0.tables.rows().count(), rows + 2);
     assert!(before.rows().all(|(key, value)| store.0.tables.rows().any(|row| row == (key, value))));
+
+    // A client that the session already has can still get another family.
     store.bind_family(7).unwrap();
+
+    // The listing returns all clients, over several pages.
     let mut seen = Vec::new();
     let mut after = None;
     loop {
@@ -105,8 +113,9 @@ fn session_client_count_is_limited() {
             break;
         }
     }
+
     assert_eq!(seen.len(), limits::SESSION_CLIENTS_MAX);
-    assert!(seen.is_sorted_by(|a, b| a < b), "each once, in order");
+    assert!(seen.is_sorted_by(|a, b| a < b), "clients must be sorted and unique");
 }
 
 #[test]
@@ -115,9 +124,11 @@ fn session_listing_respects_the_page_size() {
     for session in 0..300 {
         store.session(&format!("t{session:03}")).unwrap();
     }
+
     let mut seen = Vec::new();
     let mut after = None;
     loop {
+        // `true` includes ended sessions.
         let page = read::sessions(&store.0.tables, T0, &acme(), &alice(), after.as_ref(), 50, true);
         let page = page.unwrap();
         assert!(page.rows.len() <= 50);
@@ -128,9 +139,11 @@ fn session_listing_respects_the_page_size() {
             break;
         }
     }
+
     assert_eq!(seen.len(), 301);
     seen.dedup();
-    assert_eq!(seen.len(), 301, "each once");
+    assert_eq!(seen.len(), 301, "a session was listed twice");
+
     // A row limit of 0 still returns one row.
     let page = read::sessions(&store.0.tables, T0, &acme(), &alice(), None, 0, true);
     assert_eq!(page.unwrap().rows.len(), 1);

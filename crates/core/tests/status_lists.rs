@@ -32,12 +32,14 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("create p client=app ; create f parent=p client=api", "family=f", "revoke p", ""),
     ("create p client=app ; create f parent=p client=api", "family=f", "cut client=app", ""),
     ("create p grant=g ; create f parent=p", "family=f", "end-grant g", ""),
-    // The claimed family or session is created after the token, with other roots than the claims.
+    // The family or session in the token's claims is created only after the token was tracked, and
+    // has a different client or subject than the token claims.
     ("", "family=f subject=alice client=web", "create f client=app ; cut client=app", ""),
     ("", "session=s subject=alice client=web", "session s subject=bob ; cut subject=bob", ""),
 ];
 
-/// A token whose claims list all its roots is not re-evaluated after unrelated revocations.
+/// A token has an indirect root if something that its claims don't name can revoke it, such as a
+/// parent family. Only such tokens must be checked again after every revocation.
 #[test]
 fn only_tokens_with_indirect_roots_are_always_reevaluated() {
     for (setup, token, has_indirect_roots) in [
@@ -57,6 +59,7 @@ fn only_tokens_with_indirect_roots_are_always_reevaluated() {
             story.execute(line);
         });
         story.execute(&format!("track t {token}"));
+
         let tenant = TenantId::new("acme").unwrap();
         let found = tracked::page(story.store(), &tenant, 0..1, 1).unwrap();
         assert_eq!(found[0].1.hangs_elsewhere, has_indirect_roots, "{setup}: {token}");
@@ -69,28 +72,34 @@ fn status_list_reflects_every_kind_of_revocation() {
         let mut story = Story::over(Memory::default());
         let mut list = StatusList::new(0);
         let tenant = TenantId::new("acme").unwrap();
+
+        // Brings the list up to date, and reads the bit of the only token, at index 0.
         let mut is_denied = |story: &Story<Memory>| {
             let store = story.store();
             while !list.update_step(store, store.meta(), &tenant, 1).unwrap() {}
             list.bits()[0] & 1 == 1
         };
+
         for line in ["tenant acme", "level 8", "issuer https://id.example"] {
             story.execute(line);
         }
         for line in setup.split(" ; ").filter(|line| !line.is_empty()) {
             story.execute(line);
         }
+
         let reply = story.execute(&format!("track t {token}"));
         assert!(reply.contains("index: 0"), "{setup}: {reply}");
-        assert!(!is_denied(&story), "{setup}: it begins alive");
+        assert!(!is_denied(&story), "{setup}: a new token should be active");
+
         for line in invalidate.split(" ; ") {
             let reply = story.execute(line);
             assert!(!reply.contains("INVALID"), "{line}: {reply}");
         }
-        assert!(is_denied(&story), "{setup}, {token}: {invalidate} ends it");
+        assert!(is_denied(&story), "{setup}, {token}: {invalidate} should deny the token");
+
         if !reactivate.is_empty() {
             story.execute(reactivate);
-            assert!(!is_denied(&story), "{reactivate} brings it back");
+            assert!(!is_denied(&story), "{reactivate} should reactivate the token");
         }
     }
 }

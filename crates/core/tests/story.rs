@@ -2,28 +2,28 @@
 //! replies.
 //!
 //! ```text
-//! clock +5s                                  time passes
-//! tenant acme burst=2 rate=1 shadow=on       everything after is about this tenant
-//! in acme                                    go back to a tenant
+//! clock +5s                                  advances the clock
+//! tenant acme burst=2 rate=1 shadow=on       creates a tenant, which later commands use
+//! in acme                                    switches to an existing tenant
 //! create f subject=alice client=web          a family; its first token is f.0; `opaque=yes`
 //! rotate f.0 id=a age=5s client=web          its successor is f.1; `secret=` forges another
 //! rotate f.0 mint=x losers=adopt seal=no     opaque: the successor's text is x; see `secret=`
 //! crowd f.0 16                               sixteen racing rotations that request adoption
 //! spin f.0 16                                sixteen rotations, one after the other
 //! touch f.1 · update f · revoke f · revoke-token f.0 · cut subject=alice · sweep 10
-//! reauthenticate alice                       ends what was authenticated before
+//! reauthenticate alice                       revokes her logins that were authenticated earlier
 //! session s subject=alice · touch-session s · end s · create f session=s
 //! suspend subject=alice · resume client=web · suspend family=f · suspend tenant
 //! show-session s · sessions alice max=2 after=s ended=yes · clients s
 //! key · compromise 1 · settings … · digest   maintenance
-//! level 1                                    all nodes know this level
+//! level 1                                    raises the cluster's level
 //! acquire l by=a ttl=10s wait=5s id=x        a lock: see `locks`
 //! put code/c value=v lifetime=1m             a record: see `records`
 //! times 300 put k/# value=v                  three hundred commands; prints the last reply
 //! failover                                   discards the lease time since the last entry
 //! redis SET a 1 EX 9 ; GET a                 keys of the Redis protocol: see `redis`
-//! transact if=absent:k/c & put k/c & else …    all or none; see `transact`
-//! deny t client=web expires=5m               an access token
+//! transact if=absent:k/c & put k/c & else …    an atomic transaction; see `transact`
+//! deny t client=web expires=5m               revokes an access token
 //! create f grant=g parent=e · end-grant g    optional roots
 //! create f opaque=yes issued=5m              imports a token that was issued at +5m
 //! show f · validate f.1 · rows · sealed f    reads
@@ -33,12 +33,15 @@
 //! cut ip=10.0.0.0/8 except=f · count …       predicates: see `revocations`
 //! track t client=web · stream s · streams    Shared Signals: see `signals`
 //! check jti=t client=web position=3.0 issued=1m · check family=f
-//! one ; two                                  both in one entry
+//! one ; two                                  applies two commands in one log entry
 //! ```
 //!
-//! A reply starts with its position, as `index.offset`. A line with `!` is an event. The
-//! interpreter also replays every encoded entry on a follower, evaluates rotations on the read path
-//! first, and recomputes the digest.
+//! In the output, a reply starts with its position, as `index.offset`, and a line with `!` is an
+//! event.
+//!
+//! The interpreter also checks three invariants for every entry: a follower that applies the
+//! encoded entry reaches the same state, a rotation that can be served without a log entry gets the
+//! same reply either way, and the state's digest matches its rows.
 
 mod ends;
 mod identities;
@@ -94,7 +97,7 @@ impl Replies for ReplyCollector {
         true
     }
     fn reply(&mut self, index: usize, reply: Reply) {
-        assert_eq!(index, self.replies.len(), "replies come in order");
+        assert_eq!(index, self.replies.len(), "replies must arrive in command order");
         self.replies.push(reply);
     }
     fn event(&mut self, event: Event) {
@@ -116,7 +119,7 @@ impl Replies for FollowerReplies {
         false
     }
     fn reply(&mut self, _: usize, _: Reply) {
-        panic!("no replies were wanted");
+        panic!("a follower must not receive replies");
     }
     fn event(&mut self, _: Event) {}
 }
@@ -124,12 +127,14 @@ impl Replies for FollowerReplies {
 /// The interpreter's state while it runs a story against a store.
 pub struct Story<S> {
     store: S,
+    /// A second replica, which must stay identical to `store`.
     follower: Memory,
     /// Whether the output includes Redis pub/sub messages.
     is_subscribed: bool,
     index: u64,
     now: UnixMs,
-    /// Lease time that has passed since the last entry.
+    /// The time by which the next entry advances the lease clock, which measures the leases of
+    /// locks.
     pending_lease_time: DurationMs,
     tenant: TenantId,
     /// The digests of issued tokens, by family name and generation.
@@ -155,13 +160,13 @@ pub fn run<S: Store>(text: &str, story: &mut Story<S>) -> String {
         if let Some(command) = line.strip_prefix("> ") {
             writeln!(out, "{line}").unwrap();
             out.push_str(&story.execute(command));
-            story.store.turn_the_page();
+            story.store.after_command();
             in_reply = true;
         } else if line.is_empty() || line.starts_with('#') {
             writeln!(out, "{line}").unwrap();
             in_reply = false;
         } else {
-            assert!(in_reply, "an answer without a command: {line}");
+            assert!(in_reply, "output without a preceding command: {line}");
         }
     }
     out
@@ -203,9 +208,11 @@ impl<S: Store> Story<S> {
         std::mem::take(&mut self.coverage.replies)
     }
 
-    /// Executes one line of the story.
+    /// Executes one line of the story, and returns its output.
     pub fn execute(&mut self, line: &str) -> String {
         let mut out = String::new();
+
+        // These commands have their own syntax, or expand into other commands.
         if let Some(spin) = line.strip_prefix("spin ") {
             return self.rotate_repeatedly(spin);
         }
@@ -224,6 +231,8 @@ impl<S: Store> Story<S> {
         if let Some(times) = line.strip_prefix("times ") {
             return self.execute_repeatedly(times);
         }
+
+        // Reads run immediately. All writes of the line go into one log entry.
         let mut commands = Vec::new();
         for part in line.split(" ; ") {
             let words = StoryCommand::new(part);
@@ -240,10 +249,11 @@ impl<S: Store> Story<S> {
 
     /// Executes `spin f.0 16`: 16 consecutive rotations, starting at `f.0`. Returns the last reply.
     fn rotate_repeatedly(&mut self, line: &str) -> String {
-        let (token, times) = line.split_once(' ').expect("a token, and how many rotations");
+        let (token, times) = line.split_once(' ').expect("usage: spin TOKEN COUNT");
         let (family, first) = token.split_once('.').expect("family.generation");
         let first: u64 = first.parse().unwrap();
         let times: u64 = times.parse().unwrap();
+
         let rotations = first..first + times;
         rotations
             .map(|generation| self.execute(&format!("rotate {family}.{generation}")))
@@ -254,20 +264,23 @@ impl<S: Store> Story<S> {
     /// Executes `times 2000 put k/#`: repeats the command with `#` counting from 1, in entries of
     /// up to 1,000 commands. Returns the last reply.
     fn execute_repeatedly(&mut self, line: &str) -> String {
-        let (times, line) = line.split_once(' ').expect("how many times, and what");
+        let (times, line) = line.split_once(' ').expect("usage: times COUNT COMMAND");
         let times: u64 = times.parse().unwrap();
+
         let mut last = String::new();
         for from in (1..=times).step_by(1_000) {
             let numbers = from..=times.min(from + 999);
             let lines = numbers.map(|n| line.replace('#', &n.to_string()));
             last = self.execute(&lines.collect::<Vec<_>>().join(" ; "));
         }
+
+        // Indented lines are events and notices, not replies.
         let output = last.lines().rfind(|line| !line.starts_with(' ')).unwrap();
         format!("{output}\n")
     }
 
-    /// Executes `serve 30`: one entry per second for 30 s. Unlike `clock +30s`, this is not an
-    /// outage.
+    /// Executes `serve 30`: applies one entry per second for 30 s. In contrast, `clock +30s` leaves
+    /// a gap between entries, which the state machine treats as an outage.
     fn serve_for_seconds(&mut self, seconds: &str) -> String {
         let mut now = String::new();
         for _ in 0..seconds.parse::<u32>().unwrap() {
@@ -291,7 +304,7 @@ impl<S: Store> Story<S> {
     /// Executes `crowd f.0 16`: 16 racing rotations of `f.0`, with the successors `crowd-0`,
     /// `crowd-1` and so on. Returns the last reply.
     fn race_rotations(&mut self, line: &str) -> String {
-        let (token, times) = line.split_once(' ').expect("a token, and how many losers");
+        let (token, times) = line.split_once(' ').expect("usage: crowd TOKEN COUNT");
         let from = self.racing_rotation_count;
         self.racing_rotation_count += times.parse::<u64>().unwrap();
         let losers = from..self.racing_rotation_count;
@@ -299,10 +312,13 @@ impl<S: Store> Story<S> {
         losers.map(rotate).last().unwrap()
     }
 
+    /// Returns the request id and age given by `id=` and `age=`. The default is a new id, and
+    /// `id=none` omits it.
     fn request(&mut self, words: &StoryCommand) -> Option<RequestName> {
         if words.get("id") == Some("none") {
             return None;
         }
+
         self.request_count += 1;
         let fresh = format!("request {}", self.request_count);
         let id = RequestId(id_from_name(words.get("id").unwrap_or(&fresh)));
@@ -317,6 +333,7 @@ impl<S: Store> Story<S> {
         if words.verb() == "tenant" {
             self.tenant = TenantId::new(words.noun()).unwrap();
         }
+
         let operation = self.operation(words, request);
         let tenant = (!maintenance).then(|| self.tenant.clone());
         Command { tenant, request, operation }
@@ -328,6 +345,7 @@ impl<S: Store> Story<S> {
         let device = words.get("device").map(|name| DeviceId::new(name).unwrap());
         let web = || ClientId::new("web").unwrap();
         let key = || KeyMaterial([self.request_count as u8; 32]);
+
         match words.verb() {
             "tenant" => Operation::CreateTenant(CreateTenant {
                 reuse_name: words.get("reuse").is_some(),
@@ -420,16 +438,19 @@ impl<S: Store> Story<S> {
                 .or_else(|| signals::parse_operation(words, &self.tenant, self.now))
             {
                 Some(operation) => operation,
-                None => panic!("no such word: {other}"),
+                None => panic!("unknown story command: {other}"),
             },
         }
     }
 
     fn create(&mut self, words: &StoryCommand) -> CreateFamily {
         let name = words.noun().to_owned();
+
+        // With `again=`, the name is reused for a new family, so forget the old tokens.
         if words.get("again").is_some() {
             self.tokens.retain(|(known, _), _| *known != name);
         }
+
         let first = format!("first of {name}");
         let digest = SecretDigest(id_from_name(words.get("mint").unwrap_or(&first)));
         self.tokens.entry((name.clone(), 0)).or_insert(digest);
@@ -437,6 +458,7 @@ impl<S: Store> Story<S> {
         if opaque {
             self.opaque.insert(name.clone());
         }
+
         CreateFamily {
             opaque,
             device: words.get("device").map(|name| DeviceId::new(name).unwrap()),
@@ -472,6 +494,7 @@ impl<S: Store> Story<S> {
             Some(secret) => SecretDigest(id_from_name(secret)),
             None => known.unwrap_or(SecretDigest(id_from_name("never made"))),
         };
+
         if self.opaque.contains(family) && words.get("native").is_none() {
             return Presented::Opaque(digest);
         }
@@ -487,10 +510,13 @@ impl<S: Store> Story<S> {
     fn apply_entry(&mut self, commands: Vec<(Command, StoryCommand)>) -> String {
         let (commands, words): (Vec<_>, Vec<_>) = commands.into_iter().unzip();
         let commands: Vec<_> = commands.into_iter().map(Arc::new).collect();
+
+        // A node first tries to serve a rotation without a log entry. Do that for comparison.
         let read_path_result = match &commands[..] {
             [only] => self.try_read_path(only),
             _ => None,
         };
+
         self.index += 1;
         let index = LogIndex(self.index);
         let lease_advance = std::mem::take(&mut self.pending_lease_time);
@@ -500,6 +526,7 @@ impl<S: Store> Story<S> {
         let mut collector = ReplyCollector::default();
         self.store.apply(index, &entry, &mut collector);
 
+        // A follower that applies the encoded entry must reach the same state.
         let decoded = codec::decode_entry(&codec::encode_entry(&entry)).unwrap();
         assert_eq!(decoded, entry, "the entry round-trips through its encoding");
         self.follower.apply(index, &decoded, &mut FollowerReplies);
@@ -508,9 +535,11 @@ impl<S: Store> Story<S> {
         assert_eq!(self.follower.meta(), meta);
         assert_eq!(self.follower.rows(), rows);
         let digests = rows.iter().map(|(key, value)| row_digest(key, value));
-        assert_eq!(meta.rows, digests.fold(0_u128, u128::wrapping_add), "the digest follows");
+        assert_eq!(meta.rows, digests.fold(0_u128, u128::wrapping_add), "digest mismatch");
+
+        // If the rotation needed no entry, applying one must give the same reply and no effect.
         if let Some(RotationRead::Settled(reply)) = &read_path_result {
-            assert_eq!(reply.outcome, collector.replies[0].outcome, "reads and apply agree");
+            assert_eq!(reply.outcome, collector.replies[0].outcome, "the read path disagrees");
             assert_eq!(before.as_ref(), Some(&rows), "a read-path reply changes no rows");
             assert!(collector.events.is_empty(), "a read-path reply emits no events");
         }
@@ -522,6 +551,7 @@ impl<S: Store> Story<S> {
             words::reply(&mut out, reply);
             out += &ends::check_reply_waits(&rows, command, reply, &collector.events);
         }
+
         if matches!(read_path_result, Some(RotationRead::Settled(_))) {
             out.insert_str(0, "without an entry: ");
         }
@@ -536,11 +566,14 @@ impl<S: Store> Story<S> {
         out
     }
 
+    /// Evaluates a rotation without a log entry. Returns `None` for other commands, and for a
+    /// rotation without a request id.
     fn try_read_path(&self, command: &Command) -> Option<RotationRead> {
         let (Operation::Rotate(operation), Some(name)) = (&command.operation, &command.request)
         else {
             return None;
         };
+
         let meta = self.store.meta();
         let tenant = &self.tenant;
         let known = DecodedTenants::default().get(&self.store, tenant).unwrap();
@@ -556,7 +589,7 @@ impl<S: Store> Story<S> {
         let (generation, successor) = match &reply.outcome {
             Ok(Done::Rotated(rotated)) => {
                 let Operation::Rotate(operation) = &command.operation else {
-                    panic!("only a rotation rotates");
+                    panic!("got `Rotated` for a command that is not a rotation");
                 };
                 (rotated.generation, operation.successor)
             }
@@ -570,9 +603,10 @@ impl<S: Store> Story<S> {
             }
             _ => return,
         };
+
         let family = words.noun().split_once('.').unwrap().0.to_owned();
         let known = self.tokens.entry((family, generation.0)).or_insert(successor);
-        assert_eq!(*known, successor, "one successor for everyone");
+        assert_eq!(*known, successor, "a token got two different successors");
     }
 }
 

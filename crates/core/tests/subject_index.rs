@@ -36,6 +36,7 @@ const DAY_S: u64 = 86_400;
 fn state_at(level: Level) -> State {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(level)).unwrap();
+
     let private = Hidden(vec![165; 3]);
     let signs_from = T0;
     let key = SigningKey { id: "k1".into(), private, signs_from, ends_at: None };
@@ -61,7 +62,7 @@ fn track(name: &str) -> Operation {
     Operation::TrackAccessToken(Box::new(TrackAccessToken { claims, expires_at: None }))
 }
 
-/// Revokes a subject's logins from some addresses, and sweeps that predicate.
+/// Revokes a subject's logins from the range 10.0.0.0/8, and runs the sweep of that predicate.
 fn revoke_by_address(state: &mut State, name: &str) {
     let ip = Some("10.0.0.0/8".parse().unwrap());
     let matching = Criteria { subject: Some(subject(name)), ip, ..Criteria::default() };
@@ -72,8 +73,9 @@ fn revoke_by_address(state: &mut State, name: &str) {
     state.execute(Operation::SweepRevocation(sweep)).unwrap();
 }
 
-/// Creates rows of every indexed kind, except for a family that was removed from the family
-/// indexes.
+/// Creates rows of every kind that the subject index covers, with ids starting at `first_id`. The
+/// exception is an ended family that the sweep has removed from the family indexes, which has its
+/// own test.
 fn create_indexed_data(state: &mut State, name: &str, first: u64) {
     let key = format!("session:{name}");
     state.execute(redis(&format!("SET {key} v EX 1000"), &key, Some(name))).unwrap();
@@ -90,6 +92,7 @@ struct Work {
     bytes: usize,
 }
 
+/// Wraps tables, and counts every access to them.
 struct CountedTables<'a> {
     tables: &'a mut MemTables,
     work: Cell<Work>,
@@ -136,7 +139,8 @@ impl Tables for CountedTables<'_> {
 }
 
 impl CountedTables<'_> {
-    /// Debug builds read each row again before they write it. Those bytes don't count.
+    /// Counts a write. Debug builds read each row again before they write it, so this subtracts the
+    /// bytes of that extra read.
     fn count_write(&self, key: &[u8], bytes: usize) {
         self.count(0, 1, bytes);
         let old = self.tables.get(key).unwrap().filter(|_| cfg!(debug_assertions));
@@ -145,12 +149,13 @@ impl CountedTables<'_> {
     }
 }
 
-/// Applies one entry, and counts its work.
+/// Applies an operation as one entry, and returns its result and its table accesses.
 fn apply_counted(state: &mut State, operation: Operation) -> (Done, Work) {
     let commands = vec![state.command("acme", operation, DurationMs(0))];
     let entry = Entry { stamp: state.now, lease_advance: DurationMs(0), commands };
     let mut tables = CountedTables::new(&mut state.tables);
     let mut collector = ReplyCollector::default();
+
     state.index += 1;
     state.machine.apply(&mut tables, LogIndex(state.index), &entry, &mut collector).unwrap();
     (collector.replies.remove(0).outcome.unwrap(), tables.work.get())
@@ -184,6 +189,7 @@ fn counted_export(state: &mut State, rows_max: usize) -> (Vec<SubjectRow>, Vec<W
             page(&tables, &acme(), &subject("alice"), cursor.as_ref(), rows_max).unwrap();
         all.extend(rows);
         pages.push(tables.work.get());
+
         let Some(next) = next else { break };
         cursor = Some(codec::decode::<SubjectCursor>(&codec::encode(&next), 2_048).unwrap());
     }
@@ -196,6 +202,7 @@ fn keys_of_kind(state: &State, kind: &str) -> BTreeSet<Bytes> {
     keys.filter(|key| inspect::kind_name(key) == kind).collect()
 }
 
+/// Returns whether rows from before the upgrade are still being added to the subject index.
 fn is_backfilling(state: &State) -> bool {
     !keys_of_kind(state, "subject_backfill").is_empty()
 }
@@ -203,8 +210,11 @@ fn is_backfilling(state: &State) -> bool {
 /// Returns a copy of the state without the subject index, as release 0.2.0 would store it.
 fn without_index(state: &State) -> State {
     let mut tables = MemTables::new();
+
+    // The expiry entries without a tenant are those that schedule the backfill.
     let backfill = keys_of_kind(state, "expiry").into_iter();
     let backfill: Vec<_> = backfill.filter(|key| inspect::tenant_of(key).is_none()).collect();
+
     for (key, value) in state.tables.rows().filter(|(key, _)| !backfill.contains(key)) {
         match inspect::kind_name(key) {
             "subject_index" | "subject_backfill" | "redis_ended" => {}
@@ -213,10 +223,12 @@ fn without_index(state: &State) -> State {
             _ => tables.put(key.to_vec(), value.to_vec()),
         }
     }
+
     State { machine: Machine::restore(state.machine.meta()), tables, ..*state }
 }
 
-/// Completes the index, by erasing a subject that has no rows.
+/// Raises the level and finishes the backfill of the subject index. An erasure completes the
+/// backfill first, so this function erases a subject that has no rows.
 fn complete_index(state: &mut State) {
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     erase_all(state, "zelda", 1_000);
@@ -234,6 +246,8 @@ fn create_unrelated_families(state: &mut State, tenant: &str, families: u64) {
 
 #[test]
 fn erasure_and_export_cost_is_independent_of_other_subjects() {
+    // Returns the reads and writes of an export and of an erasure, and the number of entries that
+    // the erasure takes without the index.
     let work = |others: u64| {
         let mut state = state_at(Level::KNOWN);
         create_indexed_data(&mut state, "alice", 1);
@@ -241,6 +255,7 @@ fn erasure_and_export_cost_is_independent_of_other_subjects() {
         create_unrelated_families(&mut state, "other", 10 * others);
         (1..=others)
             .for_each(|nth| create_indexed_data(&mut state, &format!("user-{nth}"), 10 * nth));
+
         let rows = |steps: Vec<Work>| -> Vec<_> {
             steps.iter().map(|work| (work.reads, work.writes)).collect()
         };
@@ -249,24 +264,28 @@ fn erasure_and_export_cost_is_independent_of_other_subjects() {
         let erasure = counted_erasure(&mut state);
         (rows(export), rows(erasure), old.len())
     };
+
     let few = work(1);
     let many = work(200);
     assert_eq!((&few.0, &few.1), (&many.0, &many.1));
-    assert_eq!(many.1.len(), 1, "one entry is enough");
-    assert!(many.2 > few.2, "without the index, others count");
+    assert_eq!(many.1.len(), 1, "the erasure should take a single entry");
+    assert!(many.2 > few.2, "without the index, the cost should grow with other subjects");
 }
 
 #[test]
 fn subject_index_adds_no_cost_to_frequent_writes() {
+    // Returns the reads and writes of a login, a rotation and the save of a Redis session.
     let work = |level| {
         let mut state = state_at(level);
         state.execute(family(|new| new.family = FamilyId(number(1)))).unwrap();
         let session = || redis("SET s v EX 1000", "s", Some("alice"));
         state.execute(session()).unwrap();
+
         let (Done::FamilyCreated(created), creation) = apply_counted(&mut state, family(|_| {}))
         else {
             panic!("no family was created");
         };
+
         let Rotated { family, generation, kid, .. } = created.first;
         let token =
             PresentedToken { family, generation, kid: kid.unwrap(), digest: SecretDigest([0; 16]) };
@@ -279,13 +298,15 @@ fn subject_index_adds_no_cost_to_frequent_writes() {
             binding: Binding::default(),
             origin: Origin::default(),
         };
+
         let rotation = apply_counted(&mut state, Operation::Rotate(Box::new(rotate))).1;
         [creation, rotation, apply_counted(&mut state, session()).1]
             .map(|cost| (cost.reads, cost.writes))
     };
+
     let mut expected = work(UNINDEXED_LEVEL);
-    // One extra read is unrelated to the index: it checks whether a replayed code denied the
-    // family.
+    // At the newer level, a login makes one more read, which is unrelated to the index. It checks
+    // whether the replay of an authorization code has already revoked the family's id.
     expected[0].0 += 1;
     assert_eq!(work(Level::KNOWN), expected);
 }
@@ -294,6 +315,8 @@ fn subject_index_adds_no_cost_to_frequent_writes() {
 fn no_step_reads_and_writes_more_than_two_mebibytes() {
     let mut state = state_at(UNINDEXED_LEVEL);
     let large = "x".repeat(256 * 1024);
+
+    // Create 60 large families, records and Redis keys. A third of them belong to Alice.
     for (nth, name) in (0..60).zip(["alice", "bobby", "bobby"].into_iter().cycle()) {
         let id = FamilyId(number(nth));
         let login = family(|new| {
@@ -307,15 +330,21 @@ fn no_step_reads_and_writes_more_than_two_mebibytes() {
             .execute(redis(&format!("SET k{nth} {large}"), &format!("k{nth}"), Some(name)))
             .unwrap();
     }
+
+    // Measure an export without the index, the backfill, an indexed export, and the erasure.
     let (unindexed, mut steps) = counted_export(&mut state, 1_000);
     steps.push(apply_counted(&mut state, Operation::RaiseLevel(Level::KNOWN)).1);
     while is_backfilling(&state) {
         steps.push(apply_counted(&mut state, Operation::Sweep(Sweep { rows_max: 1_000 })).1);
     }
+
     let (indexed, pages) = counted_export(&mut state, 1_000);
     assert!(indexed.len() == 60 && indexed == unindexed);
     steps.extend(pages.into_iter().chain(counted_erasure(&mut state)));
+
     assert!(steps.iter().all(|work| work.bytes <= 2 << 20), "{steps:?}");
+
+    // Bobby's 40 records and 40 keys remain.
     assert_eq!(keys_of_kind(&state, "record").len() + keys_of_kind(&state, "redis_key").len(), 80);
 }
 
@@ -325,6 +354,7 @@ fn erasure_completes_when_the_level_is_raised_at_any_step() {
     create_unrelated_families(&mut before, "acme", 400);
     create_indexed_data(&mut before, "alice", 1);
     create_indexed_data(&mut before, "bobby", 100);
+
     let mut expected = without_index(&before);
     let steps = counted_erasure(&mut expected).len();
     for taken in 1..steps {
@@ -336,6 +366,7 @@ fn erasure_completes_when_the_level_is_raised_at_any_step() {
         while cursor.is_some() {
             cursor = erase_step(&mut state, "alice", cursor, 1_000);
         }
+
         assert_eq!(
             count_rows_containing(&state, "alice"),
             count_rows_containing(&expected, "alice"),
@@ -356,6 +387,7 @@ fn an_export_that_began_before_the_index_was_complete_returns_each_row_once() {
     let next = |state: &State, cursor: Option<&SubjectCursor>| {
         page(&state.tables, &acme(), &subject("alice"), cursor, 8).unwrap()
     };
+
     let (mut all, mut cursor) = next(&state, None);
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     while cursor.is_some() {
@@ -363,6 +395,7 @@ fn an_export_that_began_before_the_index_was_complete_returns_each_row_once() {
         all.extend(rows);
         cursor = more;
     }
+
     all.sort();
     assert_eq!(all, expected);
 }
@@ -375,9 +408,12 @@ fn family_removed_from_family_indexes_is_erased_with_its_records() {
         let id = FamilyId([0xfa; 16]);
         let roots = RecordRoots { family: Some(id), ..RecordRoots::default() };
         state.execute(record(1, "of alice", roots)).unwrap();
+
+        // Two days after the revocation, the sweep has removed the family's index entries.
         state.execute(Operation::RevokeFamily(RevokeFamily { family: id, reason: None })).unwrap();
         advance_and_sweep(&mut state, 2 * DAY_S);
         assert_eq!(count_rows_containing(&state, "alice"), [("family", 1), ("record", 1)].into());
+
         state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
         erase_all(&mut state, "alice", 1);
         advance_and_sweep(&mut state, 2 * DAY_S);
@@ -395,12 +431,14 @@ fn restore(state: &mut State, keep: bool) {
         survey.add(key, &value).unwrap();
         tables.put(key.to_vec(), value.to_vec());
     }
+
     let meta = state.machine.meta().clone();
     let base = meta.base + 1;
     let now = state.now;
     let cluster = ClusterId([1; 16]);
     let release = String::new();
     let header = Header { cluster, node: 1, meta, made_at: now, rows: survey.rows, release };
+
     let keep = keep.then(acme).into_iter().collect();
     let index = LogIndex(state.index);
     let plan = Plan { base, index, now, proofs_until: now, keep, revokes_credentials: false };
@@ -411,7 +449,8 @@ fn restore(state: &mut State, keep: bool) {
 /// An event type, a subject index, and two random numbers that select ids and variants.
 type Event = (u8, usize, u64, u64);
 
-/// Applies a random event. Refusals are expected and ignored.
+/// Applies one event of a random history.
+/// Many random operations are invalid in the current state, so refusals are ignored.
 fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): Event) {
     let name = ["alice", "alice", "bobby", "carol"][subject_number];
     let sid = |nth: u64| SessionId::new(&format!("sid-{}", nth % 4)).unwrap();
@@ -422,6 +461,7 @@ fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): 
     let key = KeyDigest(number(id_seed % 8));
     let redis_key = format!("k{}", id_seed % 4);
     let second_key = format!("k{}", flags % 4);
+
     let operation = match event_type {
         0..3 => Operation::CreateSession(Box::new(CreateSession {
             session: sid(id_seed),
@@ -481,6 +521,7 @@ fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): 
             );
         }
         28 => {
+            // Let the clock jump ahead. Event 29 sets it back.
             state.now = state.now.plus(DurationMs::from_secs(2 * DAY_S));
             Operation::DigestAt
         }
@@ -499,8 +540,9 @@ fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): 
 proptest! {
     #![proptest_config(crate::properties::config())]
 
-    /// The level is raised at a random point. Afterwards, the index equals a freshly backfilled
-    /// one, and finds the same rows as the full scan of release 0.2.0.
+    /// Raises the level at a random point of a random history. Afterwards, an export and an erasure
+    /// must find the same rows as the full scan of release 0.2.0, and the index must equal one that
+    /// is rebuilt from scratch.
     #[test]
     fn subject_index_matches_a_full_scan(
         events in prop::collection::vec((0_u8..34, 0_usize..4, 0_u64..24, 0_u64..256), 20..120),
@@ -516,9 +558,11 @@ proptest! {
             }
             apply_event(&mut state, event);
         }
+
         complete_index(&mut state);
-        // Release 0.2.0 would erase a suspension, too.
+        // Lift any suspension first, because only release 0.2.0 would erase it.
         resume(&mut state, "alice");
+
         let mut searched = without_index(&state);
         let exported = counted_export(&mut state, rows_max as usize).0;
         prop_assert_eq!(exported, counted_export(&mut searched, 1_000).0);
@@ -552,16 +596,19 @@ fn subject_index_and_cursor_encodings_are_stable() {
     create_unrelated_families(&mut state, "acme", 400);
     state.execute(Operation::RaiseLevel(Level::OF_SUBJECT_INDEX)).unwrap();
     create_indexed_data(&mut state, "alice", 1);
+
     let index_rows =
         state.tables.rows().filter(|(key, _)| inspect::kind_name(key).starts_with("subject_"));
     let mut lines: Vec<_> =
         index_rows.map(|(key, row)| (hex::encode(key), hex::encode(row))).collect();
+
     let mut cursor = erase_step(&mut state, "alice", None, 1_000);
     let mut cursors = Vec::new();
     while let Some(next) = cursor {
         cursors.push(hex::encode(&codec::encode(&next)));
         cursor = erase_step(&mut state, "alice", Some(next), 1);
     }
+
     lines.extend(
         cursors.into_iter().enumerate().map(|(nth, encoded)| (format!("place {nth}"), encoded)),
     );

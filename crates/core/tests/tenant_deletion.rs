@@ -14,13 +14,15 @@ use crate::world::{self, ReplyCollector, World, lock_steps, record_steps, steps}
 
 const DAY: DurationMs = DurationMs(86_400_000);
 
-/// Applies an operation, bypassing the model. Returns whether more steps are needed.
+/// Applies an operation after `delay`, without updating the model. Returns whether the reply
+/// reports that the sweep or deletion needs another step.
 fn apply(world: &mut World, delay: DurationMs, operation: Operation) -> bool {
     let index = world.log.last().unwrap().0 + 1;
     world.log.push((index, Default::default()));
     let commands = vec![Arc::new(Command { tenant: None, request: None, operation })];
     let stamp = world.machine.meta().clock.plus(delay);
     let entry = Entry { stamp, lease_advance: delay, commands };
+
     let mut collector = ReplyCollector::default();
     world.machine.apply(&mut world.tables, LogIndex(index), &entry, &mut collector).unwrap();
     assert_eq!(world.machine.meta().rows, world::digest(&world.tables));
@@ -55,11 +57,15 @@ proptest! {
         for step in steps.0.iter().chain(&steps.1).chain(&steps.2) {
             world.step(step);
         }
+
         apply(&mut world, DurationMs(0), Operation::RaiseLevel(Level::KNOWN));
         let others = rows(&world, false);
         let now = world.machine.meta().clock;
+
+        // An interrupted deletion stops after its first step.
         while apply(&mut world, DurationMs(0), deletion(rows_max)) && !is_interrupted {}
         if is_interrupted {
+            // A restore, lease expiry and a clock correction must handle a half-deleted tenant.
             assert_restored_state_works(&world, true);
             apply(&mut world, DAY, Operation::ExpireLeases(Sweep { rows_max }));
             apply(&mut world, DurationMs(0), Operation::SetClockBack(SetClockBack { to: now }));
@@ -68,7 +74,9 @@ proptest! {
             prop_assert_eq!(kinds, ["deleted_tenant", "expiry", "expiry", "feed"]);
             prop_assert_eq!(rows(&world, false), others);
         }
-        // The sweep waits until the clock jump is accepted.
+
+        // Jump 40 days ahead. Then advance in small steps, because the sweep waits until the new
+        // time is accepted.
         for delay in [DurationMs(40 * DAY.0)].into_iter().chain([DurationMs(30_000); 30]) {
             apply(&mut world, delay, Operation::DigestAt);
         }

@@ -1,5 +1,6 @@
-//! Tests that transactions are atomic: either all operations take effect, or only the side effects
-//! of the refusal do.
+//! Tests that transactions are atomic. Either all operations take effect, or one is refused and the
+//! others are rolled back. Only the side effects of that refusal remain, such as a revocation for
+//! token reuse.
 
 use std::sync::Arc;
 
@@ -20,9 +21,13 @@ use crate::world::{self, Step, World, part_steps, record_steps, steps};
 #[derive(Debug, Default)]
 struct OutcomeCounts {
     committed: usize,
+    /// Aborted by an operation that gets the same reply outside a transaction.
     aborted_as_standalone: usize,
+    /// Aborted by an operation that fails because of earlier writes of the transaction.
     aborted_by_own_writes: usize,
+    /// A comparison failed, so the `otherwise` branch ran.
     unmet: usize,
+    /// The transaction was refused as a whole.
     refused: usize,
 }
 
@@ -44,29 +49,38 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], tally: &mu
     let (mut transactional, mut standalone) = worlds(history);
     let compare = transactional.comparisons(compared);
     let parts = transactional.parts(parts);
+
+    // Building operations can change the model, so build the comparisons in both worlds.
     let _ = (standalone.comparisons(compared), standalone.parts(&[]));
     if parts.is_empty() {
         return;
     }
+
     let command = transactional.transaction(compare, parts.clone());
     let before = transactional.rows_without_replies();
     let (replies, events) = transactional.apply(vec![command.clone()]);
     let reply = &replies[0];
+
     match &reply.outcome {
         Ok(Done::Transacted(done)) => {
+            // The `otherwise` branch consists of the first operation.
             let branch = if done.unmet.is_none() { &parts[..] } else { &parts[..1] };
             tally.unmet += usize::from(done.unmet.is_some());
             match &done.ran {
                 TransactionRun::Through(part_replies) => {
                     tally.committed += 1;
                     assert_eq!(part_replies.len(), branch.len());
+
+                    // The same operations as separate commands must have the same effects.
                     let alone =
                         branch.iter().map(|part| standalone.standalone_with_new_id(part)).collect();
                     let (standalone_replies, other_events) = standalone.apply(alone);
+
                     let kinds = |replies: &[Reply]| -> Vec<_> {
                         replies.iter().map(world::outcome_name).collect()
                     };
                     assert_eq!(kinds(part_replies), kinds(&standalone_replies), "{branch:?}");
+
                     let event_kinds = |events: &[Event]| -> Vec<_> {
                         events.iter().map(|event| format!("{:?}", event.kind)).collect()
                     };
@@ -74,6 +88,8 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], tally: &mu
                     assert_eq!(transactional.observable_state(), standalone.observable_state());
                 }
                 TransactionRun::Stopped { operation, answer } => {
+                    // Run only the refused operation. If it gets the same reply, its side effects
+                    // must be all that the transaction has left.
                     let part = &branch[*operation as usize];
                     let (alone, other_events) =
                         standalone.apply(vec![World::standalone_with_same_id(&command, part)]);
@@ -89,7 +105,7 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], tally: &mu
                         assert_eq!(
                             transactional.rows_without_replies(),
                             before,
-                            "nothing is left of it"
+                            "rows must not change"
                         );
                         assert_eq!(events, []);
                     }
@@ -98,11 +114,12 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], tally: &mu
         }
         Err(_) => {
             tally.refused += 1;
-            assert_eq!(transactional.rows_without_replies(), before, "nothing is left of it");
+            assert_eq!(transactional.rows_without_replies(), before, "rows must not change");
             assert_eq!(events, []);
         }
         Ok(other) => panic!("{other:?}"),
     }
+
     // A retry changes nothing, emits no events and gets the same reply. A rate-limited request is
     // evaluated again, and is still rate-limited.
     let after = transactional.tables.clone();
@@ -129,7 +146,8 @@ proptest! {
     }
 }
 
-/// Guards against generators whose transactions are too trivial to test anything.
+/// Checks that the random transactions reach every outcome. Otherwise `transaction_is_atomic` could
+/// pass without testing a rollback.
 #[test]
 fn random_transactions_cover_every_outcome() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
@@ -142,6 +160,7 @@ fn random_transactions_cover_every_outcome() {
         let compared = if round % 3 == 0 { &compared[..] } else { &[] };
         assert_atomic(&history, compared, &parts, &mut tally);
     }
+
     let OutcomeCounts { committed, aborted_as_standalone, aborted_by_own_writes, unmet, refused } =
         tally;
     let all = [committed, aborted_as_standalone, aborted_by_own_writes, unmet, refused];
@@ -192,6 +211,7 @@ fn operations_per_branch_are_limited() {
     let reply = transact(&mut world, Vec::new(), parts(max));
     let Ok(Done::Transacted(done)) = reply.outcome else { panic!("{reply:?}") };
     assert!(matches!(done.ran, TransactionRun::Through(part_replies) if part_replies.len() == max));
+
     let reply = transact(&mut world, Vec::new(), parts(max + 1));
     assert!(matches!(reply.outcome, Err(Refusal::Invalid { field, .. }) if &*field == "then"));
 }
@@ -206,14 +226,17 @@ fn comparisons_per_transaction_are_limited() {
         Comparison::RecordAbsent { kind, key }
     };
     let compare = |count: usize| (0..count).map(absent).collect::<Vec<_>>();
+
     let reply = transact(&mut world, compare(max), vec![put(1, 1)]);
     assert!(matches!(reply.outcome, Ok(Done::Transacted(done)) if done.unmet.is_none()));
+
     let reply = transact(&mut world, compare(max + 1), vec![put(1, 1)]);
     assert!(matches!(reply.outcome, Err(Refusal::Invalid { field, .. }) if &*field == "compare"));
 }
 
-/// The replies are cached in one row. Replies of exactly the size limit fit, and one more byte
-/// causes a refusal before anything is consumed.
+/// The replies of a transaction are cached in one row, which limits their total size. Replies of
+/// exactly that size are accepted. With one more byte, the transaction is refused and consumes no
+/// record.
 #[test]
 fn transaction_reply_size_is_limited() {
     // Test the limit of earlier releases, and the limit after the level is raised.
@@ -223,12 +246,16 @@ fn transaction_reply_size_is_limited() {
 
 fn assert_reply_size_limit(max: usize, level: Option<Level>) {
     let third = max / 3;
+
+    // Consumes three records in one transaction, and then the third one again. Returns both
+    // outcomes. The argument is the size of the third record.
     let run = |last: usize| {
         let mut world = World::default();
         if let Some(level) = level {
             let operation = Operation::RaiseLevel(level);
             world.apply(vec![Arc::new(Command { tenant: None, request: None, operation })]);
         }
+
         for (name, len) in [(1, third), (2, third), (3, last)] {
             transact(&mut world, Vec::new(), vec![put(name, len)]);
         }
@@ -236,19 +263,24 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
         let repeated = transact(&mut world, Vec::new(), vec![consume(3)]);
         (consumed.outcome, repeated.outcome)
     };
+
     let len = |outcome: &Result<Done, Refusal>| match outcome {
         Ok(Done::Transacted(done)) => match &done.ran {
             TransactionRun::Through(part_replies) => codec::encode(part_replies).len(),
-            TransactionRun::Stopped { .. } => panic!("nothing is in its way"),
+            TransactionRun::Stopped { .. } => panic!("the transaction was aborted"),
         },
         other => panic!("{other:?}"),
     };
+
+    // Measure a smaller reply, to compute the record size that reaches the limit exactly.
     let below = third - 4 * 1024;
     let fits = below + (max - len(&run(below).0));
     let (consumed, repeated) = run(fits);
     assert_eq!(len(&consumed), max);
     let Ok(Done::Transacted(done)) = repeated else { panic!("{repeated:?}") };
     assert!(matches!(done.ran, TransactionRun::Stopped { .. }));
+
+    // One byte more is refused, so the third record can still be consumed afterwards.
     let (refused, repeated) = run(fits + 1);
     let limit = "TRANSACTION_REPLY_BYTES_MAX";
     assert!(matches!(refused, Err(Refusal::LimitReached { limit: name, .. }) if &*name == limit));
@@ -263,8 +295,10 @@ fn large_transaction_reply_is_cached_across_a_restart() {
     for name in 1..4 {
         transact(&mut world, Vec::new(), vec![put(name, 63 * 1024)]);
     }
+
     let command = world.transaction(Vec::new(), vec![consume(1), consume(2), consume(3)]);
     let (first, _) = world.apply(vec![command.clone()]);
+
     world.machine = Machine::restore(world.machine.meta());
     let (repeated, _) = world.apply(vec![command]);
     assert_eq!(first, repeated);

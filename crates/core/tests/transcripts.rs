@@ -22,14 +22,17 @@ fn should_regenerate() -> bool {
     std::env::var("JETON_TRANSCRIPTS").is_ok_and(|mode| mode == "write")
 }
 
+/// Runs one transcript, and compares its output with the file or regenerates the file.
 fn check(name: &str) {
     let path = folder().join(name);
     let text = std::fs::read_to_string(&path).unwrap();
     let output = run(&text, &mut Story::over(Memory::default()));
+
     if should_regenerate() {
         std::fs::write(&path, output).unwrap();
         return;
     }
+
     for (line, (want, got)) in text.lines().zip(output.lines()).enumerate() {
         assert_eq!(want, got, "{name}, line {}", line + 1);
     }
@@ -73,6 +76,7 @@ fn check_coverage(names: &[&str]) {
     for ((operation, reply), titles) in &coverage {
         writeln!(text, "{operation} {reply}: {}", titles.join(", ")).unwrap();
     }
+
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/shown.txt");
     if should_regenerate() {
         std::fs::write(&path, &text).unwrap();
@@ -82,10 +86,14 @@ fn check_coverage(names: &[&str]) {
     let strip_qualifier = |label: &String| label.split('(').next().unwrap_or_default().to_owned();
     let operations: BTreeSet<_> = coverage.keys().map(|(operation, _)| operation.clone()).collect();
     let replies: BTreeSet<_> = coverage.keys().map(|(_, reply)| strip_qualifier(reply)).collect();
+
+    // Every operation must occur. `RevokeGrant` is recorded as `RevokeWhere`, its API call.
     let commands = variants(include_str!("../../types/src/command.rs"), "Operation");
     let is_api_call = |name: &&String| *name != "RevokeGrant";
     let missing: Vec<_> = commands.difference(&operations).filter(is_api_call).collect();
     assert!(missing.is_empty(), "no transcript runs {missing:?}");
+
+    // Every result and refusal must occur, including the refusals nested in `Refusal::Code`.
     let source = include_str!("../../types/src/reply.rs");
     let refusals = variants(source, "Refusal");
     let refusals =

@@ -1,4 +1,5 @@
-//! The model for property tests: two tenants, a few families, and all operations on them.
+//! The model for property tests. A `World` applies random steps to a state machine with two tenants
+//! and a few families, and checks each reply against a simple model of the expected state.
 
 mod access;
 mod invariants;
@@ -89,7 +90,8 @@ struct ModelFamily {
     /// The position at which the newest token was issued, as an access token would claim it.
     issued_position: Position,
     opaque: bool,
-    /// Digests that were adopted, with their generation, newest last.
+    /// Successors from racing rotations that the family also accepts, each with its generation. The
+    /// newest is last.
     aliases: Vec<(u64, SecretDigest)>,
     /// The position of the family's first revocation.
     revoked_position: Option<Position>,
@@ -98,6 +100,7 @@ struct ModelFamily {
     authenticated_at: Option<Position>,
 }
 
+/// A state machine under test, and the model that its replies are checked against.
 pub struct World {
     pub machine: Machine,
     pub tables: MemTables,
@@ -112,11 +115,12 @@ pub struct World {
     request_count: u64,
     /// When each request id was first used.
     request_first_used: BTreeMap<[u8; 16], UnixMs>,
-    /// Lease time that has passed since the last entry.
+    /// The time by which the next entry advances the lease clock, which measures the leases of
+    /// locks.
     pending_lease_time: DurationMs,
     locks: locks::LockModel,
     records: records::RecordModel,
-    /// How often each family was recreated.
+    /// How often each family got a new id, by tenant number and family number.
     incarnations: BTreeMap<(u8, u8), u8>,
     sessions: SessionModel,
 }
@@ -139,6 +143,7 @@ impl Default for World {
             incarnations: BTreeMap::new(),
             sessions: SessionModel::default(),
         };
+
         for tenant in 0..2 {
             let settings = TenantSettings { rotations_per_s: 0, ..settings() };
             let key = KeyMaterial([tenant; 32]);
@@ -160,6 +165,7 @@ fn tenant_id(tenant: u8) -> TenantId {
     TenantId::new(["acme", "other"][usize::from(tenant % 2)]).unwrap()
 }
 
+/// Returns `prefix` followed by bit number `shift` of `bits`, such as `client0` or `client1`.
 fn name_from_bit(prefix: &str, bits: u8, shift: u32) -> String {
     format!("{prefix}{}", (bits >> shift) % 2)
 }
@@ -187,6 +193,7 @@ impl World {
             Some(shared_id) => id[0] = shared_id + 1,
             None => id[8..].copy_from_slice(&self.request_count.to_be_bytes()),
         }
+
         let request = Some(RequestName { id: RequestId(id), age: DurationMs(step.age) });
         Command { tenant: Some(tenant_id(step.tenant)), request, operation }
     }
@@ -204,6 +211,7 @@ impl World {
         let family = self.family_id(step);
         let view = read::family(&self.tables, self.now, &tenant_id(step.tenant), family);
         let alive = view.is_ok_and(|view| view.dead.is_none());
+
         match step.action {
             Action::Create if !alive && step.name_bits & 1 == 0 => {
                 let incarnation = self.incarnations.entry((step.tenant, step.family)).or_default();
@@ -216,7 +224,8 @@ impl World {
         }
     }
 
-    /// Chooses the session to bind a new family to, which is usually an active one.
+    /// Returns the step's session if it is active, so that a new family is bound to it.
+    /// Occasionally returns an inactive session, to provoke a refusal.
     fn choose_session(&self, step: &Step) -> Option<SessionId> {
         let session = sessions::session_id(step);
         let view = read::session(&self.tables, self.now, &tenant_id(step.tenant), &session);
@@ -224,11 +233,14 @@ impl World {
         (alive || step.selector % 16 == 15).then_some(session)
     }
 
+    /// Chooses the token that the step presents: current, spent, adopted, unissued or forged.
     fn token(&self, step: &Step) -> Presented {
         let family = self.family_id(step);
         let model = self.families.get(&(step.tenant, family));
         let tokens = model.map_or(&[][..], |model| &model.tokens);
-        // The selector counts back from the head, and wraps around to an unissued generation.
+
+        // Selector 0 picks the newest token, 1 its predecessor, and so on. After the oldest token
+        // comes a generation that was never issued.
         let len = tokens.len() as u64;
         let mut generation = (2 * len - u64::from(step.selector) % (len + 1)) % (len + 1);
         if self.all_opaque.is_some() {
@@ -236,15 +248,20 @@ impl World {
         }
         let index = generation as usize;
         let mut digest = tokens.get(index).copied().unwrap_or(SecretDigest([0xee; 16]));
+
+        // Sometimes present the most recently adopted successor instead.
         let alias = model.and_then(|model| model.aliases.last());
         if let (0, Some((alias_generation, alias)), None) =
             (step.selector % 3, alias, self.all_opaque)
         {
             (generation, digest) = (*alias_generation, *alias);
         }
+
+        // Rarely, forge the token by flipping a bit.
         if step.name_bits == 0xff && self.all_opaque.is_none() {
             digest.0[0] ^= 1;
         }
+
         if model.map_or(self.all_opaque == Some(true), |model| model.opaque) {
             return Presented::Opaque(digest);
         }
@@ -252,12 +269,14 @@ impl World {
         Presented::Native(PresentedToken { kid: Kid(1), family, generation, digest })
     }
 
+    /// Builds the step's operation. The bits of `name_bits` and `selector` choose its options.
     fn operation(&mut self, step: &Step) -> Operation {
         let action = match self.choose_action(step) {
             // Some steps revoke an access token instead of the family.
             Action::Revoke if step.selector & 1 == 1 => Action::Deny,
             action => action,
         };
+
         let family = self.family_id(step);
         let client = ClientId::new(&name_from_bit("client", step.name_bits, 0)).unwrap();
         let subject = SubjectId::new(&name_from_bit("subject", step.name_bits, 1)).unwrap();
@@ -265,9 +284,12 @@ impl World {
         let binding =
             Binding { jkt: (step.name_bits & 8 != 0).then(|| Arc::from("jkt")), x5t_s256: None };
         let ip = (step.name_bits & 16 != 0).then(|| Arc::from("10.0.0.1"));
+
+        // Derive a unique digest for a new token from the request counter.
         let mut fresh = [0; 16];
         fresh[..8].copy_from_slice(&(self.request_count + 1).to_be_bytes());
         let digest = SecretDigest(fresh);
+
         match action {
             Action::Tenant | Action::Settings => {
                 let key = KeyMaterial([step.name_bits; 32]);
@@ -277,6 +299,7 @@ impl World {
                     shadow: (step.selector & 2 == 0).then_some(step.name_bits & 2 != 0),
                     ..SettingsChange::default()
                 };
+
                 let settings = changes.over(&settings());
                 let known = read::tenant(&self.tables, &tenant_id(step.tenant)).unwrap().unwrap();
                 let version = (step.selector & 4 == 0).then_some(known.version);
@@ -371,7 +394,9 @@ impl World {
         self.advance_clock(step.delay_ms);
         let operation = self.operation(step);
         let command = Arc::new(self.command(step, operation));
-        // A cached reply expires after this time, even if a later step reuses the request id.
+
+        // Compute when the cached reply expires. The time counts from the first use of the request
+        // id, which may have been an earlier step.
         let cache_ttl = DurationMs(2 * limits::REQUEST_TTL.0);
         let name = command.request.as_ref().unwrap().id;
         let first_used = self.request_first_used.entry(name.0).or_insert(self.now);
@@ -379,7 +404,10 @@ impl World {
             *first_used = self.now;
         }
         let cache_expiry = first_used.plus(cache_ttl);
+
         let mut replies = vec![self.apply_and_check(step, &command)];
+
+        // While the reply is cached, a retry must neither change rows nor count as token reuse.
         if let Some(retry_delay) = step.retry_after_ms {
             let before = self.tables.clone();
             self.advance_clock(retry_delay);
@@ -388,6 +416,7 @@ impl World {
             let retry_may_write = locks::retry_may_write(&command.operation)
                 || records::retry_may_write(&command.operation);
             let retry_reply = self.apply_and_check(step, &Arc::new(command));
+
             let is_cached = self.now < cache_expiry;
             if (retry_delay == 0 || replies[0].outcome.is_ok()) && !retry_may_write && is_cached {
                 assert_eq!(self.tables, before, "a retry changes nothing: {step:?}");
@@ -410,7 +439,7 @@ impl World {
         self.apply_entry(vec![Arc::new(Command { tenant: None, request: None, operation })]);
     }
 
-    /// Rotates the head of a family, a millisecond later.
+    /// Advances the clock by a millisecond, and rotates the family's newest token.
     pub fn rotate_head(&mut self, family: u8) {
         let step = Step { action: Action::Rotate, family, delay_ms: 1, ..Step::baseline() };
         let reply = self.step(&step).remove(0);
@@ -418,34 +447,40 @@ impl World {
     }
 
     fn apply_and_check(&mut self, step: &Step, command: &Arc<Command>) -> Reply {
-        // A gap between entries counts as an outage, which the next entry always records.
+        // A gap between entries counts as an outage, which the next entry records in a row. Let a
+        // no-op do that, so that the checks below see only the writes of the rotation.
         if matches!(command.operation, Operation::Rotate(_))
             && level::in_force(&self.tables).unwrap() >= Level::OF_INTERRUPTED_GRACE
         {
             self.maintain(Operation::DigestAt);
         }
+
         let read_path_result = self.try_read_path(command);
         let before = self.tables.clone();
         let events = self.output.events.len();
         self.apply_entry(vec![Arc::clone(command)]);
         let reply = self.output.replies.last().unwrap().clone();
+
+        // The read path must request a log entry if and only if the rotation has an effect.
         match read_path_result {
             Some(RotationRead::Settled(settled)) => {
-                assert_eq!(settled.outcome, reply.outcome, "reads agree with apply");
+                assert_eq!(settled.outcome, reply.outcome, "the read path disagrees with the log");
                 assert_eq!(self.tables, before);
                 assert_eq!(self.output.events.len(), events);
             }
             Some(RotationRead::NeedsEntry | RotationRead::Reuse) => {
                 let silent = self.tables == before && self.output.events.len() == events;
-                assert!(!silent, "an entry for nothing: {reply:?}");
+                assert!(!silent, "the requested entry had no effect: {reply:?}");
             }
             None => {}
         }
+
         self.check_reply(step, command, &reply);
         self.check_record(command, &reply);
         reply
     }
 
+    /// Evaluates a rotation without a log entry. Returns `None` for other commands.
     fn try_read_path(&self, command: &Command) -> Option<RotationRead> {
         let Operation::Rotate(operation) = &command.operation else { return None };
         let tenant = command.tenant.as_ref().unwrap();
@@ -463,10 +498,12 @@ impl World {
         let lease_advance = std::mem::take(&mut self.pending_lease_time);
         let replies = self.output.replies.len();
         let notices = self.output.notices.len();
+
         let entry = Entry { stamp: self.now, lease_advance, commands };
         self.log.push((index, codec::encode_entry(&entry)));
         self.machine.apply(&mut self.tables, LogIndex(index), &entry, &mut self.output).unwrap();
-        assert_eq!(self.machine.meta().rows, digest(&self.tables), "the digest follows the rows");
+
+        assert_eq!(self.machine.meta().rows, digest(&self.tables), "digest mismatch");
         let output = (&self.output.replies[replies..], &self.output.notices[notices..]);
         let meta = self.machine.meta();
         self.locks.check_entry(&entry, output, meta);
@@ -511,6 +548,7 @@ impl World {
             Action::Session(SessionAction::Reauthenticate),
             Action::Record(records::PUT),
         ];
+
         let mut commands = Vec::new();
         for action in all {
             let step = Step { action, selector: generation as u8, ..Step::baseline() };
@@ -544,6 +582,7 @@ impl World {
             }
             commands.push(Arc::new(self.command(&step, operation)));
         }
+
         let operation = Operation::Sweep(Sweep { rows_max: generation as u32 });
         commands.push(Arc::new(Command { tenant: None, request: None, operation }));
         commands

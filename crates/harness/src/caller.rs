@@ -1,4 +1,5 @@
-//! Receives the HTTP requests that nodes send, one per connection.
+//! A minimal HTTP server side for tests. It receives the outgoing requests of nodes, such as pushed
+//! events, one request per connection.
 
 use std::io;
 
@@ -27,12 +28,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Call<S> {
             if stream.read_buf(&mut bytes).await? == 0 {
                 return Ok(None);
             }
+
+            // Keep reading until the headers and the whole body have arrived.
             let text = std::str::from_utf8(&bytes).map_err(io::Error::other)?;
             let Some((head, body)) = text.split_once("\r\n\r\n") else { continue };
             let head = head.to_ascii_lowercase();
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
             let length = length.and_then(|length| length.parse::<usize>().ok());
-            let length = length.ok_or_else(|| io::Error::other("no length"))?;
+            let length = length.ok_or_else(|| io::Error::other("missing or invalid Content-Length"))?;
+
             if body.len() >= length {
                 let body = body.to_owned();
                 return Ok(Some(Self { stream, head, body }));

@@ -1,5 +1,9 @@
 //! Runs all workloads concurrently on a cluster of real processes while injecting one fault after
-//! another. Afterwards, it queries every node and checks the complete history of the callers.
+//! another. Afterwards, it queries every node, and checks all recorded requests and responses.
+//!
+//! The *drill* is the main workload, whose history is checked as a whole at the end. An *object* is
+//! a single item, such as a session, that several callers use at once. Its short history is checked
+//! separately.
 //!
 //! ```text
 //!  drill (families, codes, locks, revocations) ─┐
@@ -51,7 +55,8 @@ use inject::{Injector, RECOVERY_TIMEOUT};
 use network::Network;
 use tool::ToolError;
 
-/// Timeout for all calls to one object, which may span several faults.
+/// Timeout for the whole workload on one object, such as a session. It is long because the calls
+/// may be delayed by several faults in a row.
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(180);
 /// Timeout for a login check. It is long enough for a paused node to resume and respond.
 const LOGIN_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,16 +72,17 @@ const NODE_FLAGS: [&str; 5] = [
 ];
 /// The flag that tells nodes how to find the user in a Redis session.
 const REDIS_SUBJECTS_FLAG: &str = "--redis-subjects";
-/// Object kinds that are numbered after those of the `plays` module.
+/// The numbers of two more workloads, which follow the object kinds of the `plays` module.
 const REDIS_APPS_KIND: usize = OBJECT_KINDS;
 const WEB_APPS_KIND: usize = OBJECT_KINDS + 1;
 
-/// Settings of a run.
+/// The settings of a chaos run.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// The `jeton` binary under test.
     pub binary: PathBuf,
-    /// The binary of an older release, with which all nodes start.
+    /// If set, all nodes start with this binary of an older release, and are upgraded by
+    /// `Fault::Upgrade`.
     pub from: Option<PathBuf>,
     /// Number of nodes.
     pub nodes: usize,
@@ -88,12 +94,13 @@ pub struct Plan {
     pub seed: u64,
     /// How long faults are injected. The run continues until each kind has occurred at least once.
     pub duration: Duration,
-    /// Number of concurrent callers, besides those of objects and of the Redis protocol.
+    /// The number of concurrent callers in the main workload. The workloads on single objects and
+    /// on the Redis protocol have their own callers.
     pub callers: usize,
     /// The kinds of faults to inject.
     pub faults: BTreeSet<Fault>,
-    /// Whether this process has private network and mount namespaces. Without them, the run doesn't
-    /// modify the system, and skips the faults that would.
+    /// Whether this process has private network and mount namespaces. If not, the run skips the
+    /// network and disk faults, because they would modify the host.
     pub isolated: bool,
     /// Whether to keep the nodes' data and logs after the run.
     pub keep: bool,
@@ -112,7 +119,7 @@ pub struct Report {
     pub faults: BTreeMap<Fault, FaultCount>,
     /// The faults that can't run on this machine, with the reasons.
     pub skipped: BTreeMap<Fault, String>,
-    /// Longest time without a write after a fault had ended, and which fault that was.
+    /// The longest time without a successful write after a fault was healed, and that fault.
     pub longest_gap: Option<(Duration, Fault)>,
     /// A description of each violated guarantee.
     pub violations: Vec<String>,
@@ -144,6 +151,7 @@ impl Report {
 struct NodeResources {
     network: Option<Network>,
     disks: Vec<Disk>,
+    /// The faults whose resources are unavailable, each with the reason.
     skipped: BTreeMap<Fault, String>,
 }
 
@@ -153,10 +161,12 @@ impl NodeResources {
         let mut resources = Self { network: None, disks: Vec::new(), skipped: BTreeMap::new() };
         let mut skip_reasons = BTreeMap::new();
         let needed = |needs| plan.faults.iter().any(|fault| fault.requirement() == needs);
+
         if plan.from.is_none() {
             skip_reasons
                 .insert(Requirement::Release, "needs the binary of an older release".to_owned());
         }
+
         if !plan.isolated {
             let root = "needs root, Linux namespaces, and the tools unshare and ip";
             skip_reasons.extend(
@@ -180,6 +190,7 @@ impl NodeResources {
                 }
             }
         }
+
         for fault in &plan.faults {
             if let Some(reason) = skip_reasons.get(&fault.requirement()) {
                 resources.skipped.insert(*fault, reason.clone());
@@ -217,16 +228,22 @@ impl NodeResources {
 pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     let scratch = Scratch::new()?;
     let dir = scratch.path().to_owned();
+
+    // `_scratch` removes the directory when it is dropped, unless the plan keeps the files.
     let _scratch = if plan.keep { scratch.keep().map(|_| None)? } else { Some(scratch) };
     if plan.isolated {
         network::enable_loopback()?;
     }
-    // Dropped in reverse order: the nodes, then their networks and disks, then all files.
+
+    // The order of the locals matters, because they are dropped in reverse: first the nodes stop,
+    // then their networks and disks are unmounted, and then the files are removed.
     let resources = NodeResources::new(plan, &dir);
     for (fault, reason) in &resources.skipped {
-        log(&format!("{fault} is left out: {reason}"));
+        log(&format!("{fault} is skipped: {reason}"));
     }
     ensure!(!resources.available_faults(plan).is_empty(), "none of these faults is possible here");
+
+    // Start the cluster, on the older release if the plan has one.
     let mut spec = ClusterSpec::new(plan.from.as_ref().unwrap_or(&plan.binary), plan.nodes);
     spec.dir = Some(dir.clone());
     spec.flags = NODE_FLAGS.map(Into::into).into();
@@ -234,12 +251,14 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     if has_redis_subjects {
         spec.flags.push(format!("{REDIS_SUBJECTS_FLAG}={USER_FIELD}").into())
     } else {
-        log("Redis sessions with users are left out: the older release has none")
+        log("Redis sessions with users are skipped: the older release doesn't support them")
     }
+
     spec.settings.clone_from(&plan.settings);
     spec.adjustable_clocks = true;
     spec.round_trips.clone_from(&plan.round_trips);
     spec.hosts = resources.hosts(plan.nodes);
+
     let mut cluster = Cluster::start(spec)?;
     log(&format!("{} nodes start, data in {}", plan.nodes, dir.display()));
     cluster.wait_ready(RECOVERY_TIMEOUT).await?;
@@ -259,6 +278,7 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         has_redis_subjects,
         timeline: Mutex::default(),
     };
+
     let drill = workload::Plan {
         seed: plan.seed,
         users: 200,
@@ -271,15 +291,17 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
             log(&format!("callers begin with {families} logins"))
         }
         DrillProgress::Surveying { families } => {
-            log(&format!("callers have stopped; every node is asked for {families} logins"));
+            log(&format!("callers have stopped; checking {families} logins on every node"));
         }
         _ => {}
     };
+
     let run_faults = async |cluster: &mut Cluster| {
         run.run_workloads_with_faults(cluster, &log).await.map(|()| 0)
     };
     let drill =
         Drill::run_while(drill, &mut cluster, run.recorder.clone(), log_progress, run_faults).await;
+
     let mut report = run.report.into_inner();
     report.operations += run.recorder.totals().calls;
     let failure = match drill {
@@ -287,10 +309,13 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
             report.violations.extend(drill.verdict.violations.iter().map(ToString::to_string));
             None
         }
-        // The cluster did not recover, so it can't be queried.
+        // The drill failed because the cluster did not recover from a fault. The report already
+        // lists that as a violation, so it is not a failure of the run itself.
         Err(_) if !report.violations.is_empty() => None,
         Err(error) => Some(error),
     };
+
+    // Save the history and logs if the plan keeps them, or if anything went wrong.
     let faults = run.timeline.into_inner();
     let history = run.recorder.take();
     let evidence = Evidence { violations: &report.violations, faults: &faults, history: &history };
@@ -302,8 +327,9 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         // A failure to save the evidence must not hide the result.
         let saved = Scratch::new().and_then(|saved| evidence.save_to(saved, &dir, &nodes));
         report.evidence_dir =
-            saved.inspect_err(|error| log(&format!("no evidence is kept: {error:#}"))).ok();
+            saved.inspect_err(|error| log(&format!("can't save the evidence: {error:#}"))).ok();
     }
+
     match (failure, &report.evidence_dir) {
         (None, _) => Ok(report),
         (Some(error), None) => Err(error),
@@ -327,11 +353,13 @@ struct Run<'p> {
     resources: &'p NodeResources,
     recorder: Recorder,
     report: Mutex<Report>,
-    /// The number of the next object.
+    /// The number of the next object, which also seeds its workload.
     next_object: AtomicU64,
     /// Whether all nodes run the binary under test.
     is_upgraded: AtomicBool,
+    /// Set after the last fault, to stop the workloads.
     is_finished: AtomicBool,
+    /// Whether the nodes were started with `REDIS_SUBJECTS_FLAG`.
     has_redis_subjects: bool,
     /// Log lines with the start and end time of each fault.
     timeline: Mutex<Vec<String>>,
@@ -351,17 +379,21 @@ impl Run<'_> {
         let tenants: Vec<Tenant> =
             clients.iter().map(|client| client.tenant(tenant)).collect::<Result<_, _>>()?;
         let nodes = cluster.endpoints();
-        // Only a logout in a fault's first second can meet a stale node, so run many concurrently.
+
+        // With local checks, a node can have stale data only during the first second of a fault.
+        // Run several session workloads at once, so that some logout falls into that second.
         let extra_kinds =
             LogoutMethod::ALL.iter().filter(|_| self.plan.local_checks).map(|_| SESSION_KIND);
         let workloads = (0..=WEB_APPS_KIND)
             .chain(extra_kinds)
             .map(|kind| self.run_workload(kind, &clients, &tenants, &nodes));
+
         let faults = async {
             let result = self.inject_faults(cluster, log).await;
             self.is_finished.store(true, Relaxed);
             result
         };
+
         match select(pin!(faults), pin!(join_all(workloads))).await {
             Either::Left((Ok(()), workloads)) => drop(workloads.await),
             // Don't await the workloads, which may be waiting for nodes that never recover.
@@ -382,11 +414,12 @@ impl Run<'_> {
         let tenant = TENANTS[0].name;
         let redis_nodes = self.has_redis_subjects.then_some(nodes);
         while !self.is_finished.load(Relaxed) {
-            // Older releases don't support all kinds of objects.
+            // Older releases don't support all kinds of objects, so wait for the upgrade.
             if !self.is_upgraded.load(Relaxed) {
                 sleep(UPGRADE_POLL_INTERVAL).await;
                 continue;
             }
+
             let object = self.next_object.fetch_add(1, Relaxed);
             let result = timeout(OBJECT_TIMEOUT, async {
                 match kind {
@@ -403,24 +436,28 @@ impl Run<'_> {
                     }
                 }
             });
+
             let result = result.await.unwrap_or_else(|_| {
-                Err(anyhow::anyhow!("object {object}: callers still wait after {OBJECT_TIMEOUT:?}"))
+                Err(anyhow::anyhow!("object {object}: timed out after {OBJECT_TIMEOUT:?}"))
             });
+
             let mut report = self.report.lock();
             match result {
                 Ok(calls) => {
                     report.operations += calls as u64;
                     report.objects += 1;
                 }
-                // A fault prevented the creation of the object.
+                // A client error means that a fault prevented the creation of the object, which is
+                // not a violation.
                 Err(error) if error.is::<jeton_client::Error>() => {}
                 Err(error) => report.violations.push(format!("at {}: {error:#}", Tick::now())),
             }
         }
     }
 
-    /// Injects faults in sequence until the duration has elapsed and each kind has occurred. Each
-    /// round contains each kind once.
+    /// Injects one fault after another, until the planned duration has elapsed, all nodes are
+    /// upgraded, and each kind of fault has occurred. The kinds are shuffled in rounds, each of
+    /// which contains every kind once.
     async fn inject_faults(&self, cluster: &mut Cluster, log: &impl Fn(&str)) -> Result<()> {
         let mut kinds = self.resources.available_faults(self.plan);
         let mut injector = Injector {
@@ -435,6 +472,7 @@ impl Run<'_> {
             },
         };
         kinds.retain(|fault| *fault != Fault::Upgrade);
+
         let mut round = Vec::new();
         let mut last = None;
         let end = Instant::now() + self.plan.duration;
@@ -448,12 +486,14 @@ impl Run<'_> {
                 round.clone_from(&kinds);
                 round.shuffle(&mut injector.rng);
             }
+
             // Every second fault is an upgrade, until all nodes are upgraded.
             let fault = match round.pop() {
                 _ if last != Some(Fault::Upgrade) && !injector.outdated_nodes.is_empty() => {
                     Fault::Upgrade
                 }
-                // In older releases, the grace runs during an outage.
+                // Older releases don't pause the grace during an outage, so they would fail this
+                // fault's check. Upgrade another node instead.
                 Some(Fault::Outage) if !injector.outdated_nodes.is_empty() => Fault::Upgrade,
                 Some(fault) => fault,
                 None => {
@@ -462,9 +502,11 @@ impl Run<'_> {
                 }
             };
             last = Some(fault);
+
             let healed = async {
                 self.timeline.lock().push(format!("{}  {fault} begins", Tick::now()));
                 let injected = injector.inject(fault, cluster).await?;
+
                 let names: Vec<&str> =
                     injected.nodes.iter().map(|node| cluster.name(*node)).collect();
                 let now = Tick::now();
@@ -472,12 +514,15 @@ impl Run<'_> {
                 self.timeline
                     .lock()
                     .push(format!("{now}  {fault} has ended: {names}: {}", injected.proof));
+
                 if injector.outdated_nodes.is_empty() && !self.is_upgraded.load(Relaxed) {
                     wait_for_level(cluster).await?;
                     self.is_upgraded.store(true, Relaxed);
                 }
                 anyhow::Ok((injected, injector.run_without_faults(cluster).await?))
             };
+
+            // A failing system tool is an error of the harness. Any other error is a violation.
             let (injected, gap) = match healed.await {
                 Ok(healed) => healed,
                 Err(error) if error.is::<ToolError>() => return Err(error),
@@ -487,10 +532,12 @@ impl Run<'_> {
                     return Err(error);
                 }
             };
+
             let on_all = injected.nodes.len() == cluster.len();
             let names: Vec<&str> = injected.nodes.iter().map(|node| cluster.name(*node)).collect();
             let affected = if on_all { "all nodes".to_owned() } else { names.join(", ") };
             log(&format!("{fault}: {affected}: {}", injected.proof));
+
             let mut report = self.report.lock();
             let count = report.faults.entry(fault).or_default();
             count.times += injected.times;
@@ -503,7 +550,8 @@ impl Run<'_> {
     }
 }
 
-/// Logs a user in, ends the login through two nodes, and checks it on every node.
+/// Logs a user in, logs the user out through two nodes, and checks that every node then refuses the
+/// login. Returns the number of calls.
 async fn end_and_check_login(clients: &[Client], object: u64) -> Result<usize> {
     let mut rng = StdRng::seed_from_u64(object);
     let way = LogoutMethod::ALL[object as usize % LogoutMethod::ALL.len()];
@@ -523,7 +571,7 @@ async fn wait_for_level(cluster: &Cluster) -> Result<()> {
         {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "the level does not rise after an upgrade");
+        ensure!(Instant::now() < deadline, "timed out waiting for the cluster's level to rise");
         sleep(UPGRADE_POLL_INTERVAL).await;
     }
 }

@@ -1,12 +1,12 @@
-//! Checks the responses that callers received, and the final state of every node, against the
-//! contract.
+//! Checks the responses that callers received, and the final state of every node, against Jeton's
+//! documented guarantees.
 //!
-//! Each file checks one invariant, and adds the violations that it finds in the history to the
-//! report. An unknown outcome counts as neither success nor failure: it may explain other
-//! responses, but proves nothing. A check that can't be decided is a violation too
-//! ([`Rule::Undecided`]).
+//! Each submodule checks one invariant, and adds its violations to the report. A call with an
+//! unknown outcome, such as a timeout, may or may not have taken effect, so the checks accept both
+//! cases. If the history lacks the data for a check, that is a violation too ([`Rule::Undecided`]).
 //!
-//! The rules are written from the contract, not from the state machine.
+//! The checks are derived from the documentation, so that they don't repeat the state machine's
+//! bugs.
 
 mod chain;
 mod codes;
@@ -45,7 +45,7 @@ pub enum Rule {
     Lost,
     /// A token got two successors, or two callers both won its rotation.
     DoubleSuccessor,
-    /// A login was ended without a cause.
+    /// A login was revoked, although no revocation or token reuse justified it.
     FalseRevocation,
     /// An operation succeeded although its login had been ended before.
     SucceededWhenDead,
@@ -55,16 +55,16 @@ pub enum Rule {
     DoubleRedemption,
     /// Two holders had one lock at once, or a fence did not grow.
     LockOverlap,
-    /// A guarded record was written with an outdated fence.
+    /// A write that is guarded by a lock succeeded with an outdated fence.
     StaleWrite,
-    /// A local view allowed access to a revoked user, although it claimed to include the
-    /// revocation.
+    /// A resource server's view allowed access for a revoked user, although the view claimed to
+    /// include that revocation.
     StaleView,
     /// A response that a healthy cluster never returns.
     WrongAnswer,
-    /// Replicas differ at one position.
+    /// Two replicas reported different state digests at the same position.
     DigestsDiffer,
-    /// The run did not show whether a guarantee held.
+    /// The run recorded too little to decide whether a guarantee held.
     Undecided,
 }
 
@@ -77,7 +77,7 @@ pub struct Violation {
     pub family: Option<FamilyKey>,
     /// A description of the observed behaviour.
     pub detail: String,
-    /// The operations involved, each with its times.
+    /// The operations involved, each with the times of its request and response.
     pub operations: Vec<String>,
 }
 
@@ -127,6 +127,7 @@ impl CheckReport {
 pub fn check_history(history: &History, nodes: &[NodeView]) -> CheckReport {
     let indexed = IndexedHistory::new(history, nodes);
     let mut report = CheckReport::default();
+
     for trace in indexed.family_traces() {
         chain::check(&trace, &mut report);
         durable::check(&trace, &mut report);
@@ -134,6 +135,7 @@ pub fn check_history(history: &History, nodes: &[NodeView]) -> CheckReport {
         stolen::check(&trace, &mut report);
         codes::check_family(&trace, &mut report);
     }
+
     codes::check(history, &mut report);
     locks::check(history, &mut report);
     views::check(history, &mut report);
@@ -145,13 +147,14 @@ pub fn check_history(history: &History, nodes: &[NodeView]) -> CheckReport {
 struct IndexedHistory<'a> {
     history: &'a History,
     nodes: &'a [NodeView],
-    /// Revocations with a subject.
+    /// The revocations by criteria that name a subject.
     by_subject: HashMap<(&'a TenantId, &'a SubjectId), Vec<&'a Revocation>>,
     /// Revocations of one family.
     by_family: BTreeMap<&'a FamilyKey, Vec<&'a Revocation>>,
-    /// All other revocations.
+    /// The revocations by criteria that name no subject, which may match any family of their
+    /// tenant.
     general: Vec<&'a Revocation>,
-    /// Codes by the families that were created from them.
+    /// For each family that was created from an authorization code, the history of that code.
     codes: HashMap<&'a FamilyKey, &'a CodeHistory>,
 }
 
@@ -162,8 +165,8 @@ struct FamilyTrace<'a> {
     family: &'a FamilyHistory,
     /// The authorization code that the family was created from.
     code: Option<&'a CodeHistory>,
-    /// The revocations that cover the family, acknowledged or with an unknown outcome, at any
-    /// position.
+    /// All revocations whose target matches the family. This includes revocations with an unknown
+    /// outcome, and those from before the family was created.
     revocations: Vec<&'a Revocation>,
     /// The family's final state on each node, or `None` if the node was not queried.
     node_states: Vec<(&'a str, Option<&'a ObservedFamily>)>,
@@ -179,9 +182,11 @@ impl<'a> IndexedHistory<'a> {
             general: Vec::new(),
             codes: HashMap::new(),
         };
+
         for code in &history.codes {
             indexed.codes.extend(code.families().map(|key| (key, code)));
         }
+
         for revocation in &history.revocations {
             match &revocation.target {
                 Target::Family(key) | Target::Token(key) => {
@@ -196,10 +201,12 @@ impl<'a> IndexedHistory<'a> {
         indexed
     }
 
-    /// Returns the families whose creation was acknowledged. No guarantee applies to the others.
+    /// Returns a trace for each family whose creation was acknowledged. Other families may never
+    /// have existed, so no guarantee applies to them.
     fn family_traces(&self) -> impl Iterator<Item = FamilyTrace<'_>> {
         self.history.families.iter().filter_map(|(key, family)| {
             let creation = family.creation.as_ref()?;
+
             let subject = self.by_subject.get(&(&key.tenant, &creation.roots.subject));
             let revocations = subject
                 .into_iter()
@@ -209,6 +216,7 @@ impl<'a> IndexedHistory<'a> {
                 .copied()
                 .filter(|r| r.target.covers(key, &creation.roots))
                 .collect();
+
             let node_states =
                 self.nodes.iter().map(|n| (n.node.as_str(), n.families.get(key))).collect();
             let code = self.codes.get(key).copied();
@@ -227,7 +235,7 @@ impl FamilyTrace<'_> {
             .filter(move |r| r.acknowledged.is_some_and(|position| position > created))
     }
 
-    /// Builds a violation at the family's last presented generation.
+    /// Builds a violation that lists the family's most recent rotations.
     fn violation(&self, rule: Rule, detail: String) -> Violation {
         let last = self.family.rotations.iter().map(|rotation| rotation.presented).max();
         self.violation_at(last.unwrap_or(Generation(0)), rule, detail)
@@ -236,6 +244,7 @@ impl FamilyTrace<'_> {
     /// Builds a violation that lists the rotations up to `generation`, and every operation that may
     /// have ended the family.
     fn violation_at(&self, generation: Generation, rule: Rule, detail: String) -> Violation {
+        // Print all attempts by thieves, but only the latest legitimate rotations.
         let printed_range = generation.0.saturating_sub(PRINTED_GENERATIONS_MAX)..=generation.0;
         let rotations = self.family.rotations.iter().rev();
         let (thefts, legitimate): (Vec<_>, Vec<_>) =
@@ -244,6 +253,8 @@ impl FamilyTrace<'_> {
             legitimate.into_iter().filter(|rotation| printed_range.contains(&rotation.presented.0));
         let rotations = legitimate.take(PRINTED_ROTATIONS_MAX).chain(thefts);
         let redemptions = self.code.into_iter().flat_map(|code| &code.redemptions);
+
+        // Sort all operations by the time of their request.
         let mut lines = vec![(self.creation.call.invoked, self.creation.to_string())];
         lines.extend(rotations.map(|rotation| (rotation.call.invoked, rotation.to_string())));
         lines.extend(
@@ -255,6 +266,7 @@ impl FamilyTrace<'_> {
                 .map(|revocation| (revocation.call.invoked, revocation.to_string())),
         );
         lines.sort();
+
         let operations = lines.into_iter().map(|(_, line)| line).collect();
         Violation { rule, family: Some(self.key.clone()), detail, operations }
     }

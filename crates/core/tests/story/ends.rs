@@ -1,31 +1,39 @@
-//! Checks in every story that `end_of` reports each command that revokes something.
+//! Checks in every story that `invalidation_position` reports each command that revokes something.
 
 use jeton_core::command::Command;
 use jeton_core::local_checks::{LocalCheckSetting, invalidation_position};
 use jeton_core::reply::{Done, Event, EventKind, Reply};
 use jeton_core::{codec, inspect};
 
-/// Asserts that a reply waits for all nodes if its command emitted a revocation. If local checks
-/// are on and the reply waits, returns a transcript line that says so.
+/// Asserts that the reply to a revoking command would be delayed until all nodes have applied it,
+/// as local checks require.
+///
+/// Returns the transcript line `waits for all nodes` if local checks are on and the reply is
+/// delayed, and otherwise an empty string.
 pub fn check_reply_waits(
     rows: &[(impl AsRef<[u8]>, bytes::Bytes)],
     command: &Command,
     reply: &Reply,
     events: &[Event],
 ) -> String {
+    // Find the setting for local checks in the sorted rows.
     let (from, to) = inspect::kind_range("local_checks").unwrap();
     let first = rows.partition_point(|(key, _)| key.as_ref() < &from[..]);
     let row = rows.get(first).filter(|(key, _)| key.as_ref() < &to[..]);
     let setting: LocalCheckSetting =
         row.map(|(_, value)| codec::decode(value, value.len()).unwrap()).unwrap_or_default();
+
     let end = invalidation_position(&command.operation, reply, &|kind| setting.covers(Some(kind)));
     let revokes =
         events.iter().any(|event| event.position == reply.position && is_revocation(&event.kind));
-    // A sweep only repeats what is in force. A login that reports no eviction has revoked only
-    // families that had expired, and their tokens are not checked locally.
+
+    // Two commands need not wait. A sweep only emits events for a revocation that is already in
+    // force. A login that reports no eviction has revoked only families that had expired, and their
+    // tokens are not checked locally.
     let is_maintenance = command.operation.name().starts_with("sweep")
         || matches!(&reply.outcome, Ok(Done::FamilyCreated(created)) if created.evicted.is_empty());
     assert!(!revokes || is_maintenance || end == Some(reply.position), "{command:?} must wait");
+
     if setting.is_on && end.is_some() { "  waits for all nodes\n" } else { "" }.to_owned()
 }
 

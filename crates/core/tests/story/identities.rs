@@ -13,6 +13,7 @@ use jeton_core::personal_data::SubjectCursor;
 
 use super::words::StoryCommand;
 
+/// Parses an administrative operation. Returns `None` for other commands.
 pub fn parse_operation(words: &StoryCommand, tenant: &TenantId) -> Option<Operation> {
     Some(match words.verb() {
         "identity" => Operation::SetIdentity(Box::new(SetIdentity {
@@ -51,6 +52,7 @@ pub fn parse_operation(words: &StoryCommand, tenant: &TenantId) -> Option<Operat
     })
 }
 
+/// Derives the key of an audit chain from a number.
 fn chain_key(number: u64) -> KeyMaterial {
     let mut key = [0; 32];
     key[..8].copy_from_slice(&number.to_be_bytes());
@@ -65,6 +67,7 @@ fn identity(words: &StoryCommand) -> Identity {
         let role = Role::ALL.into_iter().find(|known| known.name() == role).unwrap();
         Grant { role, tenant: TenantId::new(tenant).ok() }
     };
+
     Identity {
         certificates: list("certificates").map(Arc::from).collect(),
         keys: keys(list("keys")),
@@ -72,6 +75,7 @@ fn identity(words: &StoryCommand) -> Identity {
     }
 }
 
+/// Builds API keys, numbered from 1, whose hashes are the given texts padded with zeros.
 fn keys<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<ApiKey> {
     let key = |(number, text): (u32, &str)| {
         let mut hash = [0; 32];
@@ -86,6 +90,7 @@ fn keys<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<ApiKey> {
 fn oauth_client(words: &StoryCommand) -> OauthClient {
     let reach = |name: &str| words.get(name).and_then(Reach::named).unwrap_or_default();
     let secrets = words.get("secrets").into_iter().flat_map(|text| text.split(','));
+
     OauthClient {
         kind: match words.get("kind") {
             None => OauthKind::Confidential,
@@ -104,6 +109,7 @@ fn local_checks(words: &StoryCommand) -> SetLocalChecks {
     let named = words.get("kinds").into_iter().flat_map(|all| all.split(',')).map(str::to_owned);
     let counted = (0..words.number("count").unwrap_or(0)).map(|number| number.to_string());
     let mut kinds = named.chain(counted).map(|name| RecordKind::new(&name).unwrap());
+
     match words.noun() {
         "on" => SetLocalChecks::On(kinds.collect()),
         "add" => SetLocalChecks::AddKind(kinds.next().unwrap()),

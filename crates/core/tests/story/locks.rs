@@ -7,7 +7,8 @@
 //! lock l · await l after=2.0                 reads
 //! ```
 //!
-//! A line with `~` is a notice to the callers that wait, at any node.
+//! An output line that starts with `~` is a notice, which each node passes on to its waiting
+//! callers.
 
 use std::fmt::Write as _;
 
@@ -27,9 +28,10 @@ fn lock_name(name: &str) -> LockName {
     LockName::new(name).unwrap()
 }
 
+/// Parses `l,m by=a fence=2.0,3.0` into one lease for each lock.
 fn leases(words: &StoryCommand) -> Vec<LeaseName> {
     let holder = HolderId::new(words.get("by").unwrap_or("a")).unwrap();
-    let fences = words.get("fence").expect("a fence").split(',').map(parse_position);
+    let fences = words.get("fence").expect("missing fence=").split(',').map(parse_position);
     let locks = words.noun().split(',').map(lock_name);
     locks
         .zip(fences)
@@ -49,7 +51,7 @@ pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
         }),
         "withdraw" => Operation::Withdraw(Withdraw {
             lock: lock_name(words.noun()),
-            acquire: RequestId(id_from_name(words.get("acquire").expect("a name"))),
+            acquire: RequestId(id_from_name(words.get("acquire").expect("missing acquire="))),
             asked: words.get("asked").map(parse_position),
         }),
         "renew" => Operation::Renew(Renew { leases: leases(words) }),
@@ -69,9 +71,11 @@ pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
 }
 
 impl<S: Store> Story<S> {
+    /// Executes `lock`, which shows a lock's holder, or `await`, which shows its published result.
     pub(super) fn read_lock(&mut self, words: &StoryCommand, out: &mut String) {
         let meta = self.store.meta();
         let lock = lock_name(words.noun());
+
         if words.verb() == "await" {
             let after = words.get("after").map_or(Position(0), parse_position);
             let flight = read::flight(&self.store, meta, &self.tenant, &lock, after.into());
@@ -82,6 +86,7 @@ impl<S: Store> Story<S> {
                 _ => "Grounded",
             };
             self.coverage.record_read("Await", label, &flight);
+
             match flight {
                 Ok(Flight::Landed { fence, sealed }) => {
                     let result = String::from_utf8_lossy(&sealed);
@@ -96,6 +101,7 @@ impl<S: Store> Story<S> {
             }
             return;
         }
+
         let view = read::lock(&self.store, meta, &self.tenant, &lock).map_err(unwrap_refusal);
         self.coverage.record_read("GetLock", "LockView", &view);
         match view {

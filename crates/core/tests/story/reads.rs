@@ -41,6 +41,7 @@ impl<S: Store> Story<S> {
                 let token = self.token(words);
                 let client = words.get("client").map(|name| ClientId::new(name).unwrap());
                 let binding = words.get("jkt").map(|_| binding(words));
+
                 let result = read::validate(
                     &self.store,
                     self.now,
@@ -49,6 +50,7 @@ impl<S: Store> Story<S> {
                     client.as_ref(),
                     binding.as_ref(),
                 );
+
                 let result = result.map_err(unwrap_refusal);
                 self.coverage.record_read("Validate", "Active", &result);
                 match result {
@@ -95,6 +97,7 @@ impl<S: Store> Story<S> {
             "show-tenant" | "tenants" | "kinds" => self.read_tenants(words, &mut out),
             "rows" => self.write_row_counts(&mut out),
             "sealed" => {
+                // Search all rows for the seal that the rotation of this token has stored.
                 let seal = format!("seal of {}", words.noun());
                 let found = self.store.rows().iter().any(|(_, value)| {
                     value.windows(seal.len()).any(|part| part == seal.as_bytes())
@@ -114,6 +117,7 @@ impl<S: Store> Story<S> {
         Some(out)
     }
 
+    /// Writes the snapshot of the tenant's revocations, reading it in small parts.
     fn snapshot(&mut self, out: &mut String) {
         let mut snapshot = Snapshot::default();
         let mut last = false;
@@ -127,6 +131,7 @@ impl<S: Store> Story<S> {
         }
     }
 
+    /// Executes `show-tenant`, `tenants` or `kinds`.
     fn read_tenants(&mut self, words: &StoryCommand, out: &mut String) {
         let store = &self.store;
         let tenant = &self.tenant;
@@ -171,6 +176,7 @@ impl<S: Store> Story<S> {
             grant: words.get("grant").map(|name| GrantId::new(name).unwrap()),
         };
         let rows_max = words.number("by").unwrap_or(64) as usize;
+
         let mut after = None;
         let mut count = 0;
         loop {
@@ -181,10 +187,12 @@ impl<S: Store> Story<S> {
             self.coverage.record_read("ListFamilies", "FamilySlice", &slice);
             // Counting families uses the same scan as listing them.
             self.coverage.record_read("CountFamilies", "Count", &slice);
+
             let slice = match slice {
                 Ok(slice) => slice,
                 Err(refusal) => return words::refusal(out, &refusal),
             };
+
             for view in slice.families {
                 let name = self.tokens.keys().find(|(name, _)| view.family.0 == id_from_name(name));
                 let dead = if view.dead.is_some() { " (dead)" } else { "" };
@@ -192,6 +200,7 @@ impl<S: Store> Story<S> {
                 assert!(view.payload.is_empty(), "payloads are not listed");
                 count += 1;
             }
+
             after = slice.next;
             if after.is_none() {
                 return writeln!(out, "= {count}").unwrap();
@@ -200,13 +209,16 @@ impl<S: Store> Story<S> {
         }
     }
 
+    /// Executes `rows`: writes the number of rows of each kind.
     fn write_row_counts(&self, out: &mut String) {
         let mut counts = BTreeMap::new();
         for (key, _) in self.store.rows() {
-            // In the family index, the byte after the tenant's name is the row's subtype.
+            // A key's first byte is its row kind. In the family index (0x44), a subtype byte
+            // follows the tenant's name, and the subtypes from 0x10 on are rosters.
             let subtype = if key[0] == 0x44 { key[3 + usize::from(key[2])] } else { 0 };
             *counts.entry((key[0], subtype >= 0x10)).or_insert(0) += 1;
         }
+
         let kind = |(kind, roster): &(u8, bool)| match kind {
             0 => "levels",
             1 => "tenants",
@@ -245,6 +257,7 @@ impl<S: Store> Story<S> {
             0x5c => "replaced cutoffs",
             _ => "others",
         };
+
         let counts = counts.iter().map(|(byte, count)| format!("{}={count}", kind(byte)));
         let counts = counts.collect::<Vec<_>>().join(" ");
         writeln!(out, "{}", if counts.is_empty() { "none" } else { &counts }).unwrap();

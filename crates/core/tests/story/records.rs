@@ -67,10 +67,12 @@ fn parse_put(words: &StoryCommand) -> PutRecord {
     if words.get("unsorted").is_none() {
         index.sort();
     }
+
     let value = match words.number("bytes") {
         Some(len) => Bytes::from(vec![b'v'; len as usize]),
         None => Bytes::from(words.get("value").unwrap_or("v").to_owned()),
     };
+
     PutRecord {
         kind: kind(words),
         key: key(words),
@@ -152,7 +154,7 @@ pub fn code(words: &StoryCommand) -> Option<Box<Consume>> {
 
 /// Parses a record operation. Returns `None` for other commands.
 pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
-    let index = || digest(words.get("index").expect("an index key"));
+    let index = || digest(words.get("index").expect("missing index="));
     Some(match words.verb() {
         "kind" => Operation::SetRecordKind(SetRecordKind {
             kind: kind(words),
@@ -182,13 +184,13 @@ pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
                 Some(_) => RecordName::Index(index()),
                 None => RecordName::Key(key(words)),
             },
-            guesser: digest(words.get("who").expect("who asks")),
+            guesser: digest(words.get("who").expect("missing who=")),
         }),
         "seen" => Operation::SeenOnce(SeenOnce {
             kind: kind(words),
             issuer: IssuerId::new(words.get("issuer").unwrap_or("web")).unwrap(),
-            key: digest(words.get("key").expect("a key")),
-            expires_at: T0.plus(parse_duration(words.get("expires").expect("an end"))),
+            key: digest(words.get("key").expect("missing key=")),
+            expires_at: T0.plus(parse_duration(words.get("expires").expect("missing expires="))),
             issued_at: words.get("issued").map(|after| T0.plus(parse_duration(after))),
         }),
         _ => return None,
@@ -199,12 +201,14 @@ pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
 pub type Listing = (RecordKind, KeyDigest, u32, Option<KeyDigest>);
 
 impl<S: Store> Story<S> {
+    /// Executes `get`, `newest`, `find` or `more`.
     pub fn read_records(&mut self, words: &StoryCommand, out: &mut String) {
         if matches!(words.verb(), "get" | "newest") {
             let store = &self.store;
             let now = self.now;
             let tenant = &self.tenant;
             let include_suspended = words.get("suspended").is_some();
+
             let found = match words.get("index") {
                 Some(index) if include_suspended => {
                     read::newest_record_to_delete(store, now, tenant, &kind(words), &digest(index))
@@ -217,6 +221,7 @@ impl<S: Store> Story<S> {
                 }
                 None => read::record(store, now, tenant, &kind(words), &key(words)),
             };
+
             let found = found.map_err(unwrap_refusal);
             self.coverage.record_read("GetRecord", "RecordView", &found);
             match found {
@@ -225,17 +230,21 @@ impl<S: Store> Story<S> {
             }
             return;
         }
+
+        // `find` starts a listing, and `more` continues the previous one.
         if words.verb() == "find" {
-            let index = digest(words.get("index").expect("an index key"));
+            let index = digest(words.get("index").expect("missing index="));
             let max = words.number("max").unwrap_or(100) as u32;
             self.listing = Some((kind(words), index, max, None));
         }
-        let (kind, index, max, after) = self.listing.as_mut().expect("a page before this one");
+
+        let (kind, index, max, after) = self.listing.as_mut().expect("`more` must follow `find`");
         let tables = &self.store;
         let tenant = &self.tenant;
         let page = read::records(tables, self.now, tenant, kind, index, after.as_ref(), *max)
             .map_err(unwrap_refusal);
         self.coverage.record_read("FindRecords", "RecordPage", &page);
+
         match page {
             Ok(page) => {
                 page.records.iter().for_each(|found| view(out, found));
@@ -277,6 +286,7 @@ fn view(out: &mut String, view: &RecordView) {
         format_position(view.origin)
     )
     .unwrap();
+
     match view.expires_at {
         Some(at) if view.expired => write!(out, ", EXPIRED {}", format_time(at)).unwrap(),
         Some(at) => write!(out, ", ends {}", format_time(at)).unwrap(),

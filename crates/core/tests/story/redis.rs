@@ -3,13 +3,13 @@
 //! ```text
 //! redis SET a 1 EX 10                    one command
 //! redis SET a 1 ; INCR a                 a pipeline: one entry
-//! redis db=1 id=x age=5s whole=yes …     another database; a name and an age; all or nothing
-//! redis watch=a                          the next line with `guard=yes` needs it unchanged
+//! redis db=1 id=x age=5s whole=yes …     the database, request id and age; an atomic batch
+//! redis watch=a                          the next line with `guard=yes` fails if `a` changed
 //! redis owner=a:alice SET a 1            the key belongs to a subject
 //! redis rule=id SET a {"id":"alice"}     values name their subject in this field
 //! redis rule=prefix=s,id …               commas separate the words of a rule
 //! redis subscribe=yes                    shows messages and events from now on
-//! redis scan=2                           all names, two rows at a time
+//! redis scan=2                           lists all keys, reading two rows at a time
 //! ```
 //!
 //! `""` is an empty string, and `x*300` is 300 times `x`. Read-only commands need no log entry.
@@ -47,11 +47,14 @@ pub fn parse(line: &str, seed: u64) -> (Result<RedisCommand, String>, bool) {
 }
 
 impl<S: Store> Story<S> {
+    /// Executes the rest of a line that starts with `redis`, and returns its output.
     pub(super) fn redis(&mut self, line: &str) -> String {
         let (options, line): (Vec<_>, Vec<_>) =
             line.split(' ').partition(|word| word.contains('=') && word.is_ascii());
         let options = StoryCommand::new(&format!("redis {}", options.join(" ")));
         let db = options.number("db").unwrap_or_default() as u8;
+
+        // These three options stand alone, without a Redis command.
         if let Some(name) = options.get("watch") {
             let found =
                 redis::find(&self.store, self.now, &self.tenant, db, name.as_bytes()).unwrap();
@@ -66,6 +69,7 @@ impl<S: Store> Story<S> {
         if let Some(rows) = options.number("scan") {
             return self.scan(db, rows as usize);
         }
+
         let mut steps = Vec::new();
         let mut writes = false;
         for (seed, part) in (1..).zip(line.join(" ").split(" ; ")) {
@@ -77,6 +81,8 @@ impl<S: Store> Story<S> {
                 (Err(error), _) => return format!("{error}\n"),
             }
         }
+
+        // Reads need no log entry, unless they form an atomic batch.
         let mut out = String::new();
         if !writes && options.get("whole").is_none() {
             match redis::run_reads(&self.store, self.now, &self.tenant, db, &steps, false) {
@@ -85,6 +91,7 @@ impl<S: Store> Story<S> {
             }
             return out;
         }
+
         let owners = options.get("owner").map(|owner| {
             let (name, subject) = owner.split_once(':').unwrap();
             (parse_argument(name), SubjectId::new(subject).unwrap())
@@ -98,12 +105,14 @@ impl<S: Store> Story<S> {
             owners: owners.into_iter().collect(),
             owner_rules: options.get("rule").map(rule).into_iter().collect(),
         };
+
         let request = self.request(&options);
         let tenant = Some(self.tenant.clone());
         let operation = Operation::RunKeys(Box::new(run));
         self.apply_entry(vec![(Command { tenant, request, operation }, options)])
     }
 
+    /// Returns the sorted names and types of all keys in a database, reading `rows` rows at a time.
     fn scan(&self, db: u8, rows: usize) -> String {
         let mut names = Vec::new();
         let mut cursor = 0;
@@ -114,6 +123,7 @@ impl<S: Store> Story<S> {
             let named = found
                 .map(|(name, kind)| format!("{} ({})", String::from_utf8_lossy(name), kind.name()));
             names.extend(named);
+
             cursor = page.next;
             if cursor == 0 {
                 names.sort();
@@ -132,11 +142,13 @@ pub fn ran(out: &mut String, ran: &KeysRan) -> std::fmt::Result {
     if let Some(error) = &ran.refused {
         return writeln!(out, "refused whole: {error}");
     }
+
     for (count, label) in [(ran.unreadable, "unreadable"), (ran.late, "late")] {
         if count > 0 {
             write!(out, "({count} {label}) ")?;
         }
     }
+
     match &ran.answers {
         Some(replies) => write_replies(out, replies),
         None => writeln!(out, "a guard failed").unwrap(),
@@ -170,6 +182,7 @@ pub fn format_reply(reply: &RedisAnswer) -> String {
             .map(|(key, value)| format!("{}: {}", format_reply(key), format_reply(value)));
         pairs.collect::<Vec<_>>().join(", ")
     };
+
     match reply {
         RedisAnswer::Ok => "OK".to_owned(),
         RedisAnswer::Nil => "nil".to_owned(),

@@ -35,6 +35,7 @@ fn criteria(words: &StoryCommand) -> Criteria {
     }
 }
 
+/// Parses the exempt families (`except=`) and the exempt sessions (`spare=`).
 fn except(words: &StoryCommand) -> Except {
     let list = |name| words.get(name).into_iter().flat_map(|text| text.split(','));
     Except {
@@ -43,6 +44,7 @@ fn except(words: &StoryCommand) -> Except {
     }
 }
 
+/// Parses `cut`, which revokes all logins that match its criteria.
 pub fn parse_operation(words: &StoryCommand) -> Operation {
     let reason = words.get("reason").map(Arc::from);
     let matching = criteria(words);
@@ -51,6 +53,7 @@ pub fn parse_operation(words: &StoryCommand) -> Operation {
     Operation::RevokeWhere(Box::new(RevokeWhere { matching, except, reason, all_users }))
 }
 
+/// Parses `mark`, which runs one step of a revocation's sweep.
 pub fn parse_sweep_step(tenant: &TenantId, words: &StoryCommand) -> Operation {
     Operation::SweepRevocation(SweepRevocation {
         tenant: tenant.clone(),
@@ -60,10 +63,12 @@ pub fn parse_sweep_step(tenant: &TenantId, words: &StoryCommand) -> Operation {
 }
 
 impl<S: Store> Story<S> {
+    /// Executes `count`, `hits`, `revocation` or `next-sweep`.
     pub(super) fn read_revocations(&mut self, words: &StoryCommand, out: &mut String) {
         let store = &self.store;
         let now = self.now;
         let tenant = &self.tenant;
+
         match words.verb() {
             "count" | "hits" => {
                 let matching = criteria(words);
@@ -73,6 +78,7 @@ impl<S: Store> Story<S> {
                 };
                 let count = count(store, now, tenant, matching, scope);
                 self.coverage.record_read("RevokeWhere", "MatchCount", &count);
+
                 match count {
                     Ok(MatchCount { families, sessions, exact, records, redis_keys, .. }) => {
                         let about = if exact { "" } else { "about " };
@@ -128,6 +134,7 @@ fn write_view(out: &mut String, view: &RevocationView) {
     write!(out, "{} at {}", words::format_position(view.revocation), words::format_time(view.at))
         .unwrap();
     write!(out, "{}{kept}: ", reason.unwrap_or_default()).unwrap();
+
     match view.sweep {
         None => writeln!(out, "a cutoff").unwrap(),
         Some(SweepProgress { looked, rows_estimate, families, sessions, done_at }) => {
@@ -142,6 +149,7 @@ fn write_view(out: &mut String, view: &RevocationView) {
     }
 }
 
+/// Formats the result of a revocation by criteria. Returns `None` for other results.
 pub fn done(done: &Done) -> Option<String> {
     let Done::RevokedWhere(revoked) = done else { return None };
     let label = if revoked.predicate { "Predicate" } else { "Cut" };
@@ -149,6 +157,7 @@ pub fn done(done: &Done) -> Option<String> {
     Some(if kept > 0 { format!("{label}, but for {kept}") } else { label.to_owned() })
 }
 
+/// Formats an event of a predicate. Returns `None` for other events.
 pub fn event(kind: &EventKind) -> Option<String> {
     match kind {
         EventKind::Predicate { .. } => Some("all that matches is revoked".to_owned()),

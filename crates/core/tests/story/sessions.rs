@@ -62,16 +62,19 @@ pub fn suspendable(words: &StoryCommand) -> Suspendable {
     if let Some(family) = words.get("family") {
         return Suspendable::Family(FamilyId(super::id_from_name(family)));
     }
+
     assert_eq!(words.noun(), "tenant", "subject=, client=, family= or tenant");
     Suspendable::Tenant
 }
 
 impl<S: Store> Story<S> {
+    /// Executes `show-session`, `sessions` or `clients`.
     pub(super) fn read_sessions(&mut self, words: &StoryCommand, out: &mut String) {
         let store = &self.store;
         let now = self.now;
         let tenant = &self.tenant;
         let rows_max = words.number("max").map_or(limits::PAGE_ROWS_MAX, |max| max as u32);
+
         match words.verb() {
             "show-session" => {
                 let view = read::session(store, now, tenant, &session(words.noun()))
@@ -90,6 +93,7 @@ impl<S: Store> Story<S> {
                 let page = read::sessions(store, now, tenant, &subject, after, rows_max, ended);
                 let page = page.map_err(unwrap_refusal);
                 self.coverage.record_read("ListSessions", "Page", &page);
+
                 match page {
                     Ok(page) => {
                         page.rows.iter().for_each(|view| write_session(out, view));
@@ -105,6 +109,7 @@ impl<S: Store> Story<S> {
                 let page = read::session_clients(store, now, tenant, &session, after, rows_max);
                 let page = page.map_err(unwrap_refusal);
                 self.coverage.record_read("ListSessionClients", "Page", &page);
+
                 match page {
                     Ok(page) => {
                         let names: Vec<_> = page.rows.iter().map(ClientId::as_str).collect();
@@ -117,6 +122,7 @@ impl<S: Store> Story<S> {
     }
 }
 
+/// Formats the cursor of the next page, or `end` after the last page.
 fn next(next: Option<impl std::fmt::Display>) -> String {
     next.map_or("end".to_owned(), |next| format!("next {next}"))
 }
@@ -126,12 +132,14 @@ fn write_session(out: &mut String, view: &SessionView) {
     if let Some(device) = &view.device {
         write!(out, " on {device}").unwrap();
     }
+
     let created = words::format_position(view.created);
     let read = words::format_position(view.authenticated_at);
     write!(out, ", version {}, created {created}, authenticated {read}", view.version).unwrap();
     let idle = words::format_time(view.idle_expires_at);
     let ends = words::format_time(view.expires_at);
     write!(out, ", idle {idle}, ends {ends}, clients {}", view.clients).unwrap();
+
     for (name, value) in &view.attributes {
         write!(out, ", {name}: {value}").unwrap();
     }
@@ -145,6 +153,7 @@ fn write_session(out: &mut String, view: &SessionView) {
     if !view.payload.is_empty() {
         write!(out, ", payload {}", String::from_utf8_lossy(&view.payload)).unwrap();
     }
+
     match &view.dead {
         None => writeln!(out, ", alive").unwrap(),
         Some(cause) => {
@@ -189,6 +198,7 @@ pub fn format_event(kind: &EventKind) -> Option<String> {
         Suspendable::Family(_) => "the family".to_owned(),
         Suspendable::Tenant => "the tenant".to_owned(),
     };
+
     Some(match kind {
         EventKind::SessionEnded { session, subject } => {
             format!("session {session} of {subject} ended")

@@ -1,8 +1,9 @@
 //! Records which replies of which operations a story covers.
 //!
-//! Replies have their Rust names, such as `FamilyCreated`, and refusals their API codes, such as
-//! `ALREADY_EXISTS`. A word in parentheses distinguishes two replies with the same name. `again`
-//! means that a retry received the original reply.
+//! A successful reply is labelled with its Rust variant, such as `FamilyCreated`, and a refusal
+//! with its API code, such as `ALREADY_EXISTS`. A qualifier in parentheses distinguishes the cases
+//! of one variant, as in `Revoked(already)`. The label `again` means that a retry got the cached
+//! reply.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -15,7 +16,7 @@ use jeton_core::reply::*;
 /// The pairs of operation and reply that occurred in a story.
 #[derive(Default)]
 pub struct ReplyCoverage {
-    /// All distinct pairs.
+    /// Every distinct pair of operation name and reply label.
     pub all: BTreeSet<(String, String)>,
     /// The pairs since the last `Story::take_replies`, in order.
     pub replies: Vec<(String, String)>,
@@ -35,7 +36,8 @@ impl ReplyCoverage {
         self.insert(operation, refusal(reason));
     }
 
-    /// Records the reply of a listing that can't be refused, unless the listing was empty.
+    /// Records the reply of a listing operation, which is never refused. An empty listing doesn't
+    /// count as coverage.
     pub fn record_listing(&mut self, operation: &str, label: &str, found: bool) {
         if found {
             self.insert(operation, label.to_owned());
@@ -66,7 +68,9 @@ impl ReplyCoverage {
             // All other operations have the name of their variant.
             operation => variant_name(operation).to_owned(),
         };
-        // A retried rotation is served from the family's row, and has its own reply variants.
+
+        // A reply with a position before this entry comes from the reply cache. Rotations are
+        // excluded, because their retries are served from the family's row with separate variants.
         if reply.position < entry && operation != "Rotate" {
             self.insert(&operation, "again".to_owned());
         }
@@ -98,6 +102,7 @@ fn variant_name(value: &impl Debug) -> String {
     text.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default().to_owned()
 }
 
+/// Returns the label of a successful reply.
 fn done(done: &Done) -> String {
     let qualifier = match done {
         Done::Revoked { already: true }
@@ -132,6 +137,7 @@ pub fn api_code(name: &str) -> String {
     if name == "Invalid" {
         return "INVALID_REQUEST".to_owned();
     }
+
     let mut label = String::new();
     for letter in name.chars() {
         if letter.is_uppercase() && !label.is_empty() {

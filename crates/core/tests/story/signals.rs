@@ -5,7 +5,7 @@
 //! stream s push=https://rp.example/events status=paused version=1 · stream web logout=https://…
 //! acknowledge s through=3.0 ahead=5.0,6.1
 //! track t client=web family=f expires=10m · signal credential-change subject=alice
-//! streams · places · tracked
+//! streams · issuers · tracked
 //! ```
 
 use std::fmt::Write as _;
@@ -23,10 +23,12 @@ use jeton_core::tracked;
 use super::id_from_name;
 use super::words::{self, StoryCommand};
 
+/// Parses an operation on issuers, streams or tracked tokens. Returns `None` for other commands.
 pub fn parse_operation(words: &StoryCommand, tenant: &TenantId, now: UnixMs) -> Option<Operation> {
     let tenant = tenant.clone();
     let version = words.number("version").unwrap_or_default();
     let is_removal = words.get("gone").is_some();
+
     Some(match words.verb() {
         "issuer" => {
             let issuer = (!is_removal).then(|| issuer(words, now));
@@ -74,6 +76,7 @@ fn issuer(words: &StoryCommand, now: UnixMs) -> Issuer {
         signs_from: now.plus(words.get("ahead").map_or(DurationMs(0), words::parse_duration)),
         ends_at: None,
     };
+
     Issuer {
         url: words.noun().into(),
         endpoints: words.get("endpoints").unwrap_or("https://jeton.example").into(),
@@ -84,6 +87,7 @@ fn issuer(words: &StoryCommand, now: UnixMs) -> Issuer {
 fn stream(words: &StoryCommand) -> Stream {
     let url = |name| words.get(name).map(Arc::from);
     let status = words.get("status").unwrap_or("enabled");
+
     Stream {
         owner: "".into(),
         audience: words.noun().into(),

@@ -18,10 +18,11 @@ pub trait Store: ReadTables {
     fn apply<R: Replies>(&mut self, index: LogIndex, entry: &Entry, replies: &mut R);
 
     /// Runs after each command of a story, so that a store can discard its volatile state.
-    fn turn_the_page(&mut self) {}
+    fn after_command(&mut self) {}
 
     /// Returns all rows in ascending key order.
     fn rows(&self) -> Vec<(Bytes, Bytes)> {
+        // The upper bound sorts after every key.
         self.scan(b"", &[0xff; 600], usize::MAX).unwrap()
     }
 }

@@ -20,8 +20,9 @@ fn record(text: &str) -> (RecordKind, KeyDigest) {
     (RecordKind::new(kind).unwrap(), records::digest(key))
 }
 
+/// Parses one comparison, such as `absent:consent/c` or `held:l:3.0`.
 fn comparison(text: &str) -> Comparison {
-    let (verb, noun) = text.split_once(':').expect("what is compared");
+    let (verb, noun) = text.split_once(':').expect("a comparison has the form type:target");
     match verb {
         "absent" => {
             let (kind, key) = record(noun);
@@ -48,7 +49,7 @@ fn comparison(text: &str) -> Comparison {
             let lock = LockName::new(lock).unwrap();
             Comparison::LockHeld { lock, fence: parse_position(fence).into() }
         }
-        other => panic!("nothing is compared by {other}"),
+        other => panic!("unknown comparison: {other}"),
     }
 }
 
@@ -60,6 +61,7 @@ impl<S: Store> Story<S> {
     ) -> Operation {
         let compare = words.get("if").into_iter().flat_map(|all| all.split(','));
         let compare = compare.map(comparison).collect();
+
         let mut then = Vec::new();
         let mut otherwise = Vec::new();
         let mut is_then_branch = true;
@@ -71,6 +73,7 @@ impl<S: Store> Story<S> {
             let part = Part::try_from(self.operation(words, request)).unwrap();
             if is_then_branch { then.push(part) } else { otherwise.push(part) }
         }
+
         Operation::Transact(Box::new(Transact { compare, then, otherwise }))
     }
 
@@ -86,10 +89,13 @@ impl<S: Store> Story<S> {
         else {
             return;
         };
+
+        // Match each reply with its story command in the branch that was executed.
         let is_then_branch = transacted.unmet.is_none();
         let parts = words.parts();
         let mut branches = parts.split(|words| words.verb() == "else");
         let words = branches.nth(usize::from(!is_then_branch)).unwrap_or_default();
+
         for ((reply, words), part) in
             replies.iter().zip(words).zip(operation.branch(is_then_branch))
         {
@@ -104,6 +110,8 @@ pub fn write_result(out: &mut String, transacted: &Transacted) -> std::fmt::Resu
         None => write!(out, "THEN")?,
         Some(index) => write!(out, "OTHERWISE, comparison {index} did not hold")?,
     }
+
+    // Collect the replies of the operations, to indent them below the first line.
     let mut inner = String::new();
     match &transacted.ran {
         TransactionRun::Through(replies) => {

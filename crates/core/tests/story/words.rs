@@ -24,7 +24,7 @@ pub struct StoryCommand {
 impl StoryCommand {
     pub fn new(text: &str) -> Self {
         let mut parts = text.split(" & ");
-        let mut words = parts.next().expect("words").split_whitespace().peekable();
+        let mut words = parts.next().expect("split yields a part").split_whitespace().peekable();
         let verb = words.next().expect("a command").to_owned();
         let noun = words.next_if(|word| !word.contains('=')).unwrap_or_default().to_owned();
         let options = words.map(|word| word.split_once('=').expect("name=value"));
@@ -45,6 +45,7 @@ impl StoryCommand {
         &self.noun
     }
 
+    /// Returns the value of the option `name=value`, if the command has it.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.options.get(name).map(String::as_str)
     }
@@ -90,6 +91,7 @@ impl StoryCommand {
         }
     }
 
+    /// Parses the options that change a tenant's settings.
     pub fn settings(&self) -> SettingsChange {
         let number = |name| self.number(name).map(|value| value as u32);
         SettingsChange {
@@ -126,7 +128,7 @@ pub fn grace(words: &StoryCommand) -> Option<Grace> {
 
 /// Parses a position such as `3.1`: the log index and the offset within the entry.
 pub fn parse_position(text: &str) -> Position {
-    let (index, offset) = text.split_once('.').expect("index.place");
+    let (index, offset) = text.split_once('.').expect("a position has the form index.offset");
     Position::new(0, LogIndex(index.parse().unwrap()), offset.parse().unwrap())
 }
 
@@ -142,6 +144,7 @@ pub fn format_duration(span: DurationMs) -> String {
     if out.is_empty() { "0s".to_owned() } else { out }
 }
 
+/// Formats a time relative to `T0`, such as `+1m30s`.
 pub fn format_time(at: UnixMs) -> String {
     format!("+{}", format_duration(at.since(T0)))
 }
@@ -151,6 +154,7 @@ pub fn format_position(position: Position) -> String {
     format!("{}.{}", position.0 >> bits, position.0 & ((1 << bits) - 1))
 }
 
+/// Writes a reply's position, followed by its result or refusal.
 pub fn reply(out: &mut String, reply: &Reply) {
     write!(out, "{} ", format_position(reply.position)).unwrap();
     match &reply.outcome {
@@ -159,11 +163,13 @@ pub fn reply(out: &mut String, reply: &Reply) {
     }
 }
 
+/// Writes the result of a successful command.
 fn done(out: &mut String, done: &Done) {
     let formatted = super::sessions::done(done).or_else(|| super::revocations::done(done));
     if let Some(text) = formatted {
         return writeln!(out, "{text}").unwrap();
     }
+
     match done {
         Done::FamilyCreated(created) => {
             let first = &created.first;
@@ -219,6 +225,7 @@ fn done(out: &mut String, done: &Done) {
     .unwrap();
 }
 
+/// Returns a suffix for a retry that came from a different origin than the first request.
 fn origin_suffix(origin_match: OriginMatch) -> &'static str {
     if origin_match.is_mismatch() { ", elsewhere" } else { "" }
 }
@@ -230,6 +237,7 @@ fn write_rotation(out: &mut String, rotated: &Rotated) -> std::fmt::Result {
     writeln!(out, "generation {generation}{key}, idle {idle}")
 }
 
+/// Writes a refusal as one line of a transcript.
 pub fn refusal(out: &mut String, refusal: &Refusal) {
     match refusal {
         Refusal::Revoked(by) => write_cause(out, "REVOKED", by),
@@ -278,6 +286,7 @@ fn write_cause(out: &mut String, refusal: &str, by: &RevokedBy) -> std::fmt::Res
     writeln!(out, "{refusal} by {cause:?} at {at}, {when}{}", reason.unwrap_or_default())
 }
 
+/// Writes the result of an access token check.
 pub fn access(out: &mut String, access: &Access) {
     match access {
         Access::Active => writeln!(out, "active"),
@@ -307,6 +316,7 @@ fn write_reuse(out: &mut String, reuse: &Reuse) -> std::fmt::Result {
         Some(false) => "another",
         None => "unknown",
     };
+
     let device = describe(reuse.same_device);
     let ip = describe(reuse.same_ip);
     let effect = if reuse.revoked { "revoked" } else { "spared" };
@@ -315,6 +325,7 @@ fn write_reuse(out: &mut String, reuse: &Reuse) -> std::fmt::Result {
     writeln!(out, "{class:?}: age {age}, gap {gap}, device {device}, ip {ip}, {effect}")
 }
 
+/// Writes an event as an indented line that starts with `!`.
 pub fn event(out: &mut String, event: &Event) {
     write!(out, "  ! {} ", format_position(event.position)).unwrap();
     let kind = &event.kind;
@@ -322,6 +333,7 @@ pub fn event(out: &mut String, event: &Event) {
     if let Some(text) = formatted {
         return writeln!(out, "{text}").unwrap();
     }
+
     match &event.kind {
         EventKind::Reuse(reuse) => {
             write!(out, "reuse, ").unwrap();
@@ -343,6 +355,7 @@ pub fn event(out: &mut String, event: &Event) {
             ];
             let named = names.into_iter().filter_map(|(kind, name)| Some((kind, name?)));
             let text: String = named.map(|(kind, name)| format!(" {kind}={name}")).collect();
+
             let spared = except.families.len() + except.sessions.len();
             let exceptions = if spared > 0 { format!(", but for {spared}") } else { String::new() };
             writeln!(
@@ -376,6 +389,7 @@ pub fn write_family(out: &mut String, view: Result<FamilyView, Refusal>) {
         Ok(view) => view,
         Err(reason) => return refusal(out, &reason),
     };
+
     let generation = view.generation.0;
     let version = view.version;
     write!(out, "{} on {}, generation {generation}", view.subject, view.client).unwrap();
@@ -387,6 +401,7 @@ pub fn write_family(out: &mut String, view: Result<FamilyView, Refusal>) {
         format_time(view.idle_expires_at)
     )
     .unwrap();
+
     if let Some(ip) = &view.ip {
         write!(out, ", ip {ip}").unwrap();
     }
@@ -402,6 +417,7 @@ pub fn write_family(out: &mut String, view: Result<FamilyView, Refusal>) {
     if view.parent.is_some() {
         write!(out, ", has a parent").unwrap();
     }
+
     match &view.dead {
         None => writeln!(out, ", alive").unwrap(),
         Some(cause) => {

@@ -42,20 +42,24 @@ impl World {
         let claims = self.families.iter().flat_map(|((tenant, family), model)| {
             [(*tenant, model.claims(Some(*family))), (*tenant, model.claims(None))]
         });
+
+        // Also check each combination of tenant, client and `jti` that a step can revoke.
         let denied = (0..8).map(|bits| {
             let jti = Some(Jti::new(&name_from_bit("jti", bits, 1)).unwrap());
             let client = Some(ClientId::new(&name_from_bit("client", bits, 0)).unwrap());
             (bits >> 2, AccessClaims { jti, client, ..Default::default() })
         });
+
         claims.chain(denied).map(|(tenant, claims)| self.access(tenant, claims)).collect()
     }
 }
 
-/// The status lists of both tenants. Each tenant has two: the first sequential list of older
-/// releases, and the first shuffled list.
+/// Compares the status lists of both tenants with `CheckAccess`. Each tenant has two lists: list 0
+/// assigns indices sequentially, as older releases do, and list 1 shuffles them.
 pub struct StatusListChecker {
     lists: [[StatusList; 2]; 2],
-    /// The issue position of each family's last tracked token. A rotation changes it.
+    /// For each family, the position at which its last tracked token was issued. If the model has a
+    /// different position, the family needs new tracked tokens.
     tracked_positions: BTreeMap<(u8, FamilyId), Position>,
 }
 
@@ -76,6 +80,7 @@ impl StatusListChecker {
             let set = SetIssuer { tenant: tenant_id(tenant), issuer, version: 0 };
             world.maintain(Operation::SetIssuer(Box::new(set)));
         }
+
         let lists = [0, 1].map(|_| [0, 1].map(StatusList::new));
         Self { lists, tracked_positions: BTreeMap::new() }
     }
@@ -88,6 +93,7 @@ impl StatusListChecker {
             .filter(|(key, model)| self.tracked_positions.get(key) != Some(&model.issued_position))
             .map(|((tenant, family), model)| (*tenant, *family, model.clone()))
             .collect();
+
         for (tenant, family, model) in new {
             self.tracked_positions.insert((tenant, family), model.issued_position);
             let jti = Jti::new(&name_from_bit("jti", family.0[1], 1)).ok();
@@ -111,7 +117,10 @@ impl StatusListChecker {
             for list in &mut *lists {
                 while !list.update_step(&world.tables, world.machine.meta(), &id, 3).unwrap() {}
             }
+
             let allocation = tracked::load_slots(&world.tables, &id).unwrap();
+
+            // Read the tokens of both lists, which have 2^20 slots each.
             let tokens = tracked::page(&world.tables, &id, 0..2 << 20, 2 << 20).unwrap();
             for (slot, token) in tokens {
                 let (list, index) = allocation.index(slot);
@@ -119,6 +128,8 @@ impl StatusListChecker {
                 let query = [token.claims.clone()];
                 let now = world.machine.meta().clock;
                 let access = read::check_access(&world.tables, now, &id, &query).unwrap()[0];
+
+                // The bit of an expired token may have either value.
                 let bit = list.bits()[index as usize / 8] & (1 << (index % 8)) != 0;
                 assert!(bit == (access != Access::Active) || token.until <= now, "{token:?}");
             }

@@ -1,4 +1,5 @@
-//! Checks every reply against the guarantees of semantics §1, with a model built only from replies.
+//! Checks every reply against the guarantees for families (semantics §1): each token has one
+//! successor, and a revoked family stays revoked. The model is built only from replies.
 
 use jeton_core::access::*;
 use jeton_core::command::*;
@@ -9,10 +10,13 @@ use jeton_core::reply::*;
 use super::{ModelFamily, Step, World, tenant_id};
 
 impl World {
-    /// Checks a reply against the guarantees of semantics §1, and updates the model.
+    /// Checks a reply against the guarantees for families and sessions, and updates the model.
     pub(super) fn check_reply(&mut self, step: &Step, command: &Command, reply: &Reply) {
         let key = (step.tenant, self.family_id(step));
         let position = self.machine.meta().position;
+
+        // A reply with an earlier position comes from the cache, so the model already has its
+        // effect.
         match (&command.operation, &reply.outcome) {
             (Operation::CreateFamily(operation), Ok(_)) if reply.position == position => {
                 let session_origin = self.session_origin(step.tenant, operation.session.as_ref());
@@ -23,6 +27,7 @@ impl World {
                 let roots = (operation.subject.to_string(), operation.client.to_string(), device);
                 let tokens = vec![operation.digest];
                 let session = operation.session.clone();
+
                 self.check_cap(step.tenant, operation, reply);
                 let model = ModelFamily {
                     origin,
@@ -54,64 +59,70 @@ impl World {
             }
             (Operation::Rotate(operation), Ok(Done::Rotated(rotated))) => {
                 let model = self.families.get_mut(&key).unwrap();
-                assert_eq!(model.revoked_position, None, "nothing succeeds after a revocation");
-                assert_eq!(rotated.generation.0, model.tokens.len() as u64, "one chain");
+                assert_eq!(model.revoked_position, None, "a revoked family accepted a write");
+                assert_eq!(rotated.generation.0, model.tokens.len() as u64, "wrong generation");
                 model.tokens.push(operation.successor);
                 model.issued_position = position;
             }
             (Operation::Rotate(_), Ok(Done::Replayed(replayed))) => {
                 let model = &self.families[&key];
-                assert_eq!(model.revoked_position, None, "nothing succeeds after a revocation");
+                assert_eq!(model.revoked_position, None, "a revoked family accepted a write");
                 let generation = replayed.rotated.generation.0 as usize;
-                assert_eq!(model.tokens[generation], replayed.successor, "one successor");
-                assert_eq!(replayed.seal, replayed.successor.0[..], "its own seal");
+                assert_eq!(model.tokens[generation], replayed.successor, "a second successor");
+                assert_eq!(replayed.seal, replayed.successor.0[..], "the seal of another token");
             }
             (Operation::Rotate(operation), Ok(Done::Adopted(adopted))) => {
                 let model = self.families.get_mut(&key).unwrap();
-                assert_eq!(model.revoked_position, None, "nothing succeeds after a revocation");
+                assert_eq!(model.revoked_position, None, "a revoked family accepted a write");
                 let generation = adopted.rotated.generation.0;
-                assert_eq!(generation, model.tokens.len() as u64 - 1, "it stands for the head");
+                assert_eq!(generation, model.tokens.len() as u64 - 1, "not the newest generation");
                 model.aliases.push((generation, operation.successor));
             }
             (Operation::Rotate(_) | Operation::Touch(_), Ok(_)) => {
                 assert_eq!(
                     self.families[&key].revoked_position, None,
-                    "nothing succeeds after a revocation"
+                    "a revoked family accepted a write"
                 );
             }
             (Operation::UpdateFamily(_), Ok(_)) => {
                 assert_eq!(
                     self.families[&key].revoked_position, None,
-                    "nothing succeeds after a revocation"
+                    "a revoked family accepted a write"
                 );
             }
             _ => {}
         }
+
+        // Reads of each family, and checks of its access tokens, must agree with the model.
         let tenant = tenant_id(step.tenant);
         for (family, model) in self.families.range((step.tenant, FamilyId([0; 16]))..) {
             let dead = family.0 == step.tenant && model.revoked_position.is_some();
             let view = read::family(&self.tables, self.now, &tenant, family.1);
             let alive = view.is_ok_and(|view| view.dead.is_none());
-            assert!(!(dead && alive), "a revoked family stays revoked");
+            assert!(!(dead && alive), "a revoked family is active");
+
             if family.0 == step.tenant {
                 let access = self.access(step.tenant, model.claims(Some(family.1)));
                 let seen = read::family(&self.tables, self.now, &tenant, family.1);
-                // The expiry of a family doesn't invalidate its access tokens.
+                // An expiry, which has position 0, doesn't invalidate the family's access tokens.
                 let revoked = |by: &RevokedBy| by.position != Position(0);
                 let ended = matches!(seen.map(|view| view.dead),
                     Ok(Some(Refusal::Revoked(by) | Refusal::Suspended(by))) if revoked(&by));
+
                 let is_reauthentication =
                     |by: Denied| by.cause == RevocationCause::Reauthentication;
                 let needs_reauthentication =
                     matches!(access, Access::Denied(by) if is_reauthentication(by));
                 let is_consistent = access == Access::Active || !alive || needs_reauthentication;
                 assert!(is_consistent, "an active family's token is denied: {access:?}");
-                assert!(!ended || access != Access::Active, "access ends with the family");
+                assert!(!ended || access != Access::Active, "a revoked token is active");
             }
         }
         self.check_sessions(step, command, reply);
     }
 
+    /// Marks the matching families and sessions that began before `position` as revoked in the
+    /// model.
     fn apply_cutoff(&mut self, tenant: u8, operation: &Criteria, position: Position) {
         for ((_, _), model) in self.families.iter_mut().filter(|((owner, _), _)| *owner == tenant) {
             let (subject, client, device) = &model.roots;
@@ -129,6 +140,7 @@ impl World {
                 model.revoked_position = model.revoked_position.or(Some(position));
             }
         }
+
         self.apply_cutoff_to_sessions(tenant, operation, position);
     }
 }

@@ -39,6 +39,8 @@ impl World {
             let subject = Some(SubjectId::new(&name_from_bit("subject", bits, 1)).unwrap());
             let client = Some(ClientId::new(&name_from_bit("client", bits, 0)).unwrap());
             let device = Some(DeviceId::new(&name_from_bit("device", bits, 2)).unwrap());
+
+            // The three bits of `roots` select which of the subject, client and device are queried.
             for roots in 1..8 {
                 let query = FamilyQuery {
                     subject: subject.clone().filter(|_| roots & 1 != 0),
@@ -49,12 +51,13 @@ impl World {
                     include_dead: bits == 0,
                     grant: None,
                 };
+
                 let all = self.list_families(tenant, &query, 64);
                 for rows_max in [1, 2] {
                     assert_eq!(
                         self.list_families(tenant, &query, rows_max),
                         all,
-                        "steps change nothing"
+                        "the listing depends on the page size"
                     );
                 }
                 listings.push(all);
@@ -70,6 +73,7 @@ impl World {
             for bits in 0..4 {
                 let subject = SubjectId::new(&name_from_bit("subject", bits, 1)).unwrap();
                 let client = ClientId::new(&name_from_bit("client", bits, 0)).unwrap();
+
                 let keys = self.families.keys().filter(|key| key.0 == tenant);
                 let known = keys.map(|(_, family)| *family);
                 let mut alive: Vec<_> = known
@@ -81,6 +85,7 @@ impl World {
                     .collect();
                 alive.sort_by_key(|view| view.created);
                 let alive: Vec<_> = alive.into_iter().map(|view| view.family).collect();
+
                 let subject = Some(subject);
                 let client = Some(client);
                 let query = FamilyQuery { subject, client, ..FamilyQuery::default() };
@@ -97,11 +102,12 @@ impl World {
             assert_eq!(evicted.revoked_position, None, "only active families are evicted");
             evicted.revoked_position = Some(reply.position);
         }
+
         let Some(cap) = command.cap else { return };
         let client = Some(command.client.clone()).filter(|_| cap.scope == CapScope::SubjectClient);
         let subject = Some(command.subject.clone());
         let query = FamilyQuery { subject, client, ..FamilyQuery::default() };
         let live = self.list_families(tenant, &query, 64).len();
-        assert!(live <= cap.max as usize, "{live} live under a cap of {}", cap.max);
+        assert!(live <= cap.max as usize, "{live} families exceed the cap of {}", cap.max);
     }
 }

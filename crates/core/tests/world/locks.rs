@@ -38,8 +38,8 @@ pub struct LockModel {
     requests: Vec<(LockName, RequestId)>,
 }
 
-/// Returns whether a retry of this lock operation may change the state, because it is evaluated at
-/// the time of its own entry.
+/// Returns whether a retry of this lock operation may change the state. Such a retry is evaluated
+/// again at a later time, when leases or waits may have expired.
 pub fn retry_may_write(operation: &Operation) -> bool {
     matches!(
         operation,
@@ -51,27 +51,33 @@ pub fn retry_may_write(operation: &Operation) -> bool {
 }
 
 impl LockModel {
+    /// Checks a newly granted lease against the lock's previous lease, and stores it in the model.
     fn record_grant(&mut self, lock_key: &LockKey, holder: HolderId, reply: &Reply, now: LeaseMs) {
         let Ok(Done::Granted(granted)) = &reply.outcome else { panic!("no grant: {reply:?}") };
         let model = self.locks.entry(lock_key.clone()).or_default();
-        assert!(granted.fence > model.last_fence, "fences only grow");
+
+        assert!(granted.fence > model.last_fence, "the fence did not increase");
         assert_eq!(granted.fence.0, reply.position.0, "a fence is the grant's position");
         if let Some((lease, deadline, _)) = &model.lease {
-            assert!(*deadline <= now, "{lease:?} is held until {deadline:?}, and it is {now:?}");
+            assert!(*deadline <= now, "{lease:?} is held until {deadline:?}, but now is {now:?}");
         }
+
         model.last_fence = granted.fence;
         let lease = LeaseName { lock: lock_key.1.clone(), holder, fence: granted.fence };
         model.lease = Some((lease, now.plus(granted.ttl), granted.ttl));
     }
 
-    /// Checks an entry's replies and notices against the earlier ones.
+    /// Checks an entry's replies and lease notices against the model, and updates the model.
+    /// Ignores entries that don't have exactly one command.
     pub fn check_entry(&mut self, entry: &Entry, output: (&[Reply], &[LeaseNotice]), meta: &Meta) {
         let now = meta.lease_clock;
         let [command] = &entry.commands[..] else { return };
         let reply = &output.0[0];
         let is_new = reply.position == meta.position;
         let tenant = command.tenant.clone();
-        // The reply reports the end of a lease, and the notices report the next holder.
+
+        // Process the reply first. It may end a lease that the notices then pass to the next
+        // holder.
         match (&command.operation, &reply.outcome) {
             (Operation::Renew(operation), Ok(Done::Renewed { lost })) => {
                 for (index, lease) in (0..).zip(&operation.leases) {
@@ -79,10 +85,10 @@ impl LockModel {
                     let held = self.locks.get_mut(&key).and_then(|model| model.lease.as_mut());
                     match held {
                         Some((model, deadline, ttl)) if model == lease && *deadline > now => {
-                            assert!(!lost.contains(&index), "{lease:?} was held");
+                            assert!(!lost.contains(&index), "{lease:?} was wrongly reported lost");
                             *deadline = now.plus(*ttl).max(*deadline);
                         }
-                        _ => assert!(lost.contains(&index), "{lease:?} was lost"),
+                        _ => assert!(lost.contains(&index), "{lease:?} has ended, but was renewed"),
                     }
                 }
             }
@@ -96,28 +102,33 @@ impl LockModel {
                 if let Some(model) =
                     self.locks.get_mut(&(tenant.clone().unwrap(), operation.lock.clone()))
                 {
-                    // The withdrawn request may have held the lease, which then has ended.
+                    // If the withdrawal caused notices, the request may have held the lease, so
+                    // treat the lease as ended.
                     model.lease = model.lease.take().filter(|_| output.1.is_empty());
                 }
             }
             _ => {}
         }
+
+        // Each `Settled` notice removes a waiter from the queue, with a grant or a refusal.
         for notice in output.1 {
             if let LeaseNotice::Settled { place, reply } = notice {
-                let (lock_key, holder) = self.waiters.remove(place).expect("it waits");
+                let (lock_key, holder) = self.waiters.remove(place).expect("unknown waiter");
                 let waiting = &mut self.locks.get_mut(&lock_key).unwrap().waiting;
                 waiting.remove(place);
                 if reply.outcome.is_ok() {
                     let ahead = waiting.range(..place).find(|(_, deadline)| **deadline > now);
-                    assert_eq!(ahead, None, "nobody who still waits is overtaken");
+                    assert_eq!(ahead, None, "an earlier waiter was skipped");
                     self.record_grant(&lock_key, holder, reply, now);
                 }
             }
         }
+
         if let (Operation::Acquire(operation), true) = (&command.operation, is_new) {
             let lock_key = (tenant.unwrap(), operation.lock.clone());
             match &reply.outcome {
-                // A retry in the entry that granted it repeats what the notice has reported.
+                // Skip a grant that the model already has. That happens if a waiter's retry is in
+                // the entry that grants the lock, so that a notice has reported the grant.
                 Ok(Done::Granted(granted))
                     if self
                         .locks
@@ -142,7 +153,7 @@ impl LockModel {
     fn record_release(&mut self, tenant: &Option<TenantId>, lease: &LeaseName) {
         let lock_key = (tenant.clone().unwrap(), lease.lock.clone());
         let held = self.locks.get_mut(&lock_key).and_then(|model| model.lease.take());
-        assert_eq!(held.map(|(held, ..)| held).as_ref(), Some(lease), "only the holder ends it");
+        assert_eq!(held.map(|(held, ..)| held).as_ref(), Some(lease), "released by a non-holder");
     }
 }
 
@@ -153,10 +164,13 @@ impl World {
         let holder = HolderId::new(&name_from_bit("holder", step.name_bits, 0)).unwrap();
         let model = self.locks.locks.get(&(tenant, lock.clone()));
         let held = model.and_then(|model| model.lease.as_ref()).map(|(lease, ..)| lease.clone());
+
+        // Usually present the current lease, and otherwise one with an invalid fence.
         let lease = match held {
             Some(held) if step.name_bits & 2 == 0 => held,
             _ => LeaseName { lock: lock.clone(), holder: holder.clone(), fence: Fence(9) },
         };
+
         match action {
             Action::Acquire => Operation::Acquire(Acquire {
                 lock,
@@ -209,6 +223,7 @@ impl World {
             Ok(Done::Granted(granted)) => Some(granted.fence),
             _ => None,
         });
+
         for nth in 0..times {
             let holder = HolderId::new(&format!("holder {nth}")).unwrap();
             let lease = LeaseName { lock: lock.clone(), holder, fence: fence.unwrap() };
@@ -216,11 +231,12 @@ impl World {
             let command = self.command(&step, Operation::Release(Release { lease }));
             self.apply_unchecked(command);
             assert_eq!(self.output.replies.last().unwrap().outcome, Ok(Done::Released));
+
             fence = self.output.notices.iter().find_map(|notice| match notice {
                 LeaseNotice::Settled { reply, .. } => Some(Fence(reply.position.0)),
                 LeaseNotice::Changed { .. } => None,
             });
-            assert_eq!(fence.is_some(), nth + 1 < times, "the next one has it at once");
+            assert_eq!(fence.is_some(), nth + 1 < times, "the next waiter should get the lock");
         }
     }
 

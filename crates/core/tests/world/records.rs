@@ -1,6 +1,8 @@
-//! The model of records and its invariants: each incarnation is consumed at most once and its
-//! tombstone is never overwritten, each change increments the version, and deleted records stay
-//! deleted.
+//! The model of records, which checks these invariants:
+//!
+//! - Each stored record is consumed at most once, and its tombstone is never overwritten.
+//! - Each change increments the version.
+//! - Deleted records stay deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +16,15 @@ use proptest::prelude::*;
 use super::{Action, Step, World, name_from_bit, tenant_id, unwrap_refusal};
 
 const KEY_COUNT: u8 = 3;
+/// The number in `Action::Record` for consuming a record. Lower numbers select rarer operations.
 const CONSUME: u8 = 6;
+/// The number in `Action::Record` for storing a record.
 pub(super) const PUT: u8 = 7;
 
 /// The state of a record, derived only from replies.
 #[derive(Default)]
 struct ModelRecord {
-    /// The last reported version of the record's current incarnation.
+    /// The last reported version. It restarts at 1 when the record is created again.
     version: u64,
     /// The values that were consumed.
     consumed_values: BTreeSet<Bytes>,
@@ -29,7 +33,7 @@ struct ModelRecord {
 #[derive(Default)]
 pub struct RecordModel {
     records: BTreeMap<(TenantId, RecordKind, KeyDigest), ModelRecord>,
-    /// The expiry time of each accepted proof.
+    /// The expiry time of each one-time proof that `SeenOnce` has accepted.
     accepted_proofs: BTreeMap<(TenantId, KeyDigest), UnixMs>,
 }
 
@@ -37,7 +41,8 @@ pub(super) fn record_action() -> impl Strategy<Value = Action> {
     prop_oneof![4 => Just(PUT), 3 => Just(CONSUME), 6 => 0..CONSUME].prop_map(Action::Record)
 }
 
-/// Returns whether a retry may change the state. A retried lookup runs again and may now miss.
+/// Returns whether a retry may change the state. A retried lookup runs again, and if it now finds
+/// nothing, it increments the count of failed attempts.
 pub(super) fn retry_may_write(operation: &Operation) -> bool {
     matches!(operation, Operation::LookUpRecord(_))
 }
@@ -76,6 +81,7 @@ impl World {
         let kind = kind(step);
         let key = key(step);
         let subject = SubjectId::new(&name_from_bit("subject", step.name_bits, 1)).unwrap();
+
         match action {
             0 => Operation::SetRecordKind(SetRecordKind {
                 kind,
@@ -148,35 +154,37 @@ impl World {
     pub(super) fn check_record(&mut self, command: &Command, reply: &Reply) {
         let is_new = reply.position == self.machine.meta().position;
         let tenant = command.tenant.clone().unwrap();
+
         match (&command.operation, &reply.outcome) {
             (Operation::PutRecord(operation), Ok(Done::RecordPut { version })) if is_new => {
                 let key = (tenant, operation.kind.clone(), operation.key);
                 let model = self.records.records.entry(key).or_default();
-                assert!(*version == 1 || *version == model.version + 1, "versions count changes");
-                assert!(*version == 1 || operation.when != PutWhen::Absent, "nothing is put over");
+                assert!(*version == 1 || *version == model.version + 1, "unexpected version");
+                assert!(*version == 1 || operation.when != PutWhen::Absent, "record overwritten");
                 model.version = *version;
             }
             (Operation::Consume(operation), Ok(Done::Consumed(consumed))) => {
                 let key = (tenant, operation.kind.clone(), operation.key);
                 let model = self.records.records.entry(key).or_default();
                 let first = model.consumed_values.insert(consumed.value.clone());
-                assert_eq!(first, is_new, "a value is handed out once, and to its winner again");
+                assert_eq!(first, is_new, "only a retry may return a consumed value again");
             }
             (Operation::SeenOnce(operation), Ok(Done::Fresh)) if is_new => {
+                // Mix in the digit of `kind0` or `kind1`, because each kind has its own proofs.
                 let mut proof_key = operation.key;
                 proof_key.0[0] = operation.kind.as_str().as_bytes()[4];
                 let previous_expiry =
                     self.records.accepted_proofs.insert((tenant, proof_key), operation.expires_at);
                 assert!(
                     previous_expiry.is_none_or(|previous_expiry| previous_expiry <= reply.at),
-                    "fresh twice"
+                    "a one-time proof was accepted twice before it expired"
                 );
             }
             (Operation::DeleteRecord(operation), Ok(Done::RecordDeleted { .. })) if is_new => {
                 let kind = &operation.kind;
                 let key = &operation.key;
                 let read = read::record(&self.tables, self.now, &tenant, kind, key);
-                assert!(read.is_err(), "what was deleted is gone");
+                assert!(read.is_err(), "a deleted record is still readable");
             }
             (Operation::DeleteRecords(operation), Ok(Done::Cut)) if is_new => {
                 let kind = &operation.kind;
@@ -203,6 +211,8 @@ impl World {
         let tables = &self.tables;
         let now = self.now;
         let mut views = Vec::new();
+
+        // Bit 3 of `name_bits` selects the second record kind.
         for (tenant, name_bits) in [(0, 0), (0, 8), (1, 0)] {
             let tenant = tenant_id(tenant);
             let kind = kind(&Step { name_bits, ..Step::baseline() });
@@ -210,6 +220,7 @@ impl World {
                 let key = KeyDigest([byte; 16]);
                 views.push(read::record(tables, now, &tenant, &kind, &key).map_err(unwrap_refusal));
             }
+
             for byte in [0x10, 0x11] {
                 let index = KeyDigest([byte; 16]);
                 let page = read::records(tables, now, &tenant, &kind, &index, None, 10);

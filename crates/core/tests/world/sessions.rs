@@ -100,6 +100,7 @@ impl World {
         let tenant = step.tenant;
         let position = self.machine.meta().position;
         let is_new = reply.position == position;
+
         match (&command.operation, &reply.outcome) {
             (Operation::CreateSession(operation), Ok(_)) if is_new => {
                 let origin = operation.authenticated_at.unwrap_or(position);
@@ -110,7 +111,7 @@ impl World {
             }
             (Operation::TouchSession(operation), Ok(_)) => {
                 let model = &self.sessions.by_id[&(tenant, operation.session.clone())];
-                assert!(!model.is_revoked, "nothing succeeds after a revocation");
+                assert!(!model.is_revoked, "a revoked session was touched");
             }
             (Operation::EndSession(operation), Ok(Done::SessionEnded(ended)))
                 if is_new && !ended.already =>
@@ -133,6 +134,7 @@ impl World {
             }
             _ => {}
         }
+
         self.assert_ended_logins_are_inactive(tenant);
     }
 
@@ -149,17 +151,19 @@ impl World {
                 "an ended or suspended session is active"
             );
         }
+
         for ((_, family), model) in self.families.iter().filter(|(key, _)| key.0 == tenant) {
             let view = read::family(&self.tables, self.now, &id, *family);
             let alive = view.is_ok_and(|view| view.dead.is_none());
             assert!(
                 !(alive && self.is_family_suspended(tenant, *family, model)),
-                "active though suspended"
+                "a suspended family is active"
             );
+
             let Some(session) = &model.session else { continue };
             let view = read::session(&self.tables, self.now, &id, session);
             let bound = view.is_ok_and(|view| view.dead.is_none());
-            assert!(!alive || bound, "nothing that is bound outlives its session");
+            assert!(!alive || bound, "a family outlived its session");
         }
     }
 
@@ -186,20 +190,21 @@ impl World {
         roots.any(|target| self.sessions.suspended.contains(&(tenant, suspension_key(&target))))
     }
 
-    /// Returns the session's origin, which is the upper bound for the origins of its families.
+    /// Returns the position at which the session began, and asserts that it is not revoked. A
+    /// family that is bound to the session counts as having begun no later than that.
     pub(super) fn session_origin(
         &self,
         tenant: u8,
         session: Option<&SessionId>,
     ) -> Option<Position> {
         let model = &self.sessions.by_id[&(tenant, session?.clone())];
-        assert!(!model.is_revoked, "nothing is made from a dead session");
+        assert!(!model.is_revoked, "a family was created in a revoked session");
         Some(model.origin)
     }
 
     fn end_session(&mut self, tenant: u8, session: &SessionId, position: Position) {
         let model = self.sessions.by_id.get_mut(&(tenant, session.clone())).unwrap();
-        assert!(!model.is_revoked, "a session dies once");
+        assert!(!model.is_revoked, "a session was revoked twice");
         model.is_revoked = true;
         self.revoke_bound_families(tenant, session, position);
     }
@@ -212,6 +217,7 @@ impl World {
         }
     }
 
+    /// Revokes the subject's sessions and families that were authenticated before `position`.
     fn reauthenticate(&mut self, tenant: u8, subject: &str, position: Position) {
         self.revoke_sessions(tenant, position, |model| model.subject == subject);
         for ((tenant_number, _), model) in &mut self.families {
@@ -236,6 +242,7 @@ impl World {
                 revoked.push(session.clone());
             }
         }
+
         revoked
             .iter()
             .for_each(|session| self.revoke_bound_families(tenant_number, session, position));
@@ -248,9 +255,11 @@ impl World {
         operation: &Criteria,
         position: Position,
     ) {
+        // The model applies a cutoff that names a client or a session only to families.
         if operation.client.is_some() || operation.session.is_some() {
             return;
         }
+
         self.revoke_sessions(tenant, position, |model| {
             operation.subject.as_ref().is_none_or(|name| name.as_str() == model.subject)
                 && operation
@@ -271,6 +280,7 @@ impl World {
             let clients = read::session_clients(tables, now, &id, session, None, 1);
             results.push(format!("{clients:?}"));
         }
+
         for subject in ["subject0", "subject1"] {
             let subject = SubjectId::new(subject).unwrap();
             let mut after = None;
@@ -286,7 +296,7 @@ impl World {
                         ended,
                     );
                     let page = page.unwrap();
-                    assert!(page.rows.len() <= 1, "a page is as long as was asked for");
+                    assert!(page.rows.len() <= 1, "the page exceeds the requested size");
                     results.push(format!("{page:?}"));
                     after = page.next;
                     if after.is_none() {

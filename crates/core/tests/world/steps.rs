@@ -7,7 +7,8 @@ use super::sessions::SessionAction;
 
 const FAMILY_COUNT: u8 = 2;
 
-/// One random step of a history. Its numbers are reduced modulo the available choices.
+/// One step of a random history. Any value of its numeric fields is valid, because the model maps
+/// them to the choices that exist.
 #[derive(Debug, Clone)]
 pub struct Step {
     pub action: Action,
@@ -15,8 +16,8 @@ pub struct Step {
     pub family: u8,
     /// Bits that select the subject, client, device, binding and address.
     pub name_bits: u8,
-    /// Selects the presented generation, counting back from the head and wrapping to an unissued
-    /// one. Other actions use it to vary their options.
+    /// Selects the token to present: 0 is the newest, 1 its predecessor, and so on, followed by one
+    /// that was never issued. Actions without a token use the bits to vary their options.
     pub selector: u8,
     /// The delay before the step, in ms.
     pub delay_ms: u64,
@@ -28,6 +29,7 @@ pub struct Step {
     pub retry_after_ms: Option<u64>,
 }
 
+/// The kind of operation that a step performs.
 #[derive(Debug, Clone, Copy)]
 pub enum Action {
     Tenant,
@@ -49,7 +51,7 @@ pub enum Action {
     ExpireLeases,
     Deny,
     Session(SessionAction),
-    /// One of the operations on records.
+    /// An operation on records. `World::record_operation` interprets the number.
     Record(u8),
 }
 
@@ -125,6 +127,7 @@ fn lock_action() -> impl Strategy<Value = Action> {
     ]
 }
 
+/// Generates fewer than `max` steps of all kinds, most of which are rotations.
 pub fn steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
     steps_with_actions(action(), max)
 }
@@ -147,7 +150,7 @@ pub fn record_steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
     steps_with_actions(action, max)
 }
 
-/// Generates steps of which most can be part of a transaction.
+/// Generates steps whose operations are mostly allowed inside a transaction.
 pub fn part_steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
     let action = prop_oneof![
         4 => Just(Action::Create),
@@ -169,12 +172,14 @@ fn steps_with_actions(
     action: impl Strategy<Value = Action>,
     max: usize,
 ) -> impl Strategy<Value = Vec<Step>> {
+    // Favour the default values, so that most steps use the same names and succeed.
     let name_bits = prop_oneof![6 => Just(0_u8), 1 => any::<u8>()];
     let selector = prop_oneof![4 => Just(0_u8), 3 => Just(1_u8), 3 => any::<u8>()];
     let age = prop_oneof![4 => Just(0_u64), 2 => 0_u64..40_000, 1 => 0_u64..700_000];
     let shared_request_id = prop_oneof![6 => Just(None), 1 => (0_u8..4).prop_map(Some)];
     let retry_after_ms =
         prop_oneof![3 => Just(None), 1 => Just(Some(0)), 1 => (0_u64..700_000).prop_map(Some)];
+
     let step = (
         action,
         prop_oneof![5 => Just(0_u8), 1 => Just(1_u8)],
@@ -209,5 +214,6 @@ fn steps_with_actions(
                 retry_after_ms,
             },
         );
+
     prop::collection::vec(step, 1..max)
 }

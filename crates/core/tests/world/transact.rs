@@ -15,12 +15,13 @@ const REPLY_PREFIX: u8 = 0x41;
 const EXPIRY_PREFIX: u8 = 0x42;
 
 impl World {
-    /// Returns those operations of the steps that a transaction may contain.
+    /// Builds the operations of the steps, and returns those that are allowed in a transaction.
     pub fn parts(&mut self, steps: &[Step]) -> Vec<Part> {
         let operations = steps.iter().map(|step| self.operation(step)).collect::<Vec<_>>();
         let parts = operations.into_iter().zip(0_u64..).filter_map(|(operation, index)| {
             let mut part = Part::try_from(operation).ok()?;
-            // No step runs between the parts, so their new digests would otherwise be equal.
+            // New token digests come from the request counter, which doesn't advance between the
+            // parts. Mix in the index to make them distinct.
             match &mut part {
                 Part::Rotate(operation) => operation.successor.0[8] ^= index as u8,
                 Part::CreateFamily(operation) => operation.digest.0[8] ^= index as u8,
@@ -95,19 +96,21 @@ impl World {
         rows.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
-    /// Returns the versions and values of all records and the states of all families, without
-    /// positions.
+    /// Returns the versions and values of all records, and the states of all families. Omits
+    /// positions, which differ between a transaction and separate commands.
     pub fn observable_state(&self) -> Vec<String> {
         let records = self.records().into_iter().map(|found| {
             let found = found.map(|view| (view.value, view.version, view.consumed_at, view.family));
             format!("{:?}", found.map_err(|refusal| format!("{refusal:?}").len()))
         });
+
         let families = self.family_views().into_iter().map(|found| {
             let found = found.map(|view| {
                 (view.generation, view.version, view.payload, view.grace, view.dead.is_some())
             });
             format!("{:?}", found.map_err(drop))
         });
+
         records.chain(families).collect()
     }
 }

@@ -20,14 +20,16 @@ use super::tool::{ToolError, run};
 const DISK_BYTES: u64 = 2 << 30;
 /// The allocation unit of the file systems.
 const BLOCK_BYTES: u64 = 4_096;
-/// The number of bytes written without fsync before a power cut.
+/// The size of the marker file that is written without fsync right before a power cut. The loss of
+/// these bytes proves that the power cut worked.
 const UNSYNCED_BYTES: u64 = 1 << 20;
 /// The number of unmount retries for a busy disk, and the delay between them.
 const UNMOUNT_RETRIES: u32 = 200;
 const UNMOUNT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// A Perl script that calls `FS_IOC_SHUTDOWN` (linux/fs.h) without flushing the journal, which safe
-/// Rust can't do. It writes the marker file right before, because the kernel may sync at any time.
+/// A Perl script that shuts a file system down without flushing its journal. It uses the ioctl
+/// `FS_IOC_SHUTDOWN` (linux/fs.h), which safe Rust can't call. The script itself writes the marker
+/// file `unsynced` immediately before, so that the kernel has no time to write it back.
 const POWER_CUT_SCRIPT: &str = r#"
 my ($root, $bytes) = @ARGV;
 open(my $disk, "<", $root) or die "$!\n";
@@ -61,12 +63,14 @@ impl Disk {
     pub fn new(dir: &Path, number: usize) -> Result<Self> {
         let mount_point = dir.join(format!("disk-{number}"));
         let image = mount_point.with_extension("image");
-        std::fs::create_dir(&mount_point).context("can't make a directory")?;
+        std::fs::create_dir(&mount_point).context("can't create the mount point")?;
         let file = OpenOptions::new().create_new(true).write(true).open(&image)?;
-        file.set_len(DISK_BYTES).context("can't make a file for a disk")?;
+        file.set_len(DISK_BYTES).context("can't set the size of the disk image")?;
+
         if number % 2 == 1 || run("mkfs.xfs", &[&"-q", &image], "").is_err() {
             run("mkfs.ext4", &[&"-q", &"-F", &"-m", &"0", &image], "")?;
         }
+
         let disk = Self { image, mount_point };
         disk.mount()?;
         Ok(disk)
@@ -81,6 +85,7 @@ impl Disk {
         run("mount", &[&"-o", &"loop", &self.image, &self.mount_point], "")
     }
 
+    /// Unmounts the disk, and retries while it is busy. Succeeds if the disk is not mounted.
     fn unmount(&self) -> Result<(), ToolError> {
         let mut tries = 0;
         while let Err(error) = run("umount", &[&self.mount_point], "") {
@@ -95,14 +100,16 @@ impl Disk {
         Ok(())
     }
 
+    /// Creates or truncates a file in the root of the disk.
     fn open(&self, name: &str) -> Result<File> {
         let path = self.mount_point.join(name);
         let file = OpenOptions::new().create(true).truncate(true).write(true).open(&path);
         file.with_context(|| format!("can't open {}", path.display()))
     }
 
-    /// Simulates a power cut: later writes fail, and data without fsync is lost. The node must be
-    /// paused, or its next fsync would persist the marker file, too.
+    /// Simulates a power cut: later writes fail, and data that was not fsynced is lost. Pause the
+    /// node first. Otherwise its next fsync could persist the marker file, whose loss
+    /// `restore_power` checks.
     pub fn cut_power(&self) -> Result<()> {
         Ok(run(
             "perl",
@@ -115,6 +122,7 @@ impl Disk {
     pub fn restore_power(&self) -> Result<()> {
         self.unmount()?;
         self.mount()?;
+
         let surviving_bytes =
             self.mount_point.join("unsynced").metadata().map_or(0, |file| file.len());
         ensure!(surviving_bytes < UNSYNCED_BYTES, ToolError::new("the power cut lost nothing"));
@@ -124,6 +132,8 @@ impl Disk {
     /// Fills the disk until no block is free.
     pub fn fill(&self) -> Result<()> {
         let file = self.open("ballast")?;
+
+        // Grow a ballast file, and halve the allocation size whenever it no longer fits.
         let mut bytes = 0;
         let mut step = DISK_BYTES;
         while step >= BLOCK_BYTES {
@@ -138,21 +148,25 @@ impl Disk {
         Ok(())
     }
 
-    /// Truncates the ballast file. Without the fsync, a power cut would restore the ballast
-    /// permanently.
+    /// Frees the space that `fill` has allocated, by truncating the ballast file. The truncation is
+    /// fsynced, because a later power cut could otherwise undo it and leave the disk full.
     pub fn free_space(&self) -> Result<()> {
-        self.open("ballast")?.sync_all().context("can't sync an emptied file")
+        self.open("ballast")?.sync_all().context("can't fsync the truncated ballast file")
     }
 
     /// Stalls the disk repeatedly, for 2.4 s in total. Calls to fsync block during a stall.
     pub async fn stall(&self) -> Result<()> {
-        // The open directory keeps referring to this file system, even after an unmount.
+        // Pass an open directory instead of a path. After an unmount, the path would refer to the
+        // host's file system, which the script must never freeze.
         #[allow(clippy::disallowed_methods)] // this is not a node's file
         let disk = File::open(&self.mount_point).context("can't open a disk")?;
+
         let mut shell = tokio::process::Command::new("sh");
         shell.args(["-c", STALL_SCRIPT]).stdin(disk).stdout(Stdio::null()).stderr(Stdio::piped());
-        // In its own process group, the script gets no signals from the terminal or for our group.
+        // Run the script in its own process group, so that signals such as Ctrl-C don't interrupt
+        // it while the disk is frozen.
         let output = shell.process_group(0).output().await.context("can't start sh")?;
+
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         ensure!(output.status.success(), ToolError::new(&format!("fsfreeze: {}", stderr.trim())));
         Ok(())

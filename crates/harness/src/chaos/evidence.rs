@@ -35,16 +35,19 @@ impl Evidence<'_> {
                 });
                 written.with_context(|| format!("can't write {}", path.display()))
             };
+
         for (name, lines) in [("violations.txt", self.violations), ("faults.txt", self.faults)] {
             write(name, &|writer| lines.iter().try_for_each(|line| writeln!(writer, "{line}")))?;
         }
         write("history.txt", &|writer| self.history.write(writer))
     }
 
-    /// Writes the evidence into `destination`, copies the nodes' logs from `run`, and makes
-    /// `destination` permanent. The nodes' disks may hold gigabytes, so they are not copied.
+    /// Writes the evidence into `destination`, and copies the nodes' logs there from `run_dir`.
+    /// Returns the path of `destination`, which is no longer removed automatically. The nodes'
+    /// disks may hold gigabytes, so they are not copied.
     pub fn save_to(&self, destination: Scratch, run: &Path, nodes: &[&str]) -> Result<PathBuf> {
         self.write(destination.path())?;
+
         for node in nodes {
             let from = run.join(node);
             let to = destination.path().join(node);
@@ -52,6 +55,7 @@ impl Evidence<'_> {
                 .and_then(|()| std::fs::copy(from.join("log"), to.join("log")));
             copied.with_context(|| format!("can't copy the log of {node}"))?;
         }
+
         destination.keep()
     }
 }
@@ -70,12 +74,17 @@ mod tests {
         let run = Scratch::new_in(parent.path()).unwrap();
         std::fs::create_dir(run.path().join("node-1")).unwrap();
         std::fs::write(run.path().join("node-1/log"), "a warning").unwrap();
+
         let held = Some(Call { invoked: Tick(1), returned: Tick(2) });
         let hold = Hold { lock: LockName::new("upstream").unwrap(), fence: Fence(7), held };
         let history = History { holds: vec![hold], ..History::default() };
         let evidence = Evidence { violations: &["lost".into()], faults: &[], history: &history };
+
         let destination = Scratch::new_in(parent.path()).unwrap();
         let destination = evidence.save_to(destination, run.path(), &["node-1"]).unwrap();
+
+        // Remove the run's directory. Creating another one also cleans up abandoned directories,
+        // which must not affect the evidence.
         drop((run, Scratch::new_in(parent.path()).unwrap()));
 
         let read = |name| std::fs::read_to_string(destination.join(name)).unwrap();

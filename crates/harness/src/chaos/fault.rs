@@ -5,12 +5,12 @@ use std::fmt;
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// SIGKILL to the leader, to any node, or to all at once.
+    /// The leader, a random node, or all nodes at once are killed with SIGKILL and restarted.
     Kill,
     /// Nodes are paused with SIGSTOP, and later resumed.
     Pause,
-    /// The cluster loses its quorum for longer than the grace of the logins that are being
-    /// refreshed.
+    /// The cluster loses its quorum while clients are refreshing tokens, for longer than the grace
+    /// of those tokens.
     Outage,
     /// A node's clock is skewed by up to a day.
     Clock,
@@ -20,8 +20,8 @@ pub enum Fault {
     Bit,
     /// A node is upgraded from an older release to this build.
     Upgrade,
-    /// Links between nodes are cut: in both directions or one, for one node, half of them, or some
-    /// pairs.
+    /// The network is partitioned. One node is isolated in one or both directions, a minority is
+    /// separated from the majority, or individual links are cut.
     Partition,
     /// Disks run out of space.
     FullDisk,
@@ -83,7 +83,7 @@ impl Fault {
     pub fn from_name(name: &str) -> Result<Self, String> {
         Self::ALL.into_iter().find(|fault| fault.name() == name).ok_or_else(|| {
             let names = Self::ALL.map(Self::name).join(", ");
-            format!("there is no such fault; write some of {names}")
+            format!("unknown fault; choose from {names}")
         })
     }
 

@@ -1,8 +1,9 @@
 //! Injects faults, verifies that each took effect, and heals them.
 //!
 //! To add a fault, add a variant to [`Fault`] and a function here that [`Injector::inject`] calls.
-//! The function returns when all nodes are ready again. Its proof must be an observed effect, such
-//! as an exited process, lost packets or a full disk.
+//! The function returns when all nodes are ready again. It must report an effect that it has
+//! observed, such as an exited process, lost packets or a full disk, to prove that the fault
+//! worked.
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -36,9 +37,11 @@ const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const CLOCK_OFFSETS_MS: [i64; 6] = [1_000, -1_500, 60_000, -600_000, 86_400_000, -86_400_000];
 /// Time for all threads of a process to stop after SIGSTOP.
 const SIGSTOP_DELAY: Duration = Duration::from_millis(50);
-/// The grace of the logins in an outage. On a busy machine, apps need seconds to reconnect.
+/// The grace of the logins that are refreshed during an outage. It must cover the seconds that
+/// clients need to reconnect on a busy machine.
 const OUTAGE_GRACE: Duration = Duration::from_secs(8);
-/// The unit in which the time with successful writes is counted.
+/// The interval at which the injector checks that writes succeed, while it waits for a grace to
+/// expire after an outage.
 const SERVING_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of bits that one fault flips in sequence.
 const BIT_FLIP_COUNT: u64 = 10;
@@ -51,7 +54,7 @@ pub(super) struct InjectedFault {
     pub times: u64,
     /// The affected nodes.
     pub nodes: Vec<usize>,
-    /// A description of the observed effect.
+    /// A description of what was observed, which shows that the fault worked.
     pub proof: String,
 }
 
@@ -102,15 +105,19 @@ impl Injector<'_> {
         for node in &nodes {
             cluster.process(*node).freeze()?;
         }
+
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         while nodes.iter().any(|node| cluster.process(*node).is_freezing()) {
-            ensure!(Instant::now() < deadline, ToolError::new("a process does not stop"));
+            ensure!(Instant::now() < deadline, ToolError::new("SIGSTOP did not stop a node"));
             sleep(STATUS_POLL_INTERVAL).await;
         }
         sleep(SIGSTOP_DELAY).await;
+
+        // Verify the pause: the nodes must use no CPU time.
         let before = cluster.cpu_times(&nodes);
         let paused_ms = self.sleep_random(200..3_000).await;
-        ensure!(cluster.cpu_times(&nodes) == before, ToolError::new("a stopped process worked"));
+        ensure!(cluster.cpu_times(&nodes) == before, ToolError::new("a paused node used CPU time"));
+
         self.recorder.gap_start();
         for node in &nodes {
             cluster.process(*node).thaw()?;
@@ -125,18 +132,24 @@ impl Injector<'_> {
         let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
         let survivor = self.rng.random_bool(0.5).then_some(leader);
         let nodes: Vec<_> = (0..cluster.len()).filter(|node| Some(*node) != survivor).collect();
+
+        // Create the logins with a client that tries the leader first.
         let mut endpoints = cluster.endpoints();
         endpoints.swap(0, leader);
         let client = Client::connect(cluster.config(endpoints)).await?;
         let mut logins = OutageLogins::new(client.tenant(TENANTS[0].name)?, OUTAGE_GRACE).await?;
+
         kill(cluster, &nodes).await?;
         logins.refresh_during_outage().await?;
         try_join(self.restart(cluster, &nodes), logins.retry()).await?;
-        // A slow machine may cause another outage, so only time with writes counts.
+
+        // Wait until the grace has expired. The grace pauses during an outage, and a slow machine
+        // may cause another one, so count only intervals in which a write succeeded.
         for _ in 0..logins.max_grace().as_millis() / SERVING_CHECK_INTERVAL.as_millis() {
             self.wait_for_write().await?;
             sleep(SERVING_CHECK_INTERVAL).await;
         }
+
         let honest_logins = logins.check().await?;
         let proof = format!(
             "{honest_logins} logins outlasted their grace of {OUTAGE_GRACE:?}, and all thieves \
@@ -145,46 +158,54 @@ impl Injector<'_> {
         Ok(InjectedFault::new(nodes, proof))
     }
 
+    /// Skews the clock of one node until the leader detects it, and then corrects the clock.
     async fn set_clock(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
         let node = self.choose_node(cluster);
         let offset = CLOCK_OFFSETS_MS[self.rng.random_range(0..CLOCK_OFFSETS_MS.len())];
         cluster.set_clock(node, offset)?;
+
+        // The measurement is imprecise, so accept a skew of more than half the offset.
         let deadline = Instant::now() + RECOVERY_TIMEOUT;
         let observed_skew = loop {
             match cluster.clock_skew_ms(node).await {
                 Some(skew) if skew.signum() == offset.signum() && skew.abs() > offset.abs() / 2 => {
                     break skew;
                 }
-                _ => ensure!(Instant::now() < deadline, "no leader noticed a wrong clock"),
+                _ => ensure!(Instant::now() < deadline, "no leader detected the clock skew"),
             }
             sleep(STATUS_POLL_INTERVAL).await;
         };
+
         self.sleep_random(200..2_000).await;
         cluster.set_clock(node, 0)?;
         self.recorder.gap_start();
         self.wait_all_ready(cluster).await?;
-        Ok(InjectedFault::new(vec![node], format!("the leader saw it {observed_skew} ms wrong")))
+        Ok(InjectedFault::new(vec![node], format!("the leader measured a skew of {observed_skew} ms")))
     }
 
+    /// Kills a node, and replaces it with a new member that starts without data.
     async fn replace_member(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
         let node = self.choose_node(cluster);
         let id = fetch_node_id(cluster, node).await?;
         cluster.kill(node).await?;
         self.sleep_random(100..1_000).await;
+
         self.recorder.gap_start();
         let new = cluster.replace(node, id).await?;
-        ensure!(new != id, "member {id} came back under its old number");
+        ensure!(new != id, "member {id} was replaced by a member with the same id");
         Ok(InjectedFault::new(vec![node], format!("member {id} is now member {new}")))
     }
 
-    /// Flips one bit at a time, and checks that `jeton inspect` reports each. Then starts the node
-    /// with the last bit flipped. The node must repair itself or refuse to start, in which case it
-    /// is replaced.
+    /// Corrupts the files of a stopped node by flipping one bit at a time, and checks that `jeton
+    /// inspect` detects each flip. Then starts the node with the last bit still flipped. The node
+    /// must either repair itself or refuse to start. If it refuses, it is replaced.
     async fn flip_bit(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
         let node = self.choose_node(cluster);
         let id = fetch_node_id(cluster, node).await?;
         let data = cluster.data_dir(node);
         cluster.kill(node).await?;
+
+        // A flip counts as detected if it changes the report of `jeton inspect`.
         let baseline = inspect(self.binary, &data).await?;
         let mut bits = 0;
         let mut is_reported = true;
@@ -199,6 +220,7 @@ impl Injector<'_> {
             // Restore the bit.
             flipped.flip()?;
         };
+
         let location = flipped.to_string();
         self.recorder.gap_start();
         cluster.restart(node)?;
@@ -213,6 +235,7 @@ impl Injector<'_> {
             }
             Err(error) => return Err(error.context(location)),
         };
+
         ensure!(is_reported, "a flipped bit was not reported: {location}; the node {outcome}");
         let proof = format!("{bits} bits, all reported; with {location}, it {outcome}");
         Ok(InjectedFault { times: bits, ..InjectedFault::new(vec![node], proof) })
@@ -224,16 +247,19 @@ impl Injector<'_> {
         self.recorder.gap_start();
         cluster.upgrade(node, self.binary)?;
         cluster.wait_node_ready(node, Instant::now() + RECOVERY_TIMEOUT).await?;
+
         let program = cluster.process(node).program()?;
         ensure!(program == self.binary, "the node still runs {}", program.display());
         Ok(InjectedFault::new(vec![node], format!("runs {}", program.display())))
     }
 
+    /// Partitions the network in a randomly chosen way for up to four seconds.
     async fn cut_links(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
         let network = self.resources.network.as_ref().context("no network to cut")?;
         let count = cluster.len();
         let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
         let target = if self.rng.random_bool(0.5) { leader } else { self.choose_node(cluster) };
+
         let distance = move |from: usize, to: usize| (from + count - to) % count;
         let (shape, is_cut): (_, Box<dyn Fn(usize, usize) -> bool>) =
             match self.rng.random_range(0..5) {
@@ -241,32 +267,39 @@ impl Injector<'_> {
                 1 => ("receives nothing", Box::new(move |_, to| to == target)),
                 2 => ("can't send", Box::new(move |from, _| from == target)),
                 3 => {
-                    // The node and those after it, which are a minority.
+                    // Separate a minority, which consists of the target and the nodes that follow
+                    // it.
                     let is_in_minority = move |node| distance(node, target) < count / 2;
                     (
                         "in the smaller half",
                         Box::new(move |a, b| is_in_minority(a) != is_in_minority(b)),
                     )
                 }
-                // With five nodes, each reaches two others, and not the same ones.
+                // With five or more nodes, form a ring in which each reaches only its two
+                // neighbours.
                 _ if count > 4 => {
                     let is_far = move |a, b| distance(a, b) > 1 && distance(b, a) > 1;
                     ("in a ring", Box::new(is_far))
                 }
                 _ => {
-                    // Include the leader, because two followers may exchange no packets.
+                    // Cut a single link. One end must be the leader, because two followers may
+                    // exchange no packets, and the fault would then have no effect.
                     let next = if target == leader { (target + 1) % count } else { leader };
                     let is_pair =
                         move |a, b| (a == target && b == next) || (a == next && b == target);
                     ("without its neighbour", Box::new(is_pair))
                 }
             };
+
         let before = network.lost_packet_count()?;
         network.cut(is_cut)?;
         self.sleep_random(500..4_000).await;
         let lost = network.lost_packet_count()? - before;
+
+        // Heal the partition.
         network.cut(|_, _| false)?;
         self.recorder.gap_start();
+
         ensure!(lost > 0, ToolError::new("no packet was lost on cut links"));
         self.wait_all_ready(cluster).await?;
         Ok(InjectedFault::new(vec![target], format!("{shape}: {lost} packets lost")))
@@ -278,6 +311,7 @@ impl Injector<'_> {
             self.resources.disks[*node].fill()?;
         }
         let full_ms = self.sleep_random(1_000..4_000).await;
+
         for node in &nodes {
             self.resources.disks[*node].free_space()?;
         }
@@ -285,7 +319,7 @@ impl Injector<'_> {
         self.wait_all_ready(cluster).await?;
         Ok(InjectedFault::new(
             nodes,
-            format!("filled to the last block, and left so for {full_ms} ms"),
+            format!("completely full for {full_ms} ms"),
         ))
     }
 
@@ -299,12 +333,15 @@ impl Injector<'_> {
 
     async fn cut_power(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
         let nodes = self.choose_one_or_all(cluster);
+
+        // Pause the nodes first, so that they can't fsync while the power is being cut.
         for node in &nodes {
             cluster.process(*node).freeze()?;
         }
         for node in &nodes {
             self.resources.disks[*node].cut_power()?;
         }
+
         kill(cluster, &nodes).await?;
         for node in &nodes {
             self.resources.disks[*node].restore_power()?;
@@ -369,16 +406,17 @@ impl Injector<'_> {
         Ok(())
     }
 
-    /// Lets the callers run briefly without faults. Returns the longest gap between writes since
-    /// the last fault ended, or an earlier gap if that was longer.
+    /// Lets the callers run briefly without faults, and fails if a node has exited. Returns the
+    /// longest time without a successful write that has followed any fault so far.
     pub async fn run_without_faults(&mut self, cluster: &mut Cluster) -> Result<Duration> {
         self.wait_for_write().await?;
         self.sleep_random(500..1_500).await;
+
         for node in 0..cluster.len() {
             let name = cluster.name(node).to_owned();
             let process = cluster.process(node);
             if !process.is_running() {
-                bail!("{name} ended by itself:\n{}", process.log_tail(LOG_TAIL_LINES));
+                bail!("{name} exited unexpectedly:\n{}", process.log_tail(LOG_TAIL_LINES));
             }
         }
         Ok(self.recorder.gap_end())
@@ -389,7 +427,7 @@ impl Injector<'_> {
 async fn kill(cluster: &mut Cluster, nodes: &[usize]) -> Result<()> {
     let statuses = cluster.kill_together(nodes).await?;
     let crashed = statuses.iter().find(|status| status.signal().is_none());
-    ensure!(crashed.is_none(), "a node had ended by itself: {crashed:?}");
+    ensure!(crashed.is_none(), "a node had exited before it was killed: {crashed:?}");
     Ok(())
 }
 
@@ -398,21 +436,22 @@ async fn fetch_node_id(cluster: &Cluster, node: usize) -> Result<u64> {
     loop {
         match cluster.status(node).await {
             Ok(status) => return Ok(status.node_id),
-            // A busy node may not respond in time.
+            // A busy node may not respond in time, so retry until the deadline.
             Err(error) if Instant::now() > deadline => return Err(error),
             Err(_) => sleep(STATUS_POLL_INTERVAL).await,
         }
     }
 }
 
-/// Runs `jeton inspect` and returns the problems that the node would find at its next start.
+/// Runs `jeton inspect` on a data directory, and returns the problems and notes in its report.
 async fn inspect(binary: &Path, data: &Path) -> Result<Vec<Value>> {
     let mut command = tokio::process::Command::new(binary);
     let output = command.arg("inspect").arg(data).args(["-o", "json"]).output().await?;
+
     let Ok(report) = serde_json::from_slice::<Value>(&output.stdout) else {
         let stderr = String::from_utf8_lossy(&output.stderr);
         ensure!(matches!(output.status.code(), Some(0..=3)), "jeton inspect crashed: {stderr}");
-        // The data directory can't be opened at all.
+        // There is no JSON report if the directory can't be opened, so return the error message.
         return Ok(vec![String::from_utf8_lossy(&output.stderr).into()]);
     };
     Ok(["problems", "notes"].map(|field| report[field].clone()).into())
@@ -433,28 +472,34 @@ impl std::fmt::Display for FileBit {
 }
 
 impl FileBit {
-    /// Chooses a random bit. Skips data that the next start may not read: zero bytes, which may be
-    /// free space, temporary files, and state files that the newest base file supersedes.
+    /// Chooses a random bit in data that the node reads at its next start. Skips zero bytes, which
+    /// may be free space, as well as temporary files and state files that the newest base file
+    /// supersedes.
     fn choose(data: &Path, rng: &mut StdRng) -> Result<Self> {
         let list = |part: &str| -> Result<Vec<PathBuf>> {
             let entries = std::fs::read_dir(data.join(part)).context("can't list a directory")?;
             let paths = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
             Ok(paths.into_iter().filter(|path| path.extension() != Some("tmp".as_ref())).collect())
         };
-        // The names are `base-INDEX` or `redo-INDEX`, with a fixed number of digits.
+
+        // State files are named `base-INDEX` or `redo-INDEX`. The index has a fixed number of
+        // digits, so it can be compared as a string.
         let name = |path: &PathBuf| Some(path.file_name()?.to_str()?.to_owned());
         let index = |path: &PathBuf| Some(name(path)?.split_once('-')?.1.to_owned());
         let state = list("state")?;
         let is_base = |path: &&PathBuf| name(path).is_some_and(|name| name.starts_with("base-"));
         let newest = state.iter().filter(is_base).max().cloned();
         let base = newest.as_ref().and_then(index);
+
         let mut files = vec![data.join("STAMP")];
         files.extend(list("log")?);
         files.extend(state.into_iter().filter(|path| {
             Some(path) == newest.as_ref() || index(path).is_none_or(|index| Some(index) > base)
         }));
-        // After a kill, a node discards the directory of sled without reading it.
+        // Skip sled's directory, which a node discards without reading after it was killed.
         files.retain(|path| !path.is_dir());
+
+        // Take the first non-zero byte after a random offset in a random file, wrapping around.
         files.shuffle(rng);
         for file in files {
             let mut bytes = Vec::new();
@@ -491,6 +536,7 @@ mod tests {
         for part in ["log", "state"] {
             std::fs::create_dir(dir.path().join(part)).unwrap();
         }
+
         let write = |name: &str, bytes: &[u8]| {
             let path = dir.path().join(name);
             let file = OpenOptions::new().create(true).truncate(true).write(true).open(path);
@@ -503,14 +549,19 @@ mod tests {
             file.unwrap().read_to_end(&mut bytes).unwrap();
             bytes
         };
+
+        // Only the log has eligible bytes. The other files are empty, zero, superseded or
+        // temporary.
         write("STAMP", &[]);
         write("state/base-2", &[0; 9]);
         write("state/redo-2", &[1; 9]);
         write("state/base-3.tmp", &[1; 9]);
         write("log/1", &log);
+
         for seed in 0..20 {
             let bit = FileBit::choose(dir.path(), &mut StdRng::seed_from_u64(seed)).unwrap();
             assert!(bit.file.ends_with("log/1") && [2, 4].contains(&bit.offset), "{bit}");
+
             bit.flip().unwrap();
             let offset = bit.offset as usize;
             assert_eq!((read()[offset] ^ log[offset]).count_ones(), 1);

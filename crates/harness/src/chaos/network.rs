@@ -23,7 +23,7 @@ use anyhow::{Context, Result};
 
 use super::tool::{ToolError, run};
 
-/// The node index from which the switch's addresses are derived.
+/// A node index that is reserved for the switch, and determines its IP and MAC addresses.
 const SWITCH_INDEX: usize = 253;
 
 /// The network namespaces of all nodes.
@@ -67,15 +67,21 @@ impl Network {
              address add {addr}/24 dev switch\nlink set switch up\n"
         );
         run_ip(None, &commands)?;
-        // Container hosts enable IP forwarding, and new namespaces inherit it.
+
+        // Turn IP forwarding off, or the switch would deliver the packets of cut links. Container
+        // hosts enable it, and new namespaces inherit the setting.
         let forward = OpenOptions::new().write(true).open("/proc/sys/net/ipv4/ip_forward");
         forward.and_then(|mut file| file.write_all(b"0")).context("can't set ip_forward")?;
+
         let mut network = Self { namespaces: Vec::new() };
         for node in 0..nodes {
+            // Bind the new namespace to a file, so that it exists without a process.
             let namespace = dir.join(format!("network-{}", node + 1));
             OpenOptions::new().create_new(true).write(true).open(&namespace)?;
             run("unshare", &[&format!("--net={}", namespace.display()), &"true"], "")?;
             network.namespaces.push(namespace.clone());
+
+            // Connect the namespace to the switch with a pair of virtual Ethernet devices.
             let port = format!("port{node}");
             let mac = mac_address(node);
             let addr = address(node);
@@ -85,11 +91,14 @@ impl Network {
                  link set {port} master switch up\n"
             );
             run_ip(None, &outside)?;
+
             let inside = format!(
                 "link set lo up\nlink set eth0 address {mac} up\naddress add {addr}/24 dev eth0\n"
             );
             run_ip(Some(&namespace), &inside)?;
         }
+
+        // Start with all links intact.
         network.cut(|_, _| false)?;
         Ok(network)
     }
@@ -104,6 +113,7 @@ impl Network {
         for (from, namespace) in self.namespaces.iter().enumerate() {
             let others = (0..self.namespaces.len()).filter(|to| *to != from);
             let neighbours = others.map(|to| {
+                // To cut a link, resolve the peer's IP address to the switch's MAC address.
                 let mac = mac_address(if is_cut(from, to) { SWITCH_INDEX } else { to });
                 format!("neighbour replace {} lladdr {mac} dev eth0 nud permanent\n", address(to))
             });
@@ -119,7 +129,8 @@ impl Network {
     }
 }
 
-/// Reads `InAddrErrors`: packets for other addresses, which are not forwarded.
+/// Parses the counter `InAddrErrors` from `/proc/net/snmp`. It counts the packets that were dropped
+/// because they were addressed to another host.
 fn lost_packets(snmp: &str) -> Option<u64> {
     let mut lines = snmp.lines().filter_map(|line| line.strip_prefix("Ip: "));
     let column = lines.next()?.split(' ').position(|name| name == "InAddrErrors")?;
@@ -127,8 +138,8 @@ fn lost_packets(snmp: &str) -> Option<u64> {
 }
 
 impl Drop for Network {
-    /// Unmounts the namespace files, so that they can be removed. An error means that a file is not
-    /// mounted.
+    /// Unmounts the namespace files, so that they can be removed. Errors are ignored, because they
+    /// only mean that a file is not mounted.
     fn drop(&mut self) {
         for namespace in &self.namespaces {
             let _ = run("umount", &[namespace], "");

@@ -31,11 +31,13 @@ pub(super) fn run(tool: &str, arguments: &[Argument<'_>], input: &str) -> Result
     let mut command = Command::new(tool);
     command.args(arguments).env("LC_ALL", "C");
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+
     let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // If the tool has already exited, its stderr gives the reason.
+        // Ignore a write error. It means that the tool has exited, and its stderr gives the reason.
         let _ = stdin.write_all(input.as_bytes());
     }
+
     let output = child.wait_with_output().map_err(|error| failed(error.to_string()))?;
     if output.status.success() {
         return Ok(());

@@ -13,19 +13,23 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     let mut successors: BTreeMap<Generation, Successor> = BTreeMap::new();
     let mut winners: BTreeMap<Generation, u32> = BTreeMap::new();
     let mut add = |at, rule, detail| report.violations.push(trace.violation_at(at, rule, detail));
+
     for rotation in &trace.family.rotations {
         let Some(successor) = rotation.seen.successor() else { continue };
         if matches!(rotation.seen, ObservedRotation::Rotated(_)) {
             *winners.entry(rotation.presented).or_default() += 1;
         }
+
         let presented = rotation.presented.0;
         let generation = successor.generation.0;
         let at = successor.position;
         if successor.generation != rotation.presented.next() {
             let detail =
-                format!("generation {presented} was answered with generation {generation}");
+                format!("generation {presented} was rotated to generation {generation}");
             add(rotation.presented, Rule::WrongAnswer, detail);
         }
+
+        // Every response must agree with the first one that returned this generation.
         let first = *successors.entry(successor.generation).or_insert(*successor);
         if first.digest != successor.digest || first.position != successor.position {
             let detail = format!(
@@ -35,10 +39,14 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
             add(rotation.presented, Rule::DoubleSuccessor, detail);
         }
     }
+
+    // Only one caller may get `Rotated` for a token. The others must get a replay.
     for (Generation(generation), winners) in winners.into_iter().filter(|(_, count)| *count > 1) {
         let detail = format!("{winners} callers each won the rotation of generation {generation}");
         add(Generation(generation), Rule::DoubleSuccessor, detail);
     }
+
+    // Each generation must have been created after its predecessor.
     let mut before: Position = trace.creation.position;
     for (Generation(generation), Successor { position, .. }) in successors {
         if position <= before {

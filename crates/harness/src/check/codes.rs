@@ -1,4 +1,5 @@
-//! Checks codes: a code creates one family, for its own client, and a stolen code ends that family.
+//! Checks authorization codes. A code creates exactly one family, and only for its own client. If a
+//! thief replays the code, that family is revoked.
 
 use super::{CheckReport, FamilyTrace, Rule, Violation};
 use crate::history::{CodeHistory, History, ObservedFamily, Redeemer, RedemptionOutcome};
@@ -8,11 +9,13 @@ use crate::history::{CodeHistory, History, ObservedFamily, Redeemer, RedemptionO
 pub(super) fn check(history: &History, report: &mut CheckReport) {
     for code in &history.codes {
         check_responses(history, code, report);
+
         let winners = code.families().count();
         if winners > 1 {
             let detail = format!("{winners} callers redeemed the same code");
             report.violations.push(violation(Rule::DoubleRedemption, code, detail));
         }
+
         let is_inconclusive = |seen: &RedemptionOutcome| {
             matches!(seen, RedemptionOutcome::Unknown | RedemptionOutcome::Gone)
         };
@@ -25,6 +28,7 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
     }
 }
 
+/// Checks that each attempt to redeem a code got a response that is allowed for its caller.
 fn check_responses(history: &History, code: &CodeHistory, report: &mut CheckReport) {
     for redemption in &code.redemptions {
         let by = redemption.by;
@@ -38,10 +42,11 @@ fn check_responses(history: &History, code: &CodeHistory, report: &mut CheckRepo
                 continue;
             }
             (Redeemer::Thief | Redeemer::OtherClient, RedemptionOutcome::First(_)) => {
-                (Rule::DoubleRedemption, "got a family for another's code")
+                (Rule::DoubleRedemption, "redeemed another caller's code")
             }
             _ => (Rule::WrongAnswer, "got a wrong response"),
         };
+
         let detail = format!("{by:?} {problem}: {seen:?}");
         report.violations.push(violation(rule, code, detail));
     }
@@ -63,9 +68,10 @@ pub(super) fn check_family(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     }) {
         return;
     }
+
     for (node, seen) in &trace.node_states {
         if let Some(ObservedFamily::Present { dead: None, .. }) = seen {
-            let detail = format!("{node} reports it active, although its code was replayed");
+            let detail = format!("{node} reports the family active, although its code was replayed");
             report.violations.push(trace.violation(Rule::MissedTheft, detail));
         }
     }
@@ -103,6 +109,7 @@ mod tests {
         let call = Call { invoked: Tick(1), returned: Tick(2) };
         let redemptions =
             redemptions.into_iter().map(|(by, seen)| Redemption { by, call, seen }).collect();
+
         let mut history = History::default();
         if logged_out {
             let subject = Some(roots.subject.clone());
@@ -111,6 +118,7 @@ mod tests {
             let acknowledged = Some(Position(9));
             history.revocations.push(Revocation { target, call, acknowledged });
         }
+
         history.codes.push(CodeHistory { tenant, roots, redemptions });
         check_history(&history, &[]).violations.iter().map(|v| v.rule).collect()
     }
@@ -124,12 +132,17 @@ mod tests {
             (Client, first_redemption(1)),
             (Thief, RedemptionOutcome::Already),
         ];
-        // A history without nodes proves nothing about their digests.
+        // Every result includes `Undecided`, because these histories have no node digests to
+        // compare.
         assert_eq!(violated_rules(good, false), [Rule::Undecided]);
+
         let twice = vec![(Client, first_redemption(1)), (Client, first_redemption(2))];
         assert_eq!(violated_rules(twice, false), [Rule::DoubleRedemption, Rule::Undecided]);
+
         let wrong_client = vec![(OtherClient, first_redemption(1))];
         assert_eq!(violated_rules(wrong_client, false), [Rule::DoubleRedemption, Rule::Undecided]);
+
+        // The attempt by the wrong client must not use up the code.
         let burnt =
             vec![(OtherClient, RedemptionOutcome::Mismatch), (Client, RedemptionOutcome::Already)];
         assert_eq!(violated_rules(burnt, false), [Rule::Lost, Rule::Undecided]);

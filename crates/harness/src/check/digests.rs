@@ -17,6 +17,8 @@ pub(super) fn check(nodes: &[NodeView], report: &mut CheckReport) {
             &[],
         );
     }
+
+    // For each position, remember the first node that reported it, and that node's digest.
     let mut first: BTreeMap<Position, (&str, &str)> = BTreeMap::new();
     for node in nodes {
         for (position, digest) in &node.digests {

@@ -5,22 +5,25 @@ use jeton_core::ids::Generation;
 use super::{CheckReport, FamilyTrace, Rule};
 use crate::history::{Caller, ObservedFamily, ObservedRotation};
 
-/// Checks that every node has the family, and that its newest token is the newest acknowledged
-/// successor. The token may be one generation newer if a rotation got no response. The owner's
-/// newest token must be valid.
+/// Checks that every node has the family, and that the family's current token (its head) is the
+/// newest successor that a caller has received. The head may be one generation newer if a
+/// rotation's response was lost. Otherwise the node must accept the owner's newest token.
 pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     let newest = newest_acknowledged(trace);
-    // If the response to a successful rotation was lost and a root was then revoked, the retry
-    // returns "revoked".
+
+    // The newest token may have been rotated without the caller's knowledge. That is possible even
+    // after a `Revoked` response: the first attempt may have succeeded and lost its response, and
+    // the login was revoked before the retry.
     let may_have_rotated = trace.family.rotations.iter().any(|r| {
         r.presented == newest
             && matches!(r.seen, ObservedRotation::Unknown | ObservedRotation::Revoked { .. })
     });
+
     for (node, seen) in &trace.node_states {
         let found = match seen {
             None => Some((Rule::Undecided, format!("{node} was not queried"))),
             Some(ObservedFamily::Missing) => {
-                Some((Rule::Lost, format!("{node} doesn't know it, head {}", newest.0)))
+                Some((Rule::Lost, format!("{node} lost the family at generation {}", newest.0)))
             }
             Some(ObservedFamily::Present { head, newest_valid, .. }) => {
                 check_head(node, *head, newest, may_have_rotated, *newest_valid)
@@ -28,14 +31,18 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
         };
         report.violations.extend(found.map(|(rule, detail)| trace.violation(rule, detail)));
     }
+
     check_responses(trace, newest, report);
 }
 
+/// Returns the highest generation that any caller has received.
 fn newest_acknowledged(trace: &FamilyTrace<'_>) -> Generation {
     let successors = trace.family.rotations.iter().filter_map(|r| r.seen.successor());
     successors.map(|successor| successor.generation).max().unwrap_or(Generation(0))
 }
 
+/// Compares a node's current generation, `head`, with the newest acknowledged one. Returns the
+/// violated rule and a description, if any.
 fn check_head(
     node: &str,
     head: Generation,
@@ -47,18 +54,21 @@ fn check_head(
         let lost = format!("{node} has head {}, {} was acknowledged", head.0, newest.0);
         return Some((Rule::Lost, lost));
     }
+
     if head > newest && !(may_have_rotated && head == newest.next()) {
-        let beyond = format!("{node} has head {}, nobody got more than {}", head.0, newest.0);
+        let beyond = format!("{node} has head {}, but callers only received {}", head.0, newest.0);
         return Some((Rule::WrongAnswer, beyond));
     }
+
     if head == newest && newest_valid == Some(false) {
-        let other = format!("{node} has another head {} than the one handed out", head.0);
+        let other = format!("{node} refuses the issued token of generation {}", head.0);
         return Some((Rule::Lost, other));
     }
     None
 }
 
-/// Checks for responses that an owner only gets from a cluster that lost data.
+/// Reports rotation responses that are only possible if the cluster has lost data: unexpected
+/// refusals, and `Superseded` with a generation that doesn't fit the history.
 fn check_responses(trace: &FamilyTrace<'_>, newest: Generation, report: &mut CheckReport) {
     for rotation in &trace.family.rotations {
         let detail = match &rotation.seen {

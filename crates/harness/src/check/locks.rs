@@ -8,7 +8,8 @@ use jeton_core::ids::{Fence, LockName};
 use super::{CheckReport, Rule};
 use crate::history::{GuardedVersion, GuardedWrite, History, Hold};
 
-/// Checks that the holds of each lock, ordered by fence, never overlap.
+/// Checks that each fence was granted only once, and that each holder of a lock finished before the
+/// holder with the next fence began. Then checks the writes that the locks guard.
 pub(super) fn check(history: &History, report: &mut CheckReport) {
     let mut locks: BTreeMap<&LockName, BTreeMap<Fence, &Hold>> = BTreeMap::new();
     for hold in &history.holds {
@@ -17,27 +18,32 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
             report.add(Rule::LockOverlap, detail, &[other, hold]);
         }
     }
+
     for (lock, holds) in &locks {
         let used = || holds.values().filter_map(|hold| Some((hold, hold.held?)));
         for ((earlier, first), (later, second)) in used().zip(used().skip(1)) {
             if second.invoked < first.returned {
                 let earlier_fence = earlier.fence.0;
                 let later_fence = later.fence.0;
-                let detail = format!("{lock}: {later_fence} was held while {earlier_fence} was");
+                let detail = format!("{lock}: fences {earlier_fence} and {later_fence} overlap");
                 report.add(Rule::LockOverlap, detail, &[earlier, later]);
             }
         }
     }
+
     check_guarded(history, report);
 }
 
-/// Checks that positions grow with a record's versions, and that fences never decrease. No write
-/// may succeed with a fence after a larger one was granted, no matter which caller held that one.
+/// Checks the writes to records that a lock guards. From one version of a record to the next, the
+/// position must increase and the fence must not decrease. A write must also fail once a larger
+/// fence has been granted to any caller.
 fn check_guarded(history: &History, report: &mut CheckReport) {
     let mut fences: BTreeMap<&LockName, BTreeSet<u64>> = BTreeMap::new();
     for hold in &history.holds {
         fences.entry(&hold.lock).or_default().insert(hold.fence.0);
     }
+
+    // Group the successful writes by lock and version. Each one also reveals a granted fence.
     let mut records: BTreeMap<&LockName, BTreeMap<u64, (&GuardedWrite, GuardedVersion)>> =
         BTreeMap::new();
     for write in &history.guarded {
@@ -46,25 +52,31 @@ fn check_guarded(history: &History, report: &mut CheckReport) {
         fences.entry(lock).or_default().insert(write.fence.0);
         let versions = records.entry(lock).or_default();
         if let Some((other, _)) = versions.insert(written.version, (write, written)) {
-            let detail = format!("{lock}: version {} was made twice", written.version);
+            let detail = format!("{lock}: version {} was written twice", written.version);
             report.add(Rule::StaleWrite, detail, &[other, write]);
         }
     }
+
     for (lock, versions) in &records {
         for ((earlier_write, earlier), (later_write, later)) in
             versions.values().zip(versions.values().skip(1))
         {
             if later_write.fence < earlier_write.fence || later.position <= earlier.position {
                 let detail = format!(
-                    "{lock}: {} was written over {}",
+                    "{lock}: a write with fence {} overwrote one with fence {}",
                     later_write.fence.0, earlier_write.fence.0
                 );
                 report.add(Rule::StaleWrite, detail, &[earlier_write, later_write]);
             }
         }
+
+        // A fence is the position of its grant. A valid write therefore comes after its own fence,
+        // with no other fence in between.
         for (write, written) in versions.values() {
             let fence = write.fence.0;
             let position = written.position.0;
+
+            // `max` keeps the range valid if the write precedes its own fence.
             let newer = fences[lock].range(fence + 1..position.max(fence + 1)).next();
             if position <= fence || newer.is_some() {
                 let detail = format!("{lock}: {fence} wrote at {position}, after {newer:?}");
@@ -81,6 +93,7 @@ mod tests {
     use super::*;
     use crate::history::{Call, Tick};
 
+    /// Counts the violations among holds that are given as fence, start time and end time.
     fn overlaps(holds: &[(u64, u64, u64)]) -> usize {
         let lock = LockName::new("upstream").unwrap();
         let holds = holds.iter().map(|(fence, from, until)| Hold {
@@ -89,6 +102,7 @@ mod tests {
             held: Some(Call { invoked: Tick(*from), returned: Tick(*until) }),
         });
         let history = History { holds: holds.collect(), ..History::default() };
+
         let mut report = CheckReport::default();
         check(&history, &mut report);
         assert_eq!(report.count(Rule::LockOverlap), report.violations.len());
@@ -98,9 +112,9 @@ mod tests {
     #[test]
     fn holds_follow_each_other_in_the_order_of_their_fences() {
         assert_eq!(overlaps(&[(3, 20, 30), (1, 0, 10), (2, 10, 19)]), 0);
-        assert_eq!(overlaps(&[(1, 0, 10), (2, 9, 19)]), 1, "two at once");
+        assert_eq!(overlaps(&[(1, 0, 10), (2, 9, 19)]), 1, "two holders at once");
         assert_eq!(overlaps(&[(2, 0, 10), (1, 20, 30)]), 1, "a later hold with a smaller fence");
-        assert_eq!(overlaps(&[(1, 0, 10), (1, 20, 30)]), 1, "one fence twice");
+        assert_eq!(overlaps(&[(1, 0, 10), (1, 20, 30)]), 1, "a fence granted twice");
     }
 
     /// The fence of a write and, if it succeeded, the resulting version and position.
@@ -122,6 +136,7 @@ mod tests {
         });
         let guarded = guarded.collect();
         let history = History { holds: vec![hold(10), hold(20)], guarded, ..History::default() };
+
         let mut report = CheckReport::default();
         check(&history, &mut report);
         assert_eq!(report.count(Rule::StaleWrite), report.violations.len());
@@ -132,9 +147,9 @@ mod tests {
     fn guarded_write_with_stale_fence_is_a_violation() {
         let first = (10, Some((1, 12)));
         assert_eq!(stale_writes(&[first, (20, Some((2, 22))), (10, None)]), 0);
-        assert_eq!(stale_writes(&[first, (10, Some((2, 21)))]), 1, "20 was granted before");
-        assert_eq!(stale_writes(&[(20, Some((1, 22))), (10, Some((2, 19)))]), 1, "over 20's");
-        assert_eq!(stale_writes(&[first, (20, Some((1, 22)))]), 1, "one version twice");
-        assert_eq!(stale_writes(&[(20, Some((1, 19)))]), 1, "before its own grant");
+        assert_eq!(stale_writes(&[first, (10, Some((2, 21)))]), 1, "written after fence 20 was granted");
+        assert_eq!(stale_writes(&[(20, Some((1, 22))), (10, Some((2, 19)))]), 1, "overwrites a newer fence");
+        assert_eq!(stale_writes(&[first, (20, Some((1, 22)))]), 1, "a version written twice");
+        assert_eq!(stale_writes(&[(20, Some((1, 19)))]), 1, "written before its fence was granted");
     }
 }
