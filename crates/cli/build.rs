@@ -17,7 +17,8 @@ fn commit() -> Option<String> {
     if std::env::var("PROFILE").as_deref() != Ok("release") || !root.join(".git").exists() {
         return None;
     }
-    // The reflog changes on every commit, pull and checkout.
+
+    // Rerun this script when the reflog changes, which happens on every commit, pull and checkout.
     let log = git(root, &["rev-parse", "--git-path", "logs/HEAD"])?;
     println!("cargo:rerun-if-changed={}", root.join(log).display());
     git(root, &["rev-parse", "--short=12", "HEAD"])

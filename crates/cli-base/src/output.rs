@@ -1,7 +1,7 @@
 //! Prints results: a table for people, or one JSON object on one line for programs.
 //!
 //! Results go to standard output, and everything else (progress, logs, errors) to standard error.
-//! Positions are strings in JSON, since not every reader can represent them as numbers.
+//! Positions are strings in JSON, because some JSON parsers lose precision on 64-bit numbers.
 
 pub mod duration;
 pub mod errors;
@@ -44,12 +44,12 @@ impl Format {
         write(&self.render_for(printout, Screen::detect(io::stdout()))?)
     }
 
-    /// Formats a result for a file.
+    /// Formats a result without colour or line wrapping, as needed for a file.
     pub fn text(self, printout: &Printout) -> anyhow::Result<String> {
         self.render_for(printout, Screen::default())
     }
 
-    /// Formats a result for a screen.
+    /// Formats a result with the width and colour support of `screen`.
     pub fn render_for(self, printout: &Printout, screen: Screen) -> anyhow::Result<String> {
         Ok(match self {
             Self::Table => printout.render(screen),
@@ -72,10 +72,12 @@ pub fn write(text: &str) -> anyhow::Result<bool> {
 pub async fn stdout_closed() {
     let pipe = io::stdout().as_fd().try_clone_to_owned();
     let closed = async {
-        // The pipe is only polled, never written to, so it stays blocking for code that prints.
+        // The pipe is only polled here, so it need not be non-blocking. The unchecked constructor
+        // leaves it in blocking mode, which the code that prints relies on.
         let pipe = pipe::Sender::from_owned_fd_unchecked(pipe?)?;
         pipe.ready(Interest::ERROR).await
     };
+
     if closed.await.is_err() {
         std::future::pending::<()>().await;
     }
@@ -83,15 +85,17 @@ pub async fn stdout_closed() {
 
 /// Writes a line to standard error. Ignores write errors, such as a closed terminal.
 pub fn print_stderr(line: &str) {
-    // JSON stays on one line.
+    // Don't wrap or colour JSON: programs expect one object per line.
     let screen =
         if line.starts_with('{') { Screen::default() } else { Screen::detect(io::stderr()) };
     let mut text = screen.fit(&escape::lines(line));
+
     for (label, style) in [("error:", BAD.bold()), ("warning:", CAUTION.bold())] {
         if let Some(rest) = text.strip_prefix(label) {
             text = screen.paint(style, label) + rest;
         }
     }
+
     let _ = without_progress(|| writeln!(io::stderr().lock(), "{text}"));
 }
 

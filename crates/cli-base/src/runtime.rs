@@ -9,5 +9,6 @@ use std::pin::Pin;
 
 use crate::output::exit::Exit;
 
-/// A running command. Boxing compiles the future in the command's crate instead of the caller's.
+/// The future of a running command. It is boxed, so that its code is compiled in the crate that
+/// defines the command, and not in the crate that awaits it.
 pub type CommandFuture<'a> = Pin<Box<dyn Future<Output = anyhow::Result<Exit>> + 'a>>;

@@ -5,8 +5,9 @@
 //!  source: all shards ─▶ scan, keys ─▶ copy: what has changed there ─▶ write ─▶ target: any node
 //! ```
 //!
-//! A journal in the cluster records the copied keys. It keeps a later run from reviving sessions
-//! that ended in the cluster, and lets logouts in Redis propagate. Nothing is written to Redis.
+//! A journal in the cluster records which keys were copied. With it, a later run doesn't copy a
+//! session again that was logged out in the cluster, and can delete the copy of a session that was
+//! logged out in Redis. The import never writes to Redis.
 
 use std::path::PathBuf;
 use std::pin::pin;
@@ -50,12 +51,14 @@ use server::ConnectOptions;
 use source::RedisSource;
 use target::ClusterTarget;
 
-/// Delay between two passes.
+/// Delay between two copy passes while the import follows changes in Redis.
 const PASS_DELAY: Duration = Duration::from_secs(1);
-/// Timeout for finishing the current page after a signal, so that its copies reach the journal.
+/// How long the import may take to finish the current page of keys after a shutdown signal.
+/// Finishing the page lets the journal record the keys that were just copied.
 const LAST_PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long follow mode waits out a cluster outage. Restarting would lose in-memory state.
+/// How long the import retries during a cluster outage while it follows Redis. The timeout is long,
+/// because a restarted import would have lost its in-memory state.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 const STOPPED_MESSAGE: &str = "the import has stopped, and Jeton keeps its copies for a new run";
@@ -128,9 +131,11 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
     let address = Address::parse(&redis.url).map_err(|reason| {
         Usage::error(format!("the URL of Redis {reason}: write redis://host:6379/0"))
     })?;
+
     let config = connect::config(&connection)?;
     let timeout = connection.timeout;
     let client = jeton_client::Client::connect(config.clone()).await?;
+
     // Check that the tenant exists: the Redis protocol would fall back to "default".
     client.admin().get_tenant(&tenant.tenant, timeout).await?;
     let tenant = client.tenant(&tenant.tenant)?;
@@ -145,6 +150,7 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
     let outage_timeout = if follows { timeout.max(OUTAGE_TIMEOUT) } else { timeout };
     let owners = Owners::fetch(&mut target, tenant.clone(), outage_timeout).await?;
     target.outage_timeout = outage_timeout;
+
     let others = source.other_databases.iter().map(|(db, keys)| {
         format!("Database {db} has {keys} keys, too. It needs an import of its own.")
     });
@@ -161,26 +167,32 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
         let mut journal =
             Journal::load(tenant, db, &source_address, target.clock().await?, outage_timeout)
                 .await?;
-        // An empty database means that the earlier runs were rehearsals.
+
+        // If the journal lists keys but the target database is empty, the earlier runs were trial
+        // runs whose copies have been removed. Start from scratch.
         if journal.has_unseen_keys() && !target.has_any_key().await? {
             print_stderr(
                 "The database is empty, so what earlier runs have copied is copied again.",
             );
             journal.clear().await?;
         }
+
         let mut copier = Copier::new(source, target, owners, journal, clock, &redis);
         let copied = copy(&mut copier, &redis, &notes, format).await;
-        // Journal the copies of a failed pass too, but report the error of the pass.
+
+        // Save the journal even if copying failed. Ignore an error from saving, so that it doesn't
+        // hide the error from copying.
         let _ = tokio::time::timeout(timeout, copier.save()).await;
         let totals = copied.context(STOPPED_MESSAGE)?;
         totals.final_report(&copier.compare().await?, notes)
     };
+
     format.print(&printout)?;
     Ok(if is_success { Exit::Ok } else { Exit::Refused })
 }
 
-/// Copies all keys. Without `--once`, then follows changes until a signal arrives, and runs a final
-/// pass. Returns the totals of all passes.
+/// Copies all keys. Unless `--once` is set, it then follows the changes in Redis until a shutdown
+/// signal arrives, and runs a final pass. Returns the totals of all passes.
 async fn copy(
     copier: &mut Copier<'_>,
     args: &RedisArgs,
@@ -189,25 +201,30 @@ async fn copy(
 ) -> anyhow::Result<PassCounts> {
     let mut totals = PassCounts::default();
     let mut signals = UnixSignals::shutdown()?;
+
     let has_restarted = copier.has_redis_restarted() && !args.again;
     if has_restarted {
         print_stderr(
             "Redis has restarted or failed over since the last run, so it may have lost data.",
         );
     }
+
     copy_all(copier, &mut totals, &mut signals).await?;
     totals.after_restart = if has_restarted { totals.copied } else { 0 };
     copier.find_vanished(args.delete_vanished, &mut totals).await?;
     if args.once {
         return Ok(totals);
     }
+
     format.print_next(&totals.printout())?;
     notes.iter().for_each(|note| print_stderr(note));
     print_stderr("Following Redis. Change REDIS_URL of your apps now, then press Ctrl-C.");
     while timeout(PASS_DELAY, signals.next()).await.is_err() {
+        // These passes are never interrupted, so their stop flag stays false.
         let mut counts = copier.run_pass(&AtomicBool::new(false)).await?;
         let is_repeated = counts.refused == totals.refused;
         totals.add(&counts);
+
         // Every pass retries refused keys, so don't print the same refusals again.
         if is_repeated {
             counts.refused.0.clear();
@@ -216,14 +233,17 @@ async fn copy(
             format.print_next(&counts.printout())?;
         }
     }
+
     print_stderr("Copying the last changes.");
     copy_all(copier, &mut totals, &mut signals).await?;
-    // Check again: nodes before 0.4.0 hide a user's keys while the user is suspended.
+    // Look for vanished keys a second time. Nodes before 0.4.0 hide the keys of a suspended user,
+    // so the first check may have missed some.
     copier.find_vanished(args.delete_vanished, &mut totals).await?;
     Ok(totals)
 }
 
-/// Runs passes until one has seen all keys. Fails if a signal arrives first.
+/// Runs copy passes until a pass has covered all keys in Redis. Fails if a shutdown signal arrives
+/// first.
 async fn copy_all(
     copier: &mut Copier<'_>,
     totals: &mut PassCounts,
@@ -232,16 +252,20 @@ async fn copy_all(
     let is_stopped = AtomicBool::new(false);
     let mut passes = pin!(async {
         totals.add(&copier.run_pass(&is_stopped).await?);
+        // Run one extra pass if expired copies must be recreated.
         let mut needs_repeat = copier.has_expired_copies;
         while std::mem::take(&mut needs_repeat) || !copier.has_seen_all() {
             totals.add(&copier.run_pass(&is_stopped).await?);
         }
         Ok(())
     });
+
     let signal = tokio::select! {
         result = &mut passes => return result,
         signal = signals.next() => signal,
     };
+
+    // Let the running pass finish its current page before giving up.
     is_stopped.store(true, Ordering::Relaxed);
     let _ = timeout(LAST_PAGE_TIMEOUT, passes).await;
     bail!("{signal} came before all keys were copied")

@@ -61,9 +61,10 @@ use rows::{Row, RowError, Rows};
 use source::Source;
 use transfer::TokenImporter;
 
-/// The kind of records that store the digests of imported files.
+/// The record kind under which a tenant stores the digests of completely imported files.
 const IMPORT_RECORD_KIND: &str = "jeton.import";
-/// The minimum timeout per request, which allows for queueing behind many concurrent requests.
+/// The lower bound for each request's timeout. It is long, because a request may queue behind
+/// thousands of concurrent ones.
 const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
 const AFTER_HELP: &str = "\
@@ -170,13 +171,17 @@ async fn import(
     let admin = client.admin();
     let tenant = client.tenant(tenant)?;
     let settings = admin.get_tenant(tenant.id().as_str(), timeout).await?.settings;
+
     let requested_at = Instant::now();
     let status = admin.status(timeout).await?;
     parser.now = status.clock;
+
+    // Validate the whole file before writing anything.
     file.find_duplicates(&parser)?;
     let expiry_max = parser.now.plus(settings.family_lifetime_max);
     let mut report = file.check(&parser, expiry_max)?;
     let key = file.key()?;
+
     let transfer = |is_dry_run| {
         Arc::new(TokenImporter {
             tenant: tenant.clone(),
@@ -188,10 +193,12 @@ async fn import(
             timeout: timeout.max(REQUEST_TIMEOUT_MIN),
         })
     };
+
     let is_already_imported =
         !args.again && report.invalid == 0 && was_imported(&tenant, key, timeout).await?;
     if args.all_or_nothing && report.invalid == 0 && !is_already_imported {
-        // Only the cluster can detect some errors, such as a suspended user.
+        // Some errors, such as a suspended user, can only be detected by the cluster. Do a dry run
+        // to find them before anything is written.
         let mut dry_run_report = file.check(&parser, expiry_max)?;
         file.send(&parser, &transfer(true), Pass::Active, &mut dry_run_report).await?;
         if dry_run_report.invalid > 0 {
@@ -199,29 +206,34 @@ async fn import(
             report.active = report.imported;
         }
     }
+
     let outcome = if args.all_or_nothing && report.invalid > 0 {
         ImportOutcome::Stopped
     } else if is_already_imported {
         ImportOutcome::AlreadyImported
     } else {
         let transfer = transfer(args.dry_run);
-        // Ended rows come first, so that their tokens stop working as early as possible.
+        // Send the revoked and expired rows first. If an earlier import stored their tokens, they
+        // should stop working as soon as possible.
         file.send(&parser, &transfer, Pass::Ended, &mut report).await?;
         file.send(&parser, &transfer, Pass::Active, &mut report).await?;
         if args.dry_run { ImportOutcome::DryRun } else { ImportOutcome::Imported }
     };
+
+    // Remember the file, so that importing it again changes nothing.
     if outcome == ImportOutcome::Imported && report.is_success() {
         let record =
             NewRecord::new(IMPORT_RECORD_KIND, key).value(format!("{} tokens", report.imported));
         tenant.put_record(record, timeout).await?;
     }
+
     report.print(outcome, &parser.columns, format)
 }
 
 async fn was_imported(tenant: &Tenant, key: KeyDigest, timeout: Duration) -> anyhow::Result<bool> {
     match tenant.get_record(IMPORT_RECORD_KIND, key, Consistency::Linearizable, timeout).await {
         Ok(_) => Ok(true),
-        // Restoring a backup revokes these records.
+        // Restoring a backup revokes the record of an import. The file then counts as not imported.
         Err(Error::Refused(Refusal::NotFound | Refusal::Revoked(_))) => Ok(false),
         Err(error) => Err(error.into()),
     }
@@ -256,6 +268,8 @@ impl ImportArgs {
 }
 
 impl ExportFile<'_> {
+    /// Reads the rows from the start of the file. An item's outer error is fatal, and its inner
+    /// error concerns only that row.
     fn rows(
         &mut self,
     ) -> anyhow::Result<impl Iterator<Item = anyhow::Result<Result<Row, RowError>>>> {
@@ -266,7 +280,7 @@ impl ExportFile<'_> {
             .map(|row| row.map_err(|reason| args.file_error(reason))))
     }
 
-    /// Scans the file to infer the meaning of its columns.
+    /// Scans the file to infer the meaning of its columns, and returns a parser for its rows.
     fn survey(&mut self) -> anyhow::Result<RowParser> {
         let args = self.args;
         let mut survey = ColumnSurvey::default();
@@ -275,6 +289,7 @@ impl ExportFile<'_> {
                 survey.add(&row, &args.overrides()).map_err(|reason| args.file_error(reason))?;
             }
         }
+
         let parser = RowParser {
             columns: survey.resolve(&args.overrides()).map_err(|reason| args.file_error(reason))?,
             client: args.client.clone(),
@@ -306,7 +321,7 @@ impl ExportFile<'_> {
     }
 
     fn find_duplicates(&mut self, parser: &RowParser) -> anyhow::Result<()> {
-        let advice = "a large file needs temporary files: set TMPDIR to a directory with room";
+        let advice = "a large file needs temporary files: set TMPDIR to a directory with free space";
         let mut finder = DuplicateFinder::new();
         for (index, row) in self.contents(parser)?.enumerate() {
             if let (_, Ok(content)) = row? {
@@ -337,10 +352,13 @@ impl ExportFile<'_> {
         let ImportArgs { client, lifetime, utc, column, ignore, issued_at, date_order, .. } =
             self.args;
         let mut hash = Sha256::new_with_prefix(format!("{client:?} {lifetime:?} {utc} "));
-        // Without these flags, the key must match the key that earlier releases computed.
+
+        // Hash the newer flags only if one is given, so that files imported by earlier releases
+        // keep their key.
         if !column.is_empty() || !ignore.is_empty() || issued_at.is_some() || date_order.is_some() {
             hash.update(format!("{column:?} {ignore:?} {issued_at:?} {date_order:?} "));
         }
+
         let mut text = self.source.read()?;
         while let bytes @ [_, ..] = text.fill_buf()? {
             hash.update(bytes);
@@ -366,6 +384,7 @@ impl ExportFile<'_> {
         if count == 0 {
             return Ok(());
         }
+
         let progress = Progress::new(u32::try_from(count).unwrap_or(u32::MAX), None);
         let rows = self
             .contents(parser)?
@@ -375,6 +394,7 @@ impl ExportFile<'_> {
             Ok((_, RowContent::Skipped(_, digest))) => pass == Pass::Ended && digest.is_some(),
             Err(_) => true,
         });
+
         let tasks = rows.map(|row| tokio::spawn(Arc::clone(transfer).send_row(row)));
         let mut responses = stream::iter(tasks).buffer_unordered(parallel::BULK_CALLERS as usize);
         let collect = async {
@@ -386,6 +406,7 @@ impl ExportFile<'_> {
             }
             Ok(())
         };
+
         tokio::select! {
             result = collect => result,
             never = progress.print(label) => match never {},

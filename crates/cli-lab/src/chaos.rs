@@ -35,7 +35,7 @@ While callers rotate tokens, redeem codes, hold locks, save sessions, log users 
 use the Redis protocol, one fault follows another. Each proves its effect, or the run fails:
 
   kill       SIGKILL to the leader, another node, or all at once
-  pause      nodes stand still, and go on as if no time had passed
+  pause      nodes are frozen, and resume as if no time had passed
   outage     no majority runs for longer than the grace: apps stay logged in, thieves are caught
   clock      a node's clock is up to a day wrong
   member     a node loses its disk, and is replaced by a new member
@@ -43,7 +43,7 @@ use the Redis protocol, one fault follows another. Each proves its effect, or th
   upgrade    each node becomes one of this build; needs --from
   partition  links between nodes are cut, in one direction or both; needs root
   full-disk  one disk, or all, have no free block; needs root
-  slow-disk  a disk stands still again and again; needs root
+  slow-disk  a disk stalls repeatedly; needs root
   power      one node loses power, or all at once, and what was not synced; needs root
 
 Then every node is asked for each login, and the nodes' states are compared. All traffic stays on
@@ -106,12 +106,14 @@ pub fn run(args: ChaosArgs, format: Format) -> CommandFuture<'static> {
 }
 
 async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
+    // Trust `--isolated` only if the network namespace has really changed.
     let namespace = std::fs::read_link(NETWORK_NAMESPACE_PATH).ok();
     let isolated =
         args.isolated.is_some_and(|former| namespace.is_some_and(|current| current != former));
     if !isolated && rustix::process::geteuid().is_root() {
         isolate()?;
     }
+
     let program = |path: PathBuf| {
         path.canonicalize().with_context(|| format!("can't find the program {}", path.display()))
     };
@@ -135,10 +137,12 @@ async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
         keep: args.keep,
         settings: args.settings,
     };
+
     let view = Mutex::new(View::new());
     let run = chaos::run(&plan, |message| view.lock().print_event(message));
     let result = unless_interrupted(with_timer_bar("attacking", plan.duration, run)).await;
     let report = result.with_context(|| format!("the run failed (--seed {seed})"))?;
+
     for violation in report.violations.iter().take(PRINTED_VIOLATIONS_MAX) {
         print_stderr(violation);
     }
@@ -146,7 +150,8 @@ async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(if report.ok() { Exit::Ok } else { Exit::Refused })
 }
 
-/// Re-executes this program in new namespaces. Returns `Ok` only if namespaces are unavailable.
+/// Replaces this process with a copy of itself in new network and mount namespaces, and then never
+/// returns. Returns `Ok` if namespaces are unavailable, so that the run continues without them.
 fn isolate() -> anyhow::Result<()> {
     const NAMESPACES: [&str; 3] = ["--net", "--mount", "--"];
     let unshare = || {
@@ -154,6 +159,8 @@ fn isolate() -> anyhow::Result<()> {
         command.args(NAMESPACES);
         command
     };
+
+    // First check with a harmless command that `unshare` and `ip` work here.
     match unshare().args(["ip", "link", "set", "lo", "up"]).output() {
         Ok(probe) if probe.status.success() => {
             let program = std::env::current_exe().context("can't find this program")?;
@@ -174,6 +181,7 @@ fn printout(report: &Report, plan: &Plan) -> Printout {
         .field("nodes", plan.nodes)
         .field("operations", *operations)
         .labelled("objects", "histories judged", *objects);
+
     let mut injected = Printout::default();
     for (fault, FaultCount { times, on_all_nodes }) in faults {
         let suffix = match on_all_nodes {
@@ -185,12 +193,14 @@ fn printout(report: &Report, plan: &Plan) -> Printout {
             Printout::default().json("times", *times).json("on_all_nodes", *on_all_nodes),
         );
     }
+
     let mut skipped_part = Printout::default();
     for (fault, reason) in skipped {
         skipped_part =
             skipped_part.labelled(fault.name(), fault.name(), format!("left out: {reason}"));
     }
     printout = printout.part("faults", injected).part("left_out", skipped_part);
+
     if let Some((gap, after)) = report.longest_gap {
         let gap = millis(gap);
         printout = printout
@@ -198,6 +208,7 @@ fn printout(report: &Report, plan: &Plan) -> Printout {
             .json("longest_gap_ms", gap)
             .json("longest_gap_after", after.name());
     }
+
     let artifacts = if plan.keep { "data and logs" } else { "history and logs" };
     printout
         .field("violations", violations.len())
@@ -239,6 +250,7 @@ mod tests {
             longest_gap: Some((Duration::from_millis(812), Fault::Kill)),
             ..Report::default()
         };
+
         assert_eq!(
             serde_json::to_string(&printout(&report, &plan)).unwrap(),
             "{\"seed\":7,\"nodes\":3,\"operations\":9,\"objects\":1,\
@@ -246,9 +258,11 @@ mod tests {
              \"left_out\":{\"power\":\"left out: needs root\"},\"longest_gap_ms\":812,\
              \"longest_gap_after\":\"kill\",\"violations\":0,\"ok\":true}"
         );
+
         report.violations.push("lost".into());
         assert!(!report.ok());
+
         report = Report { operations: 9, ..Report::default() };
-        assert!(!report.ok(), "nothing happened");
+        assert!(!report.ok(), "a run without faults or histories must fail");
     }
 }

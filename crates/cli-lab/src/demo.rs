@@ -1,8 +1,8 @@
 //! `jeton demo`: puts three real nodes under load, kills the leader, and checks that nothing was
 //! lost.
 //!
-//! The nodes are processes of this very program. Progress goes to standard error, and the result to
-//! standard output.
+//! Each node is a process of the running `jeton` binary. Progress goes to standard error, and the
+//! result to standard output.
 
 mod report;
 pub(crate) mod view;
@@ -28,7 +28,8 @@ use view::{NodeLine, View};
 
 /// Timeout for the three nodes to form a cluster.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The extra time that a slow machine gets for every kind of event to happen once.
+/// How long the demo may run beyond `--seconds` if some kind of event, such as a theft, has not
+/// happened yet. Slow machines need this.
 const EXTRA_TIME_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of violations to print.
 const PRINTED_VIOLATIONS_MAX: usize = 20;
@@ -96,6 +97,7 @@ async fn demonstrate(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
     let result = unless_interrupted(run_drill(&args, seed, &view)).await;
     view.lock().finish();
     let drill = result.with_context(|| format!("the demo failed (--seed {seed})"))?;
+
     let ok = is_ok(&drill);
     if !ok {
         for violation in drill.verdict.violations.iter().take(PRINTED_VIOLATIONS_MAX) {
@@ -106,6 +108,7 @@ async fn demonstrate(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
             count => print_stderr(&format!("{count} violations; run it again with --seed {seed}")),
         }
     }
+
     format.print(&printout(&drill))?;
     Ok(if ok { Exit::Ok } else { Exit::Refused })
 }
@@ -118,6 +121,7 @@ async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyho
     if args.keep {
         cluster.keep()?;
     }
+
     if cfg!(debug_assertions) {
         view.lock()
             .print_event("this build is not optimized; for speed: cargo run --release -- demo");
@@ -130,6 +134,7 @@ async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyho
     let recorder = Recorder::default();
     let names = (0..cluster.len()).map(|node| cluster.name(node).to_owned()).collect();
     let watch = tokio::spawn(watch(Arc::clone(view), recorder.clone(), names, cluster.pinned()?));
+
     let plan = Plan {
         seed,
         duration: Duration::from_secs(args.seconds),
@@ -143,8 +148,10 @@ async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyho
         view.lock().print_event(&describe(&event))
     })
     .await;
+
     watch.abort();
     view.lock().finish();
+
     let drill = drill?;
     cluster.stop_all(Duration::from_secs(20)).await?;
     if args.keep {
@@ -153,7 +160,7 @@ async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyho
     Ok(drill)
 }
 
-/// Updates the view until the task is aborted.
+/// Polls the nodes' status and updates the progress display, until the task is aborted.
 async fn watch(
     view: Arc<Mutex<View>>,
     recorder: Recorder,

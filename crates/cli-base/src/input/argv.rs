@@ -19,7 +19,7 @@ use super::profiles::PROFILE_FLAGS;
 /// A command line, ready for the parser.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Arguments {
-    /// The program's name and all other words.
+    /// The words to pass to clap, beginning with the program's name.
     pub words: Vec<OsString>,
     /// Whether a positional argument begins with a dash.
     has_dashed_positional: bool,
@@ -35,31 +35,40 @@ pub struct Arguments {
 
 /// The meaning of a word that begins with a dash.
 enum DashedWord<'c> {
-    /// A flag, with a value after `=` or directly after its letter.
+    /// A flag of the command. Includes the value if the same word contains it, as in
+    /// `--output=json` or `-ojson`.
     Flag(&'c Arg, Option<String>),
-    /// Two dashes and lower-case letters: a misspelled flag.
+    /// A word that looks like a long flag (two dashes and lower-case letters), but that the command
+    /// doesn't define.
     MisspelledFlag,
-    /// Anything else: a value.
+    /// An ordinary value that happens to begin with a dash, such as a base64url id.
     Value,
 }
 
 impl Arguments {
-    /// Preprocesses `words` for the command `root`, which must already be built.
+    /// Rewrites the command line `words` so that clap accepts values that begin with a dash. The
+    /// caller must have called `Command::build` on `root`.
     pub fn read(root: &Command, words: impl IntoIterator<Item = OsString>) -> Self {
         let mut arguments = Self::default();
         let mut words = with_command_first(root, words).into_iter().peekable();
+        // The first word is the program's name.
         arguments.words.extend(words.next());
+
         let mut command = root;
         while let Some(word) = words.next() {
             let Some(text) = word.to_str() else {
                 arguments.words.push(word);
                 continue;
             };
+
+            // Everything after `--` is passed on unchanged.
             if text == "--" {
                 arguments.words.push(word);
                 arguments.words.extend(words);
                 break;
             }
+
+            // A word without a dash is a subcommand or a positional argument.
             if !text.starts_with('-') || text == "-" {
                 if let Some(next) = command.find_subcommand(text) {
                     arguments.path.push(next.get_name().to_owned());
@@ -68,7 +77,10 @@ impl Arguments {
                 arguments.words.push(word);
                 continue;
             }
+
             match classify_dashed_word(command, text) {
+                // If `--subject` stands for a positional argument, keep only its value. Leave other
+                // unknown flags for clap to report.
                 DashedWord::MisspelledFlag => match subject_argument(command, text) {
                     Some(subject) => {
                         arguments.has_dashed_positional |= subject.starts_with('-');
@@ -83,6 +95,9 @@ impl Arguments {
                 DashedWord::Flag(flag, value) => {
                     let name = flag.get_long().unwrap_or_default();
                     let needs_value = flag.get_action().takes_values() && value.is_none();
+
+                    // If the next word is a value that begins with a dash, take it now, so that it
+                    // is joined to the flag below.
                     let is_value = |next: &OsString| {
                         let Some(next) = next.to_str() else { return false };
                         next.len() > 1
@@ -95,12 +110,15 @@ impl Arguments {
                         }
                         given => given,
                     };
+
+                    // Record the flag, because profiles are resolved before clap runs.
                     let next = words.peek().and_then(|next| next.to_str());
                     let flag_value = value.as_deref().or(next).map(str::to_owned);
                     if name == "output" {
                         arguments.format.clone_from(&flag_value);
                     }
                     arguments.flags.push((name.to_owned(), flag_value.unwrap_or_default()));
+
                     match value {
                         Some(value) => arguments.words.push(format!("--{name}={value}").into()),
                         None => {
@@ -117,6 +135,7 @@ impl Arguments {
                 }
             }
         }
+
         arguments
     }
 
@@ -126,8 +145,8 @@ impl Arguments {
         if self.has_dashed_positional { allow_dashed_positionals(command) } else { command }
     }
 
-    /// Returns the environment variables that the command reads because no flag sets the same
-    /// value.
+    /// Returns the names of the environment variables that the selected subcommand will read. Omits
+    /// variables that are ignored, or overridden by a flag.
     pub fn variables<'c>(&self, root: &'c Command) -> impl Iterator<Item = &'c str> {
         let is_read = |name: &str| !self.has_flag(name) && !self.env_ignored_flags.contains(&name);
         let arguments = self.command(root).get_arguments();
@@ -139,7 +158,7 @@ impl Arguments {
         self.path.iter().fold(root, |parent, name| parent.find_subcommand(name).unwrap_or(parent))
     }
 
-    /// Whether this flag is on the command line.
+    /// Returns whether the long flag named `flag` is on the command line.
     pub fn has_flag(&self, flag: &str) -> bool {
         self.value(flag).is_some()
     }
@@ -150,11 +169,13 @@ impl Arguments {
         values.reduce(|joined, next| format!("{joined},{next}"))
     }
 
+    /// Appends `--flag=value` to the command line, before the `--` separator if there is one.
     pub fn add_flag(&mut self, flag: &str, value: &str) {
         let end = self.words.iter().position(|word| word == "--").unwrap_or(self.words.len());
         self.words.insert(end, format!("--{flag}={value}").into());
     }
 
+    /// Makes the parser ignore the environment variables of the given flags.
     pub fn ignore_flag_variables(&mut self, flags: impl IntoIterator<Item = &'static str>) {
         self.env_ignored_flags.extend(flags);
     }
@@ -165,6 +186,7 @@ fn with_command_first(root: &Command, words: impl IntoIterator<Item = OsString>)
     let mut words = words.into_iter().peekable();
     let mut reordered = Vec::from_iter(words.next());
     let mut moved = Vec::new();
+
     while let Some(word) = words.next_if(|arg| arg != "--" && root.find_subcommand(arg).is_none()) {
         let flag = word.to_str().and_then(|arg| arg.strip_prefix("--")).unwrap_or_default();
         let name = flag.split('=').next().unwrap_or_default();
@@ -172,21 +194,27 @@ fn with_command_first(root: &Command, words: impl IntoIterator<Item = OsString>)
             reordered.push(word);
             continue;
         }
+
+        // The next word is the flag's value, unless the flag already has one after `=`. The value
+        // of `--tls` is optional.
         let is_value = |next: &OsString| name != "tls" || next == "true" || next == "false";
         let value = words.next_if(|next| name == flag && is_value(next));
         moved.extend([word].into_iter().chain(value));
     }
+
+    // Insert the profile flags at the end, but before a `--` separator.
     reordered.extend(std::iter::from_fn(|| words.next_if(|word| word != "--")));
     reordered.into_iter().chain(moved).chain(words).collect()
 }
 
-/// If the word is `--subject` and the command takes the user as an argument, returns what follows
-/// its `=`.
+/// Recognises `--subject` in a command whose subject is a positional argument. Returns the value of
+/// `--subject=VALUE`, an empty string for a bare `--subject`, and `None` in all other cases.
 fn subject_argument<'w>(command: &Command, word: &'w str) -> Option<&'w str> {
     command.get_positionals().find(|arg| arg.get_id() == "subject")?;
     if word == "--subject" { Some("") } else { word.strip_prefix("--subject=") }
 }
 
+/// Detaches the environment variables from `flags`, in `command` and all its subcommands.
 fn without_variables(command: Command, flags: &[&str]) -> Command {
     let is_ignored = |arg: &Arg| arg.get_long().is_some_and(|name| flags.contains(&name));
     let command = command.mut_args(|arg| if is_ignored(&arg) { arg.env(None) } else { arg });
@@ -198,7 +226,7 @@ fn variable(argument: &Arg) -> Option<&str> {
     argument.get_env().and_then(|name| name.to_str())
 }
 
-/// Returns all environment variables that the command line reads.
+/// Returns the names of the environment variables of `command` and all its subcommands.
 pub fn all_variables(command: &Command) -> BTreeSet<&str> {
     let nested = command.get_subcommands().flat_map(all_variables);
     command.get_arguments().filter_map(variable).chain(nested).collect()
@@ -221,6 +249,7 @@ fn classify_dashed_word<'c>(command: &'c Command, text: &str) -> DashedWord<'c> 
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (long, None),
         };
+
         let matches_name = |flag: &&Arg| {
             let aliases = flag.get_all_aliases().unwrap_or_default();
             flag.get_long() == Some(name) || aliases.contains(&name)
@@ -228,16 +257,19 @@ fn classify_dashed_word<'c>(command: &'c Command, text: &str) -> DashedWord<'c> 
         if let Some(flag) = command.get_arguments().find(matches_name) {
             return DashedWord::Flag(flag, value);
         }
+
         let looks_like_flag = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
         return if looks_like_flag { DashedWord::MisspelledFlag } else { DashedWord::Value };
     }
+
+    // A single dash: the first letter may be a short flag.
     let mut letters = text.chars();
     let letter = letters.nth(1);
     let rest = letters.as_str();
     let flag = command.get_arguments().find(|flag| flag.get_short() == letter && letter.is_some());
     match flag {
         Some(flag) if rest.is_empty() => DashedWord::Flag(flag, None),
-        // `-ojson`: a flag only if `json` is one of its values.
+        // A word such as `-ojson` is a flag only if `json` is a possible value of `-o`.
         Some(flag) if flag.get_action().takes_values() => {
             let rest = rest.strip_prefix('=').unwrap_or(rest);
             let values = flag.get_possible_values();

@@ -11,14 +11,16 @@ use crate::input::flags::{Connection, TenantFlag};
 use crate::output::exit::Usage;
 use crate::with;
 
-/// The environment variable for the API key. An argument would be visible in the process list.
+/// The environment variable for the API key. There is no flag for the key itself, because arguments
+/// are visible in the process list.
 pub const API_KEY_VAR: &str = "JETON_API_KEY";
 
-/// Caches the key: a command may connect twice, but can read standard input only once.
+/// The API key that was read from standard input. It is cached, because a command may connect twice
+/// but can read standard input only once.
 static KEY_FROM_STDIN: LazyLock<io::Result<String>> =
     LazyLock::new(|| io::read_to_string(io::stdin()));
 
-/// Connects to any of the endpoints.
+/// Creates a client, and connects it to any one of the configured endpoints.
 pub async fn client(connection: &Connection) -> anyhow::Result<Client> {
     Ok(Client::connect(config(connection)?).await?)
 }
@@ -37,6 +39,7 @@ pub async fn tenant(connection: &Connection, flag: &TenantFlag) -> anyhow::Resul
 pub fn config(connection: &Connection) -> anyhow::Result<Config> {
     let endpoints = connection.endpoints.iter().map(|endpoint| endpoint.trim());
     let mut config = Config::new(endpoints).connect_timeout(connection.timeout);
+
     let Connection { tls, tls_ca, tls_cert, tls_key, tls_name, api_key_file, .. } = connection;
     if *tls || tls_ca.is_some() || tls_cert.is_some() || tls_name.is_some() {
         let mut tls_config = with!(Tls::new(), authorities = tls_ca, server_name = tls_name);
@@ -45,6 +48,7 @@ pub fn config(connection: &Connection) -> anyhow::Result<Config> {
         }
         config = config.tls(tls_config);
     }
+
     if let Some(file) = api_key_file {
         if file == Path::new("-") {
             let text = KEY_FROM_STDIN.as_ref().map_err(|error| anyhow::anyhow!("{error}"))?;
@@ -52,6 +56,8 @@ pub fn config(connection: &Connection) -> anyhow::Result<Config> {
         }
         return Ok(config.api_key_file(file));
     }
+
+    // An explicit `--profile` overrides the API key in the environment.
     match std::env::var(API_KEY_VAR) {
         Ok(text) if !text.is_empty() && connection.profile.is_none() => {
             Ok(config.api_key(parse_api_key(API_KEY_VAR, &text)?))

@@ -14,7 +14,8 @@ pub const FENCE_VAR: &str = "JETON_FENCE";
 /// The environment variable in which `jeton lock run` passes the lock name to its child process.
 pub const LOCK_VAR: &str = "JETON_LOCK";
 
-/// Checks the values of the variables that a command reads.
+/// Validates the environment variables that the selected subcommand reads. Returns a usage error
+/// for the first malformed value.
 pub fn check(root: &clap::Command, arguments: &Arguments) -> anyhow::Result<()> {
     for name in arguments.variables(root) {
         let Some(value) = std::env::var_os(name) else { continue };

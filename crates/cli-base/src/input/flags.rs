@@ -85,12 +85,12 @@ pub struct TenantScoped<C: Subcommand> {
     pub command: C,
 }
 
-/// Returns a node's default address for clients.
+/// Returns the default address of a node's client port.
 pub fn default_endpoint() -> String {
     jeton_server::Config::default().client_listen.to_string()
 }
 
-/// Returns a node's default address for other nodes.
+/// Returns the default address of a node's peer port.
 pub fn default_peer() -> String {
     jeton_server::Config::default().peer_listen.to_string()
 }

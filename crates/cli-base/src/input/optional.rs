@@ -1,6 +1,7 @@
 //! Applies optional flags to the builders of the client.
 
-/// Calls each listed method on the builder `$new`, unless the method's value is `None`.
+/// Applies optional values to the builder `$new`. For each `method = option`, calls
+/// `.method(value)` if the option is `Some(value)`.
 #[macro_export]
 macro_rules! with {
     ($new:expr, $($method:ident = $value:expr),* $(,)?) => {{

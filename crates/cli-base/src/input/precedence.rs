@@ -24,9 +24,12 @@ fn non_empty_var(name: impl AsRef<std::ffi::OsStr>) -> Option<String> {
 pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     let command = arguments.command(root);
     let flag = |name: &str| command.get_arguments().find(|arg| arg.get_long() == Some(name));
+    // Commands that don't connect to a cluster have no `--profile` flag.
     if flag("profile").is_none() || arguments.has_flag("help") {
         return Ok(());
     }
+
+    // Find the settings that the user has given by a flag or an environment variable.
     let profile_name = arguments.value("profile");
     let is_in_environment = |name: &str| {
         let has_key = name == API_KEY_FLAG && non_empty_var(API_KEY_VAR).is_some();
@@ -37,18 +40,25 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
         .into_iter()
         .filter(|name| arguments.has_flag(name) || is_in_environment(name))
         .collect();
+
     let needs_tenant =
         flag("tenant").and_then(Arg::get_env).is_some() && !explicit_flags.contains(&"tenant");
     let mut profile = match &profile_name {
         Some(name) => Profiles::load()?.get(name)?.clone(),
         None => implicit_profile(arguments.value("endpoint"), needs_tenant)?,
     };
+
+    // Drop the profile's values for those settings. If the user has given any credential, drop all
+    // credentials of the profile.
     let has_certificate = explicit_flags.contains(&"tls-cert") || profile.contains_key("tls-cert");
     let is_identity = |name: &str| name == API_KEY_FLAG || CERTIFICATE_FLAGS.contains(&name);
     let has_identity = explicit_flags.iter().any(|name| is_identity(name));
     profile.retain(|name, _| {
         !(explicit_flags.contains(&name.as_str()) || has_identity && is_identity(name))
     });
+
+    // `--profile` disables the connection's variables, and `--api-key-file` disables those of the
+    // client certificate.
     if profile_name.is_some() {
         arguments.ignore_flag_variables(PROFILE_FLAGS.into_iter().filter(|name| *name != "tenant"));
     } else if arguments.has_flag(API_KEY_FLAG)
@@ -56,12 +66,15 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     {
         arguments.ignore_flag_variables(CERTIFICATE_FLAGS);
     }
-    // Even an overridden certificate implies TLS: the API key must not be sent in plaintext.
+
+    // A client certificate implies TLS. Keep TLS on even if an API key has overridden the
+    // certificate, so that the key isn't sent in plaintext.
     if has_certificate && !arguments.has_flag("tls") {
         profile.insert("tls".to_owned(), "true".to_owned());
     }
-    // Skip flags without an environment variable: they only share a name with a profile flag, such
-    // as `--tenant` of `access grant`.
+
+    // Add the profile's remaining settings as flags. A flag without an environment variable, such
+    // as `--tenant` of `access grant`, has another meaning despite its name, and is skipped.
     for (name, value) in
         profile.iter().filter(|setting| flag(setting.0).and_then(Arg::get_env).is_some())
     {
@@ -70,19 +83,24 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     Ok(())
 }
 
-/// Returns the profile in `JETON_PROFILE`, or else the default profile. Never applies a profile's
-/// keys or tenant to another cluster's endpoints.
+/// Returns the profile to use without `--profile`: the one named in `JETON_PROFILE`, or else the
+/// default profile.
+///
+/// If the user gave an endpoint that the profile doesn't list, returns an empty profile or an
+/// error, so that the profile's credentials and tenant are never used for another cluster.
 fn implicit_profile(endpoint_flag: Option<String>, needs_tenant: bool) -> Result<Profile> {
     let profiles = Profiles::load()?;
     let env_profile = non_empty_var(PROFILE_VAR);
     let Some(name) = env_profile.as_ref().or(profiles.default.as_ref()) else {
         return Ok(Profile::new());
     };
+
     let profile = profiles.get(name)?;
     let profile_endpoints = profile.get("endpoint").map_or("", String::as_str);
     let is_foreign =
         |endpoint: &&str| profile_endpoints.split(',').all(|known| known.trim() != endpoint.trim());
     let endpoints = endpoint_flag.or_else(|| non_empty_var("JETON_ENDPOINTS"));
+
     match endpoints.as_ref().and_then(|list| list.split(',').find(is_foreign)) {
         None => Ok(profile.clone()),
         Some(other) if env_profile.is_some() => Err(Usage::error(format!(

@@ -52,8 +52,10 @@ fn config_dir() -> Option<PathBuf> {
 impl Profiles {
     const FILE_NAME: &str = "profiles.json";
 
+    /// Reads and validates the profiles file. A missing file counts as empty.
     pub fn load() -> Result<Self> {
-        // After `sudo -u`, `HOME` may be another user's inaccessible directory.
+        // Treat an inaccessible directory as missing: after `sudo -u`, `HOME` may still belong to
+        // the previous user.
         let Some(folder) = config_dir().filter(|path| path.exists()) else {
             return Ok(Self::default());
         };
@@ -61,6 +63,7 @@ impl Profiles {
             let problem = "is a file, but profiles need a directory there: move it away";
             return Err(Usage::error(format!("{} {problem}", folder.display())));
         }
+
         let path = folder.join(Self::FILE_NAME);
         let file_error = |reason: String| {
             Usage::error(format!("{}: {reason}: correct or remove it", path.display()))
@@ -69,8 +72,11 @@ impl Profiles {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
             read => read.map_err(|error| file_error(error.to_string()))?,
         };
+
+        // Some editors begin a file with a byte-order mark.
         let parsed = serde_json::from_str::<Self>(text.trim_start_matches('\u{feff}'));
         let profiles = parsed.map_err(|error| file_error(error.to_string()))?;
+
         match profiles
             .profiles
             .values()
@@ -78,7 +84,7 @@ impl Profiles {
             .find(|flag| !PROFILE_FLAGS.contains(&flag.as_str()))
         {
             Some(flag) => {
-                Err(file_error(format!("{flag:?} is none of {}", PROFILE_FLAGS.join(", "))))
+                Err(file_error(format!("{flag:?} is not one of {}", PROFILE_FLAGS.join(", "))))
             }
             None => Ok(profiles),
         }
@@ -95,6 +101,8 @@ impl Profiles {
         let folder =
             config_dir().ok_or_else(|| Usage::error("set HOME or XDG_CONFIG_HOME first"))?;
         let path = folder.join(Self::FILE_NAME);
+
+        // Write a temporary file, fsync it, and rename it over the old file.
         let write = || {
             std::fs::create_dir_all(&folder)?;
             let mut file = tempfile::NamedTempFile::new_in(&folder)?;
@@ -102,6 +110,7 @@ impl Profiles {
             file.as_file().sync_all()?;
             anyhow::Ok(file.persist(&path)?)
         };
+
         write().with_context(|| format!("{} can't be written", path.display()))?;
         Ok(path)
     }

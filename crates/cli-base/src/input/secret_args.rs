@@ -8,7 +8,7 @@ use jeton_core::text::hex;
 
 use crate::output::exit::Usage;
 
-/// The most bytes to read from standard input. Exceeds the size of any token or key.
+/// The size limit for a secret on standard input. It is larger than any valid token or key.
 const SECRET_BYTES_MAX: u64 = 64 * 1024;
 
 /// Returns `argument`, or reads standard input if `argument` is `-`.
@@ -16,11 +16,13 @@ pub fn read_argument(argument: &str) -> anyhow::Result<String> {
     if argument != "-" {
         return Ok(argument.to_owned());
     }
+
     let mut bytes = Vec::new();
     std::io::stdin().take(SECRET_BYTES_MAX).read_to_end(&mut bytes)?;
     if bytes.is_empty() {
         return Err(Usage::error("`-` means standard input, which is empty"));
     }
+
     let text = jeton_server::text::decode(&bytes);
     let text = text.map_err(|error| Usage::error(format!("standard input: {error}")))?;
     Ok(text.into_owned())
@@ -37,6 +39,7 @@ pub fn read_file(name: &str) -> anyhow::Result<String> {
         let opened = std::fs::OpenOptions::new().read(true).open(name);
         opened.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(read_error)?;
     }
+
     let text = jeton_server::text::decode(&bytes);
     let text = text.map_err(|error| Usage::error(format!("{name}: {error}")))?;
     Ok(text.into_owned())
@@ -46,6 +49,7 @@ pub fn read_file(name: &str) -> anyhow::Result<String> {
 /// `Bearer` prefix.
 pub fn bare_token(text: &str) -> &str {
     let mut bare = text;
+    // The artifacts can be nested in any order, so repeat until nothing changes.
     loop {
         let mut next = bare.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
         for (open, close) in [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('„', '“')]
@@ -53,11 +57,13 @@ pub fn bare_token(text: &str) -> &str {
             let inner = next.strip_prefix(open).and_then(|next| next.strip_suffix(close));
             next = inner.unwrap_or(next);
         }
+
         if let Some((scheme, rest)) = next.split_at_checked("bearer ".len())
             && scheme.eq_ignore_ascii_case("bearer ")
         {
             next = rest;
         }
+
         if next == bare {
             return bare;
         }
@@ -65,7 +71,8 @@ pub fn bare_token(text: &str) -> &str {
     }
 }
 
-/// A key from the command line: a text, `hex:` and a digest, or `-` for standard input.
+/// A record key or similar secret argument. The user writes the key itself, `hex:` followed by its
+/// digest, or `-` to read it from standard input.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeyArg {
     /// The key's digest. Only the digest leaves this process.
@@ -75,23 +82,25 @@ pub enum KeyArg {
 }
 
 impl KeyArg {
-    /// Parses a key.
+    /// Parses the argument, and hashes a plain key. Doesn't read standard input yet.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text == "-" {
             return Ok(Self::Stdin);
         }
+
         // A trailing line ending is not part of the key.
         let text = text.trim_end_matches(['\r', '\n']);
         if text.is_empty() {
             return Err("a key has at least one character".to_owned());
         }
+
         let Some(digits) = text.strip_prefix("hex:") else { return Ok(Self::Digest(digest(text))) };
         let digest =
             hex::decode_array(digits).ok_or("`hex:` is followed by 32 hexadecimal digits")?;
         Ok(Self::Digest(KeyDigest(digest)))
     }
 
-    /// Returns the key's digest.
+    /// Returns the key's digest. Reads the key from standard input if the argument was `-`.
     pub fn digest(&self) -> anyhow::Result<KeyDigest> {
         let parsed = match self {
             Self::Digest(digest) => return Ok(*digest),
@@ -125,6 +134,7 @@ mod tests {
         ] {
             assert_eq!(bare_token(&copied), token, "{copied:?}");
         }
+
         for other in ["", "\"", "bearer", "é\"x", "a b"] {
             assert_eq!(bare_token(other), other);
         }
@@ -132,12 +142,14 @@ mod tests {
 
     #[test]
     fn key_parses_from_text_or_hex_digest() {
-        let KeyArg::Digest(text) = KeyArg::parse("SplxlOBeZQ").unwrap() else { panic!("a dash") };
+        let KeyArg::Digest(text) = KeyArg::parse("SplxlOBeZQ").unwrap() else { panic!("got Stdin") };
         assert_eq!(text, digest("SplxlOBeZQ"));
+
         let hex: String = text.0.iter().map(|byte| format!("{byte:02x}")).collect();
         for same in [format!("hex:{hex}"), "SplxlOBeZQ\r\n".to_owned()] {
             assert_eq!(KeyArg::parse(&same).unwrap(), KeyArg::Digest(text), "{same:?}");
         }
+
         assert_eq!(KeyArg::parse("-").unwrap(), KeyArg::Stdin);
         for invalid in ["hex:12", "", "\n"] {
             assert!(KeyArg::parse(invalid).is_err(), "{invalid:?}");

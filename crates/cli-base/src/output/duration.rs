@@ -6,6 +6,7 @@ use std::time::Duration;
 pub fn parse(text: &str) -> Result<Duration, String> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let (number, unit) = text.split_at(digits);
+
     let unit_ms = match unit {
         "ms" => 1,
         "s" => 1_000,
@@ -14,6 +15,7 @@ pub fn parse(text: &str) -> Result<Duration, String> {
         "d" => 86_400_000,
         _ => return Err("write a whole number and ms, s, m, h or d, for example 30s".to_owned()),
     };
+
     let number: u64 =
         number.parse().map_err(|_| "the number is missing or too large".to_owned())?;
     number
@@ -22,7 +24,7 @@ pub fn parse(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "the duration is too long".to_owned())
 }
 
-/// Formats a duration in the largest unit that divides it.
+/// Formats a duration in the largest unit that gives a whole number, such as `90s` or `2m`.
 pub fn format(duration_ms: u64) -> String {
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
     let exact_unit =
@@ -31,7 +33,8 @@ pub fn format(duration_ms: u64) -> String {
     format!("{}{unit}", duration_ms / ms)
 }
 
-/// Formats a rounded duration for people.
+/// Formats a duration after rounding it down: to seconds below an hour, to minutes below a day, and
+/// to hours from then on. Less than a second is not rounded.
 pub fn format_rounded(duration_ms: u64) -> String {
     let unit = match duration_ms {
         0..1_000 => 1,

@@ -29,7 +29,7 @@ struct ErrorReport {
     fields: Vec<String>,
 }
 
-/// A context that replaces an error's own message.
+/// An `anyhow` context that is printed instead of the error's message, not in front of it.
 #[derive(Debug)]
 pub struct ReplacementMessage(pub Cow<'static, str>);
 
@@ -44,6 +44,7 @@ pub fn full_message(error: &anyhow::Error) -> String {
     if let Some(ReplacementMessage(replacement)) = error.downcast_ref() {
         return replacement.to_string();
     }
+
     let mut message = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
         if !message.contains(&cause) {
@@ -56,11 +57,13 @@ pub fn full_message(error: &anyhow::Error) -> String {
 /// Adds the tenant's name to "unknown tenant" and "not found" errors, because the command may have
 /// used the default tenant by accident.
 pub fn add_tenant_context(error: anyhow::Error, matches: &ArgMatches) -> anyhow::Error {
+    // Descend to the innermost subcommand, such as `show` in `jeton family show`.
     let mut verb = "";
     let mut command = matches;
     while let Some(next) = command.subcommand() {
         (verb, command) = next;
     }
+
     let is_missing = ["show", "why"].contains(&verb)
         && !error.is::<ReplacementMessage>()
         && matches!(error.downcast_ref(), Some(Error::Refused(Refusal::NotFound)));
@@ -71,6 +74,7 @@ pub fn add_tenant_context(error: anyhow::Error, matches: &ArgMatches) -> anyhow:
         }
         _ => false,
     };
+
     match command.try_get_one::<String>("tenant") {
         Ok(Some(tenant)) if is_tenant_unknown && verb == "restore-tenant" => {
             let replacement = format!(
@@ -103,6 +107,7 @@ impl ErrorReport {
         let code = Exit::from_error(error).name();
         let text = full_message(error);
         let mut report = Self { code, message: text, ..Self::default() };
+
         report.reason = match error.downcast_ref::<Error>() {
             Some(inner) => {
                 report.fill_from_client_error(inner);
@@ -118,7 +123,7 @@ impl ErrorReport {
         report
     }
 
-    /// Fills in the report from a client error. The message doesn't repeat the other fields.
+    /// Sets the report's reason, message and invalid fields from an error of the client library.
     fn fill_from_client_error(&mut self, error: &Error) {
         let (reason, message) = match error {
             Error::Refused(refusal) => (reason(refusal), jeton_wire::refusal::message(refusal)),
@@ -157,6 +162,8 @@ fn terminal_message(error: &anyhow::Error) -> String {
     else {
         return message;
     };
+
+    // Keep the cause of the last attempt's error, but drop the advice after its semicolon.
     let cause = last.as_ref().and_then(|last| last.split("; ").next());
     let cause = cause.map(|cause| format!(" (the last error: {cause})")).unwrap_or_default();
     let effect = if *outcome_unknown {
@@ -164,14 +171,16 @@ fn terminal_message(error: &anyhow::Error) -> String {
     } else {
         "The request had no effect."
     };
-    message.replace(&timeout_error.to_string(), &format!("no answer came in time{cause}. {effect}"))
+
+    message.replace(&timeout_error.to_string(), &format!("the request timed out{cause}. {effect}"))
 }
 
 /// Prints an error, and returns the process's exit code.
 pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
     match format {
         Format::Json => print_stderr(&ErrorReport::from_error(error).json()),
-        // The cluster's message may contain untrusted text, which must not start a new line.
+        // The cluster's message may contain untrusted text. Escape its newlines, so that it can't
+        // forge further lines of output.
         Format::Table if error.downcast_ref::<Error>().is_some() => {
             let is_terminal = Screen::detect(std::io::stderr()).columns.is_some();
             let message = if is_terminal { terminal_message(error) } else { full_message(error) };
@@ -179,6 +188,8 @@ pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
         }
         Format::Table => print_stderr(&format!("error: {}", full_message(error))),
     }
+
+    // At a terminal, suggest a command that helps to diagnose the error.
     match error.downcast_ref().filter(|_| format == Format::Table) {
         Some(Error::DeadlineExceeded { .. }) => {
             progress("\nThe cluster may have lost its majority. To find out, run: jeton status");
@@ -188,24 +199,29 @@ pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
         }
         _ => {}
     }
+
     server_exit_code(error).map_or_else(|| Exit::from_error(error).into(), ExitCode::from)
 }
 
 /// Prints a command-line parse error, or the requested help text.
 pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
+    // clap also returns the output of `--help` and `--version` as an error.
     if !error.use_stderr() {
         let help = error.render();
         let screen = Screen::detect(std::io::stdout());
         let help = if screen.has_colour { help.ansi().to_string() } else { help.to_string() };
-        // The reader may have closed the pipe.
+        // Ignore write errors: the reader may have closed the pipe.
         let _ = crate::output::write(&help);
         return Exit::Ok.into();
     }
-    // Following this tip would turn a misspelled flag into a name.
+
+    // Remove clap's tip to put `--` before an unknown flag. A user who followed it would pass a
+    // misspelled flag as a positional argument.
     let is_harmful = |line: &str| line.trim_start().starts_with("tip: to pass ");
     let text = error.render().to_string();
     let text: String = text.split_inclusive('\n').filter(|line| !is_harmful(line)).collect();
     let text = text.replace("\n\n\n", "\n\n");
+
     match format {
         Format::Table => print_stderr(text.trim_end()),
         Format::Json => {
@@ -239,9 +255,10 @@ mod tests {
             let timeout_error = Error::DeadlineExceeded { outcome_unknown, attempts: 1, last };
             terminal_message(&anyhow::Error::new(timeout_error).context("line 3"))
         };
+
         assert_eq!(
             message(false),
-            "line 3: no answer came in time (the last error: no quorum). The request had no effect."
+            "line 3: the request timed out (the last error: no quorum). The request had no effect."
         );
         assert!(message(true).contains("may still take effect"));
     }
@@ -252,6 +269,7 @@ mod tests {
         let refused = report(Error::Refused(Refusal::TenantUnknown));
         assert_eq!((refused.code, refused.reason.as_str()), ("REFUSED", "TENANT_UNKNOWN"));
         assert!(!refused.message.starts_with("refused"), "{}", refused.message);
+
         let failed = Error::Failed {
             code: "FAILED_PRECONDITION",
             reason: "NOT_LEADER".to_owned(),
@@ -263,6 +281,7 @@ mod tests {
             (failed.reason.as_str(), failed.message.as_str()),
             ("NOT_LEADER", "node 2 leads")
         );
+
         let violations = vec![jeton_wire::Violation::new("subject", "is empty")];
         let invalid = report(Error::InvalidArgument { violations });
         assert_eq!((invalid.code, invalid.fields[0].as_str()), ("USAGE", "subject"));

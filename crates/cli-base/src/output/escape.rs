@@ -1,5 +1,6 @@
 //! Makes untrusted text safe to print on a terminal by escaping control and formatting characters.
-//! This keeps an attribute from colouring a table, starting a new line, or reversing adjacent text.
+//! This keeps a stored value, such as a user agent, from changing colours, starting a new line, or
+//! reversing the direction of adjacent text.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -7,10 +8,14 @@ use std::fmt::Write as _;
 /// Returns whether a character controls the terminal, or is invisible.
 fn is_unsafe(character: char) -> bool {
     match character {
-        // Joiners are needed to spell some languages.
+        // Allow the zero-width non-joiner and joiner, which some languages need for correct
+        // spelling.
         '\u{200c}' | '\u{200d}' => false,
+        // The soft hyphen, direction marks, and zero-width spaces.
         '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{feff}' => true,
+        // Line separators, direction overrides, and invisible operators.
         '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' => true,
+        // Annotation and tag characters.
         '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}' => true,
         other => other.is_control(),
     }
@@ -30,6 +35,7 @@ fn escape_where(text: &str, needs_escape: impl Fn(char) -> bool) -> Cow<'_, str>
     if !text.contains(&needs_escape) {
         return text.into();
     }
+
     let mut escaped = String::with_capacity(text.len() + 8);
     for character in text.chars() {
         if needs_escape(character) {
@@ -46,13 +52,16 @@ pub fn json(text: &str) -> Cow<'_, str> {
     if !text.contains(is_unsafe) {
         return text.into();
     }
+
     let mut escaped = String::with_capacity(text.len() + 8);
     for character in text.chars() {
         if !is_unsafe(character) {
             escaped.push(character);
             continue;
         }
-        // In serde_json's output, unsafe characters occur only inside strings.
+
+        // In serde_json's output, unsafe characters occur only inside strings, so a `\u` escape is
+        // always valid here.
         for unit in character.encode_utf16(&mut [0; 2]) {
             // Writing to a String can't fail.
             let _ = write!(escaped, "\\u{unit:04x}");
@@ -69,6 +78,7 @@ mod tests {
     fn control_characters_are_escaped_and_non_latin_text_is_kept() {
         let escaped = line("a\u{1b}[31mRED\nstate \u{202e}daed\u{9b}2J\r\u{7f}");
         assert_eq!(escaped, "a\\u{1b}[31mRED\\nstate \\u{202e}daed\\u{9b}2J\\r\\u{7f}");
+
         for plain in ["", "café, שלום, नमस्ते", "می\u{200c}خواهم", "👩\u{200d}💻", "C:\\new"]
         {
             assert_eq!(line(plain), plain);

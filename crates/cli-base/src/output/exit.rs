@@ -8,20 +8,21 @@ use jeton_server::offline::OfflineError;
 use jeton_server::offline::inspect::InspectError;
 use jeton_server::{RunError, StartError};
 
-/// The result of a command.
+/// The outcome of a command, which determines the process's exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
     /// The command succeeded.
     Ok,
     /// The cluster refused the request, or a check found an error.
     Refused,
-    /// The command line, the configuration or a value in it is wrong.
+    /// The command line, the configuration or a value in it is invalid.
     Usage,
     /// The command could not run: no node reachable, no quorum, an I/O error. It had no effect.
     Failed,
     /// It is unknown whether the command took effect. Read the state before you repeat it.
     Unknown,
-    /// A server would reject this configuration, and exit with the same code.
+    /// The checked configuration is invalid. A server that is started with it exits with the same
+    /// code.
     Configuration,
     /// The result of a monitoring check, which has its own exit codes.
     Monitoring(CheckStatus),
@@ -34,9 +35,9 @@ pub enum CheckStatus {
     Ok = 0,
     /// The cluster works, but one more fault may cause an outage.
     Warning = 1,
-    /// The nodes don't serve, or the cluster rejects writes.
+    /// The nodes don't serve calls, or the cluster rejects writes.
     Critical = 2,
-    /// The state could not be determined.
+    /// The check could not determine the cluster's health.
     Unknown = 3,
 }
 
@@ -69,7 +70,7 @@ impl From<Exit> for ExitCode {
 }
 
 impl Exit {
-    /// Returns the code's number.
+    /// Returns the numeric exit code.
     pub fn code(self) -> u8 {
         match self {
             Self::Ok => 0,
@@ -77,12 +78,13 @@ impl Exit {
             Self::Usage => 2,
             Self::Failed => 3,
             Self::Unknown => 4,
+            // `EX_CONFIG` of sysexits.h.
             Self::Configuration => 78,
             Self::Monitoring(check_status) => check_status as u8,
         }
     }
 
-    /// Returns the code's name in JSON.
+    /// Returns the name under which the exit code appears in JSON output.
     pub fn name(self) -> &'static str {
         match self {
             Self::Ok => "OK",
@@ -100,18 +102,23 @@ impl Exit {
         if error.downcast_ref::<Usage>().is_some() {
             return Self::Usage;
         }
+
+        // Errors of the commands that work on a node's files.
         match error.downcast_ref::<OfflineError>() {
             Some(OfflineError::Exists(_) | OfflineError::Encrypted { .. }) => return Self::Usage,
             Some(error) if error.is_key_error() => return Self::Usage,
             Some(error) if error.is_permanent() => return Self::Refused,
             _ => {}
         }
+
         match error.downcast_ref::<InspectError>() {
             Some(InspectError::NoNode(_)) => return Self::Usage,
             Some(error) if error.is_key_error() => return Self::Usage,
             Some(error) if error.is_permanent() => return Self::Refused,
             _ => {}
         }
+
+        // Errors of the client library.
         error.downcast_ref::<Error>().map_or(Self::Failed, |error| match error {
             error if error.outcome_unknown() => Self::Unknown,
             Error::Refused(_) | Error::Denied { .. } => Self::Refused,
@@ -135,17 +142,18 @@ pub fn start_error(error: &anyhow::Error) -> Option<&StartError> {
     error.downcast_ref::<StartError>().or_else(run)
 }
 
-/// Returns a server's exit code, which differs from those of the other commands.
+/// Returns the exit code if `error` is a server's failure to start. Such failures have their own
+/// exit codes, separate from [`Exit`].
 pub fn server_exit_code(error: &anyhow::Error) -> Option<u8> {
     start_error(error).map(StartError::exit_code)
 }
 
-/// A mistake in the command line that is found only after parsing.
+/// A usage error that is detected after clap has parsed the command line.
 #[derive(Debug)]
 pub struct Usage(String);
 
 impl Usage {
-    /// Creates the error with a message that says what to do.
+    /// Creates a usage error. The message should tell the user how to correct the command.
     pub fn error(message: impl Into<String>) -> anyhow::Error {
         anyhow::Error::new(Self(message.into()))
     }
@@ -172,10 +180,12 @@ mod tests {
         assert_eq!(code(Error::Refused(Refusal::NotFound)), Exit::Refused);
         assert_eq!(code(Error::Unavailable { why: "all down".into() }), Exit::Failed);
         assert_eq!(code(Error::InvalidArgument { violations: Vec::new() }), Exit::Usage);
+
         for (outcome_unknown, exit) in [(true, Exit::Unknown), (false, Exit::Failed)] {
             let error = Error::DeadlineExceeded { outcome_unknown, attempts: 1, last: None };
             assert_eq!(code(error), exit);
         }
+
         assert_eq!(Exit::from_error(&Usage::error("no such flag")), Exit::Usage);
         assert_eq!(Exit::from_error(&anyhow::anyhow!("disk full")), Exit::Failed);
     }

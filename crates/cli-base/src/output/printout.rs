@@ -9,18 +9,21 @@ use serde_json::Value;
 use crate::output::terminal::Screen;
 use crate::output::{duration, escape, table, time};
 
-/// The result of a command. Each field is both a JSON member and a labelled table row. It has no
-/// `Debug`, because it may contain a token that must not be printed by accident.
+/// The result of a command, in two forms: as the members of a JSON object, and as the rows of a
+/// table.
+///
+/// The type doesn't implement `Debug`, because it may contain a token that must not be printed by
+/// accident.
 #[derive(Clone, Default)]
 pub struct Printout {
     members: Vec<(&'static str, Json)>,
     headings: Vec<&'static str>,
-    /// The first cell is the row's label.
+    /// The table's rows. The first cell of each row is its label.
     rows: Vec<Vec<String>>,
-    /// Headings or labels, and what they mean.
+    /// Pairs of a heading or label and its explanation, printed below the table.
     legend: &'static [(&'static str, &'static str)],
     notes: Vec<String>,
-    /// Row labels with the text that replaces the row's value at a terminal.
+    /// Pairs of a row's label and the text to show as its value when the output is a terminal.
     terminal_overrides: Vec<(&'static str, String)>,
 }
 
@@ -68,7 +71,8 @@ impl Printout {
         Self::default().field("result", result)
     }
 
-    /// Replaces or adds a row when the output is a terminal. Piped output is unchanged.
+    /// Shows `text` in the row labelled `label` when the output is a terminal, adding the row if
+    /// necessary. Piped output is unchanged.
     pub fn at_terminal(mut self, label: &'static str, text: &str) -> Self {
         self.terminal_overrides.push((label, escape::line(text).into_owned()));
         self
@@ -123,7 +127,7 @@ impl Printout {
         self.json(name, unix_ms).row(label, or_dash(unix_ms.map(time::format)))
     }
 
-    /// Adds a duration: milliseconds in JSON, the largest exact unit in the table.
+    /// Adds a duration: milliseconds in JSON, and a text such as `90s` or `2h` in the table.
     pub fn duration(self, name: &'static str, label: &str, ms: impl Into<Option<u64>>) -> Self {
         let ms = ms.into();
         self.json(name, ms).row(label, or_dash(ms.map(duration::format)))
@@ -180,7 +184,8 @@ impl Printout {
         notes.into_iter().fold(self, Self::note)
     }
 
-    /// Adds the token of the next page, if there is one.
+    /// Adds the pagination fields: the token of the next page, if any, and the position of the
+    /// read.
     pub fn next_page(self, next: Option<String>, position: Position) -> Self {
         self.notes(next.as_ref().map(|next| format!("There are more: --page {next}")))
             .json("next_page", next)
@@ -199,6 +204,8 @@ impl Printout {
         self.json(name, Json::Array(parts))
     }
 
+    /// Moves the rows, overrides and notes of `other` into this printout. Returns `other`, which
+    /// still has its JSON members.
     fn take_rows(&mut self, mut other: Self) -> Self {
         self.rows.append(&mut other.rows);
         self.terminal_overrides.append(&mut other.terminal_overrides);
@@ -206,7 +213,8 @@ impl Printout {
         other
     }
 
-    /// Adds everything from another printout.
+    /// Appends the JSON members, rows and notes of `other`. Adopts its legend if this printout has
+    /// none.
     pub fn and(mut self, other: Self) -> Self {
         let other = self.take_rows(other);
         self.members.extend(other.members);
@@ -228,10 +236,13 @@ impl Printout {
         self
     }
 
-    /// Formats the printout as text. No cell or note can control the terminal.
+    /// Renders the table, the notes and the legend. Cells and notes were escaped when they were
+    /// added, so they contain no terminal control sequences.
     pub fn render(&self, screen: Screen) -> String {
+        // `screen.columns` is set only if the output is a terminal.
         let is_empty =
             screen.columns.is_some() && !self.headings.is_empty() && self.rows.is_empty();
+
         let mut rows = Cow::Borrowed(&self.rows);
         for (label, text) in self.terminal_overrides.iter().filter(|_| screen.columns.is_some()) {
             match rows.iter().position(|row| row[0] == *label) {
@@ -239,17 +250,22 @@ impl Printout {
                 None => rows.to_mut().push(vec![(*label).to_owned(), text.clone()]),
             }
         }
+
         let table = if is_empty {
             "There are none.\n".to_owned()
         } else {
             table::render(&self.headings, &rows, screen)
         };
+
+        // Limit the legend to words that appear in the heading line, or anywhere in a table without
+        // headings.
         let labels = table.lines().next().filter(|_| !self.headings.is_empty()).unwrap_or(&table);
         let visible =
             self.legend.iter().filter(|entry| screen.columns.is_some() && labels.contains(entry.0));
         let legend: Vec<String> =
             visible.map(|(word, meaning)| format!("{word} {meaning}.")).collect();
         let legend = (!legend.is_empty()).then(|| format!("\n{}", legend.join("\n")));
+
         self.notes.iter().chain(&legend).fold(table, |text, note| text + &screen.fit(note) + "\n")
     }
 }
@@ -292,6 +308,7 @@ mod tests {
         let part = Printout::default().at_terminal("user", "a\nb");
         let printout = Printout::result("UNKNOWN").at_terminal("result", "NOT FOUND").and(part);
         let terminal = Screen { columns: Some(80), ..Screen::default() };
+
         assert_eq!(printout.render(terminal), "result  NOT FOUND\nuser    a\\nb\n");
         assert_eq!(printout.render(Screen::default()), "result  UNKNOWN\n");
     }

@@ -7,7 +7,8 @@ use jeton_wire::refusal::{encode, message};
 
 use crate::output::{Printout, time};
 
-/// Formats the state of a family or a session. In JSON, the cause is in the member `dead`.
+/// Formats the state of a family or a session, which is active if `refusal` is `None`. JSON only
+/// distinguishes `ACTIVE` from `DEAD`; the cause belongs in the separate member `dead`.
 pub fn state(refusal: Option<&Refusal>) -> Printout {
     let label = match refusal {
         None => "ACTIVE",
@@ -46,8 +47,9 @@ pub fn refused(refusal: Refusal) -> Printout {
         .row("result", format!("REFUSED ({reason})"))
         .labelled("message", "why", message)
         .legend(&[("SUSPENDED", "lasts until jeton resume. jeton why USER names the suspension")]);
+
     match refusal {
-        // The root that is revoked or suspended, and the position of the revocation or suspension.
+        // Add the cause and the position of the revocation or suspension.
         Refusal::Revoked(by) | Refusal::Suspended(by) | Refusal::SessionDead { by: Some(by) } => {
             printout.json("cause", cause(by.cause)).json("position", by.position.to_string())
         }
@@ -63,7 +65,7 @@ pub fn refused(refusal: Refusal) -> Printout {
     }
 }
 
-/// Returns a refusal's name in the API.
+/// Returns the machine-readable reason that the API uses for a refusal, such as `REVOKED`.
 pub fn reason(refusal: &Refusal) -> &'static str {
     match refusal {
         // The API reports these variants as failures, so they have no refusal code.
@@ -77,7 +79,7 @@ pub fn reason(refusal: &Refusal) -> &'static str {
     }
 }
 
-/// Returns a cause's name in the API.
+/// Returns the name that the API uses for the cause of a revocation.
 pub fn cause(cause: RevocationCause) -> &'static str {
     match cause {
         RevocationCause::Family => "FAMILY",
@@ -109,6 +111,7 @@ mod tests {
             at: UnixMs(5),
             reason: None,
         };
+
         let json = serde_json::to_value(refused(Refusal::Revoked(by))).unwrap();
         assert_eq!(json["result"], "REFUSED");
         assert_eq!(json["reason"], "REVOKED");

@@ -18,6 +18,7 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
     let lines: Vec<_> =
         std::iter::once(&head).filter(|line| !line.is_empty()).chain(rows).collect();
     let visible = fit_columns(headings, &lines, screen.columns.unwrap_or(usize::MAX));
+
     let mut text = String::new();
     for (index, line) in lines.iter().enumerate() {
         let mut printed = String::new();
@@ -31,12 +32,16 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
                 None if column == 0 => FAINT,
                 None => cell_style(&line[0], cell),
             };
+
+            // Continuation lines of a wrapped cell are indented to the start of its column.
             printed += &screen.paint(style, &wrap(cell, width).join(&format!("\n{:indent$}", "")));
             printed += &" ".repeat(width.saturating_sub(cell.width()) + COLUMN_GAP);
             indent += width + COLUMN_GAP;
         }
         text += &format!("{}\n", printed.trim_end());
     }
+
+    // Tell the user which columns didn't fit.
     let hidden = headings
         .iter()
         .enumerate()
@@ -55,6 +60,8 @@ fn fit_columns(headings: &[&str], lines: &[&Vec<String>], max_width: usize) -> V
     let indexes = 0..lines.iter().map(|line| line.len()).max().unwrap_or(0);
     let width = |column| cells(column).map(|cell| cell.width()).max().unwrap_or(0);
     let mut visible: Vec<_> = indexes.map(|column| (column, width(column))).collect();
+
+    // Hide columns until the last visible one fits, either as it is or wrapped.
     while let Some(((last, width), before)) = visible.split_last_mut() {
         let remaining =
             max_width.saturating_sub(before.iter().map(|column| column.1 + COLUMN_GAP).sum());
@@ -65,6 +72,8 @@ fn fit_columns(headings: &[&str], lines: &[&Vec<String>], max_width: usize) -> V
             *width = remaining.min(*width);
             break;
         }
+
+        // Hide the rightmost optional column, but never the first column.
         let is_optional = |(column, _): &(usize, _)| {
             headings.get(*column).is_some_and(|heading| !REQUIRED_COLUMNS.contains(heading))
         };
@@ -103,6 +112,7 @@ mod tests {
         let headings = ["NAME", "DEVICE", "STATE"];
         let long = "x".repeat(50);
         let row = ["田中太郎", &long, "ok"];
+
         let narrow = "NAME      STATE\n田中太郎  ok\nA wider window or a pipe also shows DEVICE.\n";
         assert_eq!(render_row(Some(60), &headings, &row), narrow);
         assert!(render_row(None, &headings, &row).ends_with(&format!("{long}  ok\n")));
@@ -115,6 +125,7 @@ mod tests {
             render_row(Some(30), &[], &row),
             "why  the user was logged out\n     everywhere\n"
         );
+
         let token = "t".repeat(99);
         assert_eq!(render_row(Some(40), &[], &["token", &token]), format!("token  {token}\n"));
     }

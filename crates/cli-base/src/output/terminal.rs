@@ -23,6 +23,7 @@ static SHOWS_PROGRESS: Mutex<bool> = Mutex::new(false);
 /// The capabilities of an output stream. The default is a pipe or file: no colour or wrapping.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Screen {
+    /// The terminal's width, or `None` if the stream is not a terminal.
     pub columns: Option<usize>,
     pub has_colour: bool,
 }
@@ -32,6 +33,7 @@ impl Screen {
         if !stream.is_terminal() {
             return Self::default();
         }
+
         let columns =
             terminal_size::terminal_size_of(stream).map_or(DEFAULT_COLUMNS, |size| size.0.0.into());
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
@@ -43,11 +45,13 @@ impl Screen {
         self.columns.is_some() && !is_dumb()
     }
 
+    /// Applies `style` to `text` if the stream supports colour.
     pub fn paint(self, style: Style, text: &str) -> String {
         if self.has_colour { format!("{style}{text}{style:#}") } else { text.to_owned() }
     }
 
-    /// Breaks long lines. Indented commands stay whole, so that they can be copied.
+    /// Wraps `text` to the terminal's width. Indented `jeton` and `curl` commands are not wrapped,
+    /// so that users can copy them.
     pub fn fit(self, text: &str) -> String {
         let Some(columns) = self.columns else { return text.to_owned() };
         let fit = |line: &str| {
@@ -79,11 +83,14 @@ pub fn wrap(text: &str, columns: usize) -> Vec<String> {
     lines
 }
 
-/// Wraps a line with a hanging indent, aligned after the indentation or a label and two spaces.
+/// Wraps a line with a hanging indent. If the line begins with indentation, or with a label and two
+/// spaces, continuation lines align with the text that follows.
 pub fn wrap_hanging(line: &str, columns: usize) -> String {
     if line.width() <= columns {
         return line.to_owned();
     }
+
+    // The text begins after the last double space in the left half of the screen.
     let start = line
         .rmatch_indices("  ")
         .map(|(offset, _)| offset + 2)
@@ -98,7 +105,7 @@ pub fn show_progress(text: &str) {
     let screen = Screen::detect(io::stderr());
     let mut is_visible = SHOWS_PROGRESS.lock();
     if screen.can_redraw() && (*is_visible || !text.is_empty()) {
-        // A line that wraps could not be replaced.
+        // Truncate the text, because `\r` and the erase sequence only clear one line of the screen.
         let width = screen.columns.unwrap_or(DEFAULT_COLUMNS).saturating_sub(1);
         let _ = write!(io::stderr(), "\r\x1b[K{text:.width$}");
         *is_visible = !text.is_empty();

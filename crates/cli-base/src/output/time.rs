@@ -4,8 +4,8 @@
 use chrono::{DateTime, SecondsFormat};
 use jeton_client::UnixMs;
 
-/// The smallest number that is read as milliseconds. As seconds, it would be more than three
-/// thousand years away.
+/// Timestamps from this value upwards are read as Unix milliseconds, and smaller ones as seconds.
+/// Read as seconds, this value would be more than three thousand years in the future.
 const MILLISECONDS_THRESHOLD: u64 = 100_000_000_000;
 
 /// Returns this machine's time.
@@ -15,13 +15,14 @@ pub fn now() -> UnixMs {
     UnixMs(since.map_or(0, |since| since.as_millis() as u64))
 }
 
-/// Parses a time.
+/// Parses a timestamp in Unix seconds, Unix milliseconds or RFC 3339.
 pub fn parse(text: &str) -> Result<UnixMs, String> {
     let format_error = || {
         "write Unix seconds (1800000000), milliseconds (1800000000000) or a date and time with its \
          zone (2027-01-15T08:00:00Z)"
             .to_owned()
     };
+
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         let number: u64 = text.parse().map_err(|_| format_error())?;
         return Ok(UnixMs(if number < MILLISECONDS_THRESHOLD { number * 1_000 } else { number }));
@@ -61,9 +62,12 @@ mod tests {
         ] {
             assert_eq!(parse(text), Ok(UnixMs(1_800_000_000_000)), "{text}");
         }
+
         assert_eq!(parse("1970-01-01T00:00:00.25Z"), Ok(UnixMs(250)));
+        // A leap second on a leap day.
         assert_eq!(parse("2000-02-29T23:59:60Z"), Ok(UnixMs(951_868_800_000)));
         assert_eq!(parse("0"), Ok(UnixMs(0)));
+
         assert_eq!(format(1_800_000_000_999), "2027-01-15T08:00:00Z");
         assert_eq!(format(u64::MAX), "never");
     }

@@ -14,11 +14,12 @@ use crate::runtime::unix_signals::UnixSignals;
 
 /// Runs `work`. On a termination signal, cancels it and returns an error.
 pub async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
-    // Install the handlers first, so that no signal kills this process after it starts a node.
+    // Install the handlers before `work` can start a node, so that a signal never skips the
+    // cleanup.
     let mut signals = UnixSignals::termination()?;
     let signal = tokio::select! {
-        // Check signals first: the terminal also signals the nodes, and their exit must not be
-        // reported as a failure.
+        // Check for signals first. Ctrl-C also stops the nodes, which makes `work` fail, and the
+        // user should see the signal instead of that failure.
         biased;
         signal = signals.next() => signal,
         result = work => return result,

@@ -15,8 +15,8 @@ use super::progress::Progress;
 /// nodes batch more commands into each log entry, which raises throughput.
 pub const BULK_CALLERS: u32 = 4_096;
 
-/// Calls `part` for each number below `parts`, with `callers` concurrent calls, and reports
-/// progress. Starts no call after `deadline`. Returns the results in no particular order, or the
+/// Calls `run_part` for each index in `0..parts` from `callers` concurrent tasks, and prints the
+/// progress. No call starts after `deadline`. Returns the results in no particular order, or the
 /// first error.
 pub async fn run_all<T, F>(
     label: &str,
@@ -43,6 +43,7 @@ where
             anyhow::Ok(results)
         });
     }
+
     let collect = async {
         let mut results = Vec::new();
         while let Some(joined) = tasks.join_next().await {
@@ -50,6 +51,7 @@ where
         }
         Ok(results)
     };
+
     tokio::select! {
         results = collect => results,
         never = progress.print(label) => match never {},
@@ -72,11 +74,12 @@ mod tests {
 
     #[tokio::test]
     async fn first_error_cancels_remaining_work() {
+        // Parts after the failing one never finish, so `run_all` returns only if it cancels them.
         let failing = |part| async move {
-            ensure!(part != 3, "part {part} is rotten");
+            ensure!(part != 3, "part {part} failed");
             if part > 3 { std::future::pending().await } else { Ok(part) }
         };
         let error = run_all("parts", 1_000, 5, None, failing).await.unwrap_err();
-        assert_eq!(error.to_string(), "part 3 is rotten");
+        assert_eq!(error.to_string(), "part 3 failed");
     }
 }

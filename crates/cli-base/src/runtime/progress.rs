@@ -16,16 +16,16 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 /// Interval between redraws of a progress bar.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The part count for work that runs until its deadline.
+/// Pass this as the number of parts if only a deadline limits the work.
 pub const UNLIMITED_PARTS: u32 = u32::MAX;
 
-/// Tracks the progress of equal-sized parts of work, shared by several tasks.
+/// Hands out equal-sized parts of a job to several tasks, and counts the completed parts.
 #[derive(Debug)]
 pub struct Progress {
     parts: u32,
     claimed: AtomicU32,
     done: AtomicU32,
-    /// No part begins after this time.
+    /// The time after which no more parts are handed out.
     deadline: Option<Instant>,
 }
 
@@ -55,15 +55,17 @@ impl Progress {
         if self.parts != UNLIMITED_PARTS && Screen::detect(std::io::stderr()).can_redraw() {
             return self.draw(label).await;
         }
+
         let mut ticks = interval_at(Instant::now() + REPORT_INTERVAL, REPORT_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last_done = 0;
         let mut last_report = Instant::now();
+
         loop {
             ticks.tick().await;
             let done = self.done.load(Ordering::Relaxed);
             let now = Instant::now();
-            let time_left = self.deadline.map(|time_left| time_left.saturating_duration_since(now));
+            let time_left = self.deadline.map(|deadline| deadline.saturating_duration_since(now));
             print_stderr(&format_line(
                 label,
                 done,
@@ -125,13 +127,17 @@ pub async fn with_timer_bar<T>(
             bar.show(bar.started_at.elapsed().as_millis() as u64, duration.as_millis() as u64);
             sleep(REDRAW_INTERVAL).await;
         }
+
         drop(bar);
+        // Never finish, so that only `work` ends the `select!`.
         std::future::pending().await
     };
+
     tokio::select! { output = work => output, never = draw => never }
 }
 
-/// Runs `work`, and shows a spinner after one second. The work may block its thread.
+/// Runs `work`, and shows a spinner if it takes more than a second. The spinner is a separate task,
+/// so it keeps turning even if `work` blocks its thread.
 pub async fn with_spinner<T>(label: &'static str, work: impl Future<Output = T>) -> T {
     let spinner = tokio::spawn(async move {
         let started_at = Instant::now();
@@ -143,7 +149,9 @@ pub async fn with_spinner<T>(label: &'static str, work: impl Future<Output = T>)
             sleep(REDRAW_INTERVAL).await;
         }
     });
+
     let output = work.await;
+
     spinner.abort();
     // Wait for the spinner, so that it can't draw after the line is cleared.
     let _ = spinner.await;
@@ -176,9 +184,11 @@ fn format_line(
     if parts != UNLIMITED_PARTS {
         text += &format!(" of {}", format_number(parts.into()));
     }
+
     if recently_done == 0 {
         return format!("{text}, none recently");
     }
+
     let per_s = f64::from(recently_done) / interval.as_secs_f64();
     let left_s = f64::from(parts.saturating_sub(done)) / per_s;
     let left_s = time_left.map_or(left_s, |time_left| left_s.min(time_left.as_secs_f64()));
@@ -196,6 +206,7 @@ mod tests {
             let time_left = time_left.map(Duration::from_secs);
             super::format_line("families", done, parts, recently_done, interval, time_left)
         };
+
         let printed = line(250_000, 1_000_000, 30_000, None);
         assert_eq!(printed, "families: 250,000 of 1,000,000, 10000 a second, 75 s to go");
         assert_eq!(line(999, 1_000, 0, None), "families: 999 of 1,000, none recently");
@@ -214,6 +225,7 @@ mod tests {
         let progress = Progress::new(3, None);
         let claimed: Vec<u32> = std::iter::from_fn(|| progress.claim_next()).collect();
         assert_eq!(claimed, [0, 1, 2]);
+
         let bounded = Progress::new(3, Some(Instant::now() + Duration::from_secs(1)));
         assert_eq!(bounded.claim_next(), Some(0));
         tokio::time::advance(Duration::from_secs(1)).await;

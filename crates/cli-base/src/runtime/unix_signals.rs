@@ -5,13 +5,13 @@ use std::task::Poll;
 use anyhow::{Context, Result};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// A set of signals with the same meaning.
+/// Listeners for a set of Unix signals that a command handles alike, each with the signal's name.
 #[derive(Debug)]
 pub struct UnixSignals(Vec<(&'static str, Signal)>);
 
 impl UnixSignals {
-    /// Listens for all catchable termination signals, except those that report a fault in the
-    /// process.
+    /// Listens for the catchable signals that would terminate the process, except for crash signals
+    /// such as SIGSEGV.
     pub fn termination() -> Result<Self> {
         Self::termination_except_sighup()?.with_signal("SIGHUP", SignalKind::hangup())
     }

@@ -9,13 +9,14 @@ pub struct Address {
     pub host: String,
     pub port: u16,
     pub tls: bool,
-    /// The arguments of `AUTH`.
+    /// The arguments for `AUTH`: the user name and the password, each only if the URL has it.
     pub credentials: Vec<String>,
     pub db: u8,
 }
 
 impl Address {
-    /// Parses a URL. The error never contains the password.
+    /// Parses a Redis URL. The error completes the sentence "the URL of Redis …", and never
+    /// contains the password.
     pub fn parse(url: &str) -> Result<Self, &'static str> {
         let url = url.trim().trim_matches(['"', '\'']);
         let (scheme, _) = url.split_once("://").unwrap_or_default();
@@ -25,11 +26,16 @@ impl Address {
             "unix" | "redis+socket" | "redis+unix" => return Err("names a socket, not a port"),
             _ => return Err("begins with neither redis:// nor rediss://"),
         };
+
+        // Reject `#`: it is probably part of a password, but the parser would drop it as a
+        // fragment.
         let unreadable = "can't be read, perhaps since its password is not percent-encoded";
         let uri: Uri = url.parse().ok().filter(|_| !url.contains('#')).ok_or(unreadable)?;
         let authority = uri.authority().ok_or("has no host")?.as_str();
         let (credentials, host_port) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (mut user, mut password) = credentials.split_once(':').unwrap_or((credentials, ""));
+
+        // The database number may be in the path or in a query parameter.
         let path = uri.path().trim_matches('/');
         let mut databases: Vec<&str> = [path].into_iter().filter(|db| !db.is_empty()).collect();
         for pair in uri.query().unwrap_or_default().split('&') {
@@ -39,25 +45,29 @@ impl Address {
                 "user" | "username" => user = value,
                 "password" | "auth" => password = value,
                 "ssl" | "tls" => tls |= value == "1" || value.eq_ignore_ascii_case("true"),
-                // Other parameters configure timeouts and connection pools.
+                // Ignore other parameters, which configure the app's timeouts and connection pools.
                 _ => {}
             }
         }
+
         databases.dedup();
         let db = match databases[..] {
             [] => 0,
             [db] => db.parse().ok().filter(|db| *db < 16).ok_or("has no database from 0 to 15")?,
             _ => return Err("names two databases"),
         };
+
         let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let credentials =
             [user, password].into_iter().filter(|part| !part.is_empty()).map(decode).collect();
+
         let host = uri.host().filter(|host| !host.is_empty()).ok_or("has no host")?;
         let port = if host_port.trim_end_matches(':') == host {
             6379
         } else {
             uri.port_u16().ok_or("has no valid port")?
         };
+
         Ok(Self { host: host.to_owned(), port, tls, credentials, db })
     }
 
@@ -65,6 +75,7 @@ impl Address {
     pub fn with_host_port(&self, host: &str, port: u16) -> Self {
         let host = match host {
             "" => self.host.clone(),
+            // An IPv6 address needs brackets.
             host if host.contains(':') => format!("[{host}]"),
             host => host.to_owned(),
         };
@@ -102,6 +113,7 @@ mod tests {
                 want
             );
         }
+
         let invalid = "localhost:6379 http://a:1 redis://a:1/16 redis://a:1/x redis://a?db=x \
                      redis://a/1?db=2 redis://a:x redis://a:70000 unix:///r.sock redis://:1#b@a";
         for url in invalid.split(' ') {

@@ -1,6 +1,6 @@
 //! Copies what has changed in Redis since the last pass.
 //!
-//! | a key | its copy |
+//! | a key in Redis | its copy in the cluster |
 //! |---|---|
 //! | is new | is created, unless the tenant has the key or its user has logged out there |
 //! | has changed | is replaced, unless the cluster has deleted it or given it another user |
@@ -38,11 +38,14 @@ use super::target::ClusterTarget;
 use super::write::{encode_value, millis_until, with_adoption, write};
 use jeton_cli_base::runtime::progress::Progress;
 
-/// Expiry times are measured remotely, so changes within these tolerances are ignored. Shortening
-/// has the larger tolerance, because a mistake would undo an app's extension.
+/// A key's expiry must move later by more than this before its copy is extended. Expiry times are
+/// measured over the network, so they vary slightly between passes.
 const EXTEND_TOLERANCE: Duration = Duration::from_millis(100);
+/// A key's expiry must move earlier by more than this before its copy is shortened. The tolerance
+/// is large, because shortening by mistake would undo an app's extension of the copy.
 const SHORTEN_TOLERANCE: Duration = Duration::from_secs(1);
-/// If all keys vanish at once, and at least this many, that counts as a flush instead of logouts.
+/// If a shard had at least this many keys and all vanish between two passes, the import assumes
+/// that Redis was flushed, and not that every user has logged out.
 const FLUSHED_KEYS_MIN: usize = 10;
 /// Number of commands per pipeline.
 const BATCH_SIZE: usize = 200;
@@ -50,9 +53,11 @@ const BATCH_SIZE: usize = 200;
 /// The state of a key's copy in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CopyState {
+    /// The key still has to be copied.
     Missing,
     Copied,
-    /// The tenant already had the key, or has ended it.
+    /// The cluster has its own state for the key: the key existed there before the import, or was
+    /// deleted, revoked or given another owner there.
     Foreign,
     /// The copy has expired, and must not be recreated.
     Expired,
@@ -62,17 +67,20 @@ enum CopyState {
 #[derive(Clone, Copy)]
 struct KnownKey {
     state: CopyState,
-    /// The earliest time at which the key can have been created.
+    /// A lower bound on the key's creation time in Redis. It is compared with the user's logouts.
     earliest_creation: UnixMs,
-    /// Hashes of the last written value and of its subject.
+    /// The hash of the value that was last written to the copy.
     value: u64,
+    /// The hash of the user that the last written value names, if any.
     subject: Option<u64>,
-    /// The key's expiry in Redis, and the expiry last set on its copy.
+    /// When the key expires in Redis.
     expiry: Option<Instant>,
+    /// The expiry that the import last set on the copy.
     copy_expiry: Option<Instant>,
     shard: usize,
-    /// The first and the last pass that saw the key.
+    /// The number of the first pass that saw the key.
     first_pass: u64,
+    /// The number of the latest pass that saw the key, or 0 if none has yet.
     pass: u64,
     /// Whether the copy is retained although the key has vanished from Redis.
     is_retained: bool,
@@ -80,9 +88,10 @@ struct KnownKey {
     existed_in_cluster: bool,
 }
 
-/// A value to write.
+/// A key whose value is new or has changed in Redis, and must be written to the cluster.
 struct Change<'a> {
     key: &'a Key,
+    /// The hash of the new value.
     value: u64,
     subject: Option<SubjectId>,
     /// The key's state before this pass.
@@ -98,12 +107,15 @@ pub struct Copier<'a> {
     known: HashMap<Bytes, KnownKey>,
     journal: Journal,
     clock: ClusterClock,
-    /// Whether to recreate earlier runs' copies that were deleted or have expired (`--again`).
+    /// Whether to copy a key again if the copy from an earlier run was deleted or has expired. Set
+    /// by `--again`.
     recreates_copies: bool,
+    /// The number of the current pass, counted from 1.
     pass: u64,
-    /// The counters of the shards, and the cluster's time, when the previous pass began.
+    /// The shards' statistics and the cluster's time at the start of the previous pass.
     previous_pass: (Vec<Counters>, UnixMs),
-    /// Number of consecutive passes in which Redis listed far fewer keys than it holds.
+    /// The number of consecutive passes in which `SCAN` returned over 10 % fewer keys than `DBSIZE`
+    /// reported.
     incomplete_passes: u32,
     /// Whether the last pass found expired copies that the next pass will recreate.
     pub has_expired_copies: bool,
@@ -134,17 +146,19 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Compares all keys with what was copied, and copies the differences. Once `is_stopped` is
-    /// set, it fails after the current page.
+    /// Scans all keys in Redis, and applies to the cluster what has changed since the previous
+    /// pass. If `is_stopped` becomes true, returns an error after the current page.
     pub async fn run_pass(&mut self, is_stopped: &AtomicBool) -> Result<PassCounts> {
         let now = self.clock.now();
         self.pass += 1;
         self.has_expired_copies = false;
         let mut counts = PassCounts::default();
+
         let before = self.source.counters().await?;
         let size = |counters: &[Counters]| counters.iter().map(|shard| shard.keys).sum::<u64>();
         let progress = Progress::new(u32::try_from(size(&before)).unwrap_or(u32::MAX), None);
         let is_first = self.pass == 1;
+
         let mut listed = 0;
         let mut scan = Scan::new(self.selection);
         let copying = async {
@@ -157,10 +171,14 @@ impl<'a> Copier<'a> {
             }
             anyhow::Ok(())
         };
+
         tokio::select! {
             copied = copying => copied?,
             never = progress.print("copying keys"), if is_first => match never {},
         }
+
+        // A scan that misses more than a tenth of the keys is incomplete. Give up after three such
+        // scans in a row.
         let after = self.source.counters().await?;
         let key_count = size(&before).min(size(&after));
         self.incomplete_passes =
@@ -169,20 +187,24 @@ impl<'a> Copier<'a> {
             self.incomplete_passes < 3,
             "Redis has {key_count} keys, but lists only {listed} of them"
         );
+
         let (earlier, _) = std::mem::replace(&mut self.previous_pass, (before.clone(), now));
         let earlier = if is_first { before } else { earlier };
-        // An incomplete scan must not be mistaken for logouts.
+        // Delete copies only after a complete scan, because keys that the scan missed would look
+        // like logouts. Otherwise keep the baseline for the next pass.
         if self.has_seen_all() {
             self.delete(&earlier, &after, &mut counts).await?;
         } else {
             self.previous_pass.0 = earlier;
         }
+
         self.save().await?;
         self.journal.compact().await?;
         Ok(counts)
     }
 
-    /// Whether the last pass has seen as many keys as Redis has.
+    /// Returns whether the last pass's scan was complete, that is, listed at least 90 % of the keys
+    /// in Redis.
     pub fn has_seen_all(&self) -> bool {
         self.incomplete_passes == 0
     }
@@ -190,11 +212,14 @@ impl<'a> Copier<'a> {
     async fn copy(&mut self, page: &Page, counts: &mut PassCounts) -> Result<()> {
         self.restore_from_journal(page, counts).await?;
         self.drop_hidden_copies(page).await?;
+
+        // Collect the keys whose value or expiry has changed.
         let mut changes = Vec::new();
         let mut expiry_changes = Vec::new();
         for key in &page.keys {
             let Some(old) = self.mark_seen(key, page.shard) else { continue };
             expiry_changes.extend(expiry_condition(key, &old).map(|condition| (key, condition)));
+
             let value = match &key.value {
                 Ok(value) => value,
                 Err(reason) => {
@@ -202,27 +227,34 @@ impl<'a> Copier<'a> {
                     continue;
                 }
             };
+
             let hash = value_hash(key, value);
             if hash != old.value || old.state == CopyState::Missing {
                 let subject = self.owners.subject(&key.name, value);
                 changes.push(Change { key, value: hash, subject, old });
             }
         }
+
         self.drop_conflicting_changes(&mut changes, counts).await?;
         self.record_intents(&changes).await?;
         self.write(&changes, counts).await?;
-        // A write also sets the expiry.
+
+        // Writing a value also sets its expiry, so the written keys need no separate update.
         expiry_changes.retain(|(key, _)| !changes.iter().any(|change| change.key.name == key.name));
         self.update_expiries(&expiry_changes, counts).await
     }
 
-    /// Returns whether a key may be a session. Without session rules, any key may be one.
+    /// Returns whether a key with this user hash may be a session. If the tenant has no
+    /// `redis_subjects` rules, sessions can't be recognised, so every key may be one.
     fn may_be_session(&self, subject: Option<u64>) -> bool {
         subject.is_some() || self.owners.rules.is_empty()
     }
 
-    /// Deletes outdated copies of suspended users' sessions. Only `DEL` affects them, so they would
-    /// otherwise reappear unchanged when the user is resumed, even after a logout.
+    /// Deletes the copies of sessions that have changed in Redis while their user is suspended in
+    /// the cluster.
+    ///
+    /// A suspension hides a copy from all writes except `DEL`. If the copy stayed, its old value
+    /// would reappear when the user is resumed, even if the change was a logout.
     async fn drop_hidden_copies(&mut self, page: &Page) -> Result<()> {
         let is_outdated = |key: &&Key| {
             self.known.get(&key.name).filter(|old| old.subject.is_some()).is_some_and(|old| {
@@ -231,6 +263,7 @@ impl<'a> Copier<'a> {
             })
         };
         let names: Vec<_> = page.keys.iter().filter(is_outdated).map(|key| &key.name).collect();
+
         let queries: Vec<_> = names.iter().map(|name| command("JETON.OWNER", name)).collect();
         let mut deletions = Vec::new();
         for (name, reply) in names.into_iter().zip(self.target.pipeline(&queries).await?) {
@@ -240,10 +273,12 @@ impl<'a> Copier<'a> {
                 && let Some(known) = self.known.get_mut(name)
                 && known.subject == Some(user_hash(name, user))
             {
+                // Treat the key as new, so that it is copied again.
                 (known.state, known.earliest_creation) = (CopyState::Missing, self.previous_pass.1);
                 deletions.push(command("DEL", name));
             }
         }
+
         self.target.query_integers(&deletions).await.map(drop)
     }
 
@@ -263,7 +298,8 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Marks a key as seen. Returns its previous state, or `None` if this pass already saw it.
+    /// Records that the current pass has seen a key. Returns the key's previous state, or `None` if
+    /// `SCAN` has already returned the key in this pass.
     fn mark_seen(&mut self, key: &Key, shard: usize) -> Option<KnownKey> {
         let pass = self.pass;
         let expiry = key.expiry;
@@ -273,7 +309,8 @@ impl<'a> Copier<'a> {
         (old.pass < pass).then_some(old)
     }
 
-    /// Updates the expiry of each copy, using the given `PEXPIRE` condition.
+    /// Sets the expiry of each key's copy to the key's expiry in Redis. Each key is paired with the
+    /// condition for `PEXPIRE`: `GT` to only extend, or `LT` to only shorten.
     async fn update_expiries(
         &mut self,
         expiry_changes: &[(&Key, &'static str)],
@@ -283,11 +320,15 @@ impl<'a> Copier<'a> {
             let ttl = millis_until(key.expiry.unwrap_or_else(Instant::now));
             vec!["PEXPIRE".into(), key.name.clone(), ttl, Bytes::from(*condition)]
         };
+
+        // `PEXPIRE` returns 0 both for an unmet condition and for a missing key, so also send
+        // `EXISTS` for each key.
         let commands = expiry_changes
             .iter()
             .map(expire_command)
             .chain(expiry_changes.iter().map(|change| command("EXISTS", &change.0.name)));
         let replies = self.target.query_integers(&commands.collect::<Vec<_>>()).await?;
+
         for (((key, _), moved), exists) in
             expiry_changes.iter().zip(&replies).zip(&replies[expiry_changes.len()..])
         {
@@ -334,6 +375,7 @@ impl<'a> Copier<'a> {
         let mut logins = vec![];
         let mut saved = vec![];
         let mut queries = vec![];
+
         for (index, Change { key, subject, old, .. }) in changes.iter().enumerate() {
             let is_new = old.state == CopyState::Missing;
             if let Some(subject) = subject
@@ -343,15 +385,20 @@ impl<'a> Copier<'a> {
                 new.push(index);
                 logins.push((subject, self.login_time(old)));
             }
+
             if !is_new && !self.owners.rules.is_empty() {
                 saved.push(index);
                 queries.push(command("JETON.OWNER", &key.name));
             }
         }
+
+        // A new login conflicts if its user has logged out in the cluster since then.
         let revoked = new.into_iter().zip(self.owners.are_logged_out(&logins).await?);
         let mut conflicts: BTreeSet<usize> =
             revoked.filter(|pair| pair.1).map(|pair| pair.0).collect();
         counts.logged_out += conflicts.len() as u64;
+
+        // An update conflicts if an app has given the copy another owner in the cluster.
         for (index, reply) in saved.into_iter().zip(self.target.pipeline(&queries).await?) {
             let Change { key, subject, old, .. } = &changes[index];
             // The reply holds the key's state and subject. An absent key can't conflict.
@@ -363,6 +410,8 @@ impl<'a> Copier<'a> {
             let new_owner = subject.as_ref().map(|user| user_hash(&key.name, user.as_str()));
             conflicts.extend((owner != old.subject && owner != new_owner).then_some(index));
         }
+
+        // Remove from the back, so that the remaining indexes stay valid.
         for index in conflicts.into_iter().rev() {
             let change = changes.remove(index);
             self.record_outcome(&change, CopyState::Foreign, false);
@@ -370,19 +419,21 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Returns the new state of a copy that an update found missing. `old` is the key's state
-    /// before this pass.
+    /// Decides the new state of a key after an update has shown that its copy no longer exists in
+    /// the cluster. `old` is the key's state before this pass.
     fn handle_missing_copy(&mut self, old: &KnownKey, counts: &mut PassCounts) -> CopyState {
         let has_expired = old.copy_expiry.is_some_and(|expiry| expiry <= Instant::now());
         if old.state != CopyState::Copied {
             old.state
         } else if !has_expired {
+            // The copy vanished before its expiry, so it was deleted or revoked in the cluster.
             CopyState::Foreign
         } else if !self.may_be_session(old.subject) {
             self.has_expired_copies = true;
             CopyState::Missing
         } else {
-            // An app may have ended the session before it expired, so don't recreate it.
+            // The user may have logged out in the cluster before the copy expired. Recreating the
+            // copy would undo that logout.
             counts.expired += 1;
             CopyState::Expired
         }
@@ -403,9 +454,12 @@ impl<'a> Copier<'a> {
                     is_update,
                 ));
             }
+            // A change may need several commands. The reply to the last one is its result.
             reply_indexes.push(commands.len() - 1);
         }
         let mut replies = self.target.pipeline(&commands).await?;
+
+        // Retry each refused `SET` with `JETON.ADOPT`, which a suspended user's key needs.
         let mut refused = Vec::new();
         let mut retries = Vec::new();
         for (change, &last) in changes.iter().zip(&reply_indexes) {
@@ -414,9 +468,11 @@ impl<'a> Copier<'a> {
                 retries.push(with_adoption(&commands[last], self.login_time(&change.old)));
             }
         }
+
         for (last, reply) in refused.into_iter().zip(self.target.pipeline(&retries).await?) {
             replies[last] = reply;
         }
+
         Ok(reply_indexes.into_iter().map(|last| replies[last].clone()).collect())
     }
 
@@ -424,10 +480,12 @@ impl<'a> Copier<'a> {
         let replies = self.send(changes).await?;
         let mut extensions = Vec::new();
         let ended = RedisAnswer::from(RedisError::new(&RedisError::OwnerRevoked.to_string()));
+
         for (change, reply) in changes.iter().zip(&replies) {
             let key = change.key;
             let is_new = change.old.state == CopyState::Missing;
             let reply = match reply {
+                // The reply to `EXEC`, whose last element is the result.
                 RedisAnswer::List(executed) => executed.last().unwrap_or(&RedisAnswer::NilList),
                 reply => reply,
             };
@@ -437,26 +495,30 @@ impl<'a> Copier<'a> {
                     let state = if is_new { CopyState::Copied } else { change.old.state };
                     self.record_outcome(change, state, true);
                 }
+                // The copy that should be updated no longer exists.
                 RedisAnswer::Nil if !is_new => {
                     let state = self.handle_missing_copy(&change.old, counts);
                     counts.existing += 1;
                     self.record_outcome(change, state, false);
                 }
-                // Never retry a session that has ended in the cluster: a retry might revive it.
+                // The cluster already has the key, or has revoked its session. Don't retry the
+                // write, because that might revive the session.
                 reply if *reply == RedisAnswer::Nil || *reply == ended => {
                     counts.existing += 1;
                     self.record_outcome(change, CopyState::Foreign, true);
                     extensions.extend(key.expiry.map(|_| (key, "GT")));
                 }
-                // The next pass tries again.
+                // Only count the error. The key's state is unchanged, so the next pass retries it.
                 RedisAnswer::Error(error) => self.count_refusal(key, &error.to_string(), counts),
-                other => self.count_refusal(key, &format!("the node answered {other:?}"), counts),
+                other => self.count_refusal(key, &format!("the node returned {other:?}"), counts),
             }
         }
+
         self.update_expiries(&extensions, counts).await
     }
 
-    /// Deletes the copies of keys that a logout has removed from Redis.
+    /// Deletes the copies of keys that have disappeared from Redis because of a logout. Compares
+    /// the shards' `earlier` and `current` statistics to rule out evictions and flushes.
     async fn delete(
         &mut self,
         earlier: &[Counters],
@@ -466,9 +528,14 @@ impl<'a> Copier<'a> {
         let pass = self.pass;
         let checked_at = Instant::now();
         let has_expired = |key: &KnownKey| key.expiry.is_some_and(|expiry| expiry <= checked_at);
+
+        // Forget keys that have simply expired. Their copies expire by themselves.
         for (name, _) in self.known.extract_if(|_, key| key.pass < pass && has_expired(key)) {
             self.journal.advance(&name, Stage::Copied, Stage::Deleted);
         }
+
+        // Stop if a shard was emptied. A flush command may have hit another database, so also check
+        // how many keys are gone.
         for (shard, (now, earlier)) in now.iter().zip(earlier).enumerate() {
             let keys = || self.known.values().filter(|key| key.shard == shard && !key.is_retained);
             let gone = keys().filter(|key| key.pass < pass).count();
@@ -480,20 +547,25 @@ impl<'a> Copier<'a> {
             };
             ensure!(!is_emptied, "Redis was emptied, which is not a logout");
         }
+
+        // Every other missing key is a logout, unless an eviction or a flush may explain it.
         let mut deletions = Vec::new();
         self.known.retain(|name, key| {
             if key.pass == pass || key.is_retained {
                 return true;
             }
+
             let now = &now[key.shard];
             let earlier = &earlier[key.shard];
             key.is_retained =
                 now.has_flushed(earlier) || now.may_have_evicted(earlier, key.expiry.is_some());
             counts.retained += u64::from(key.is_retained && key.state != CopyState::Missing);
+
             let is_logout = !key.is_retained && name.len() <= KEY_NAME_BYTES_MAX;
             deletions.extend(is_logout.then(|| name.clone()));
             key.is_retained
         });
+
         self.delete_copies(&deletions, counts).await
     }
 
@@ -514,6 +586,7 @@ impl<'a> Copier<'a> {
         let is_current = |key: &KnownKey| {
             key.pass == self.pass && key.expiry.is_none_or(|expiry| expiry > Instant::now())
         };
+
         let mut names = self.known.iter().filter(|(_, key)| is_current(key)).peekable();
         while names.peek().is_some() {
             let batch: Vec<_> = names.by_ref().take(BATCH_SIZE).collect();
@@ -523,10 +596,12 @@ impl<'a> Copier<'a> {
             comparison.in_jeton +=
                 self.target.has_keys(&valid_names).await?.into_iter().map(u64::from).sum::<u64>();
         }
+
         Ok(comparison)
     }
 }
 
+/// Hashes a key's type and value, and whether it has an expiry, to detect changes.
 fn value_hash(key: &Key, value: &KeyValue) -> u64 {
     let (command, mut words) = encode_value(value);
     words.extend([command, if key.expiry.is_some() { "ends" } else { "lasts" }].map(Bytes::from));

@@ -1,10 +1,12 @@
-//! Records in the cluster which keys were copied, so that a later run doesn't revive them.
+//! Records in the cluster which keys were copied, so that a later run doesn't recreate copies that
+//! were deleted in the cluster.
 //!
 //! Each pass appends records with the changed entries, and a key's newest entry wins. Entries
 //! contain only hashes: no names, users or values.
 //!
-//! A new key is journaled before it is copied. So a crash leaves no copy without an entry, but up
-//! to a page of [`Stage::Intended`] entries. A crash during compaction leaves duplicate entries.
+//! A new key is journaled before it is copied, so every copy has an entry even after a crash. A
+//! crash can leave up to one page of entries in [`Stage::Intended`]. A crash during compaction
+//! leaves duplicate entries.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -17,13 +19,16 @@ use super::clock::ClusterClock;
 
 const RECORD_KIND: &str = "jeton.import.redis";
 const RECORD_LIFETIME: Duration = Duration::from_secs(90 * 24 * 60 * 60);
-/// The maximum number of entries per record, and of records per response.
+/// The maximum number of journal entries in one record.
 const ENTRIES_PER_RECORD: usize = 2_000;
+/// The number of records to fetch per request when loading the journal.
 const RECORDS_PER_PAGE: u32 = 16;
-/// The journal is compacted when it exceeds twice its minimum size by this many records.
+/// The slack before compaction: the journal may have twice as many records as its entries need,
+/// plus this number.
 const SPARE_RECORDS: usize = 100;
 
-/// An entry as big-endian numbers, in the order of [`Entry::decode`]. 0 encodes `None`.
+/// The stored form of an entry: eight big-endian `u64`s, in the order in which [`Entry::decode`]
+/// reads them. Zero stands for `None`.
 type StoredEntry = [[u8; 8]; 8];
 
 /// Hashes `parts` together with a key's name. The hash is stable across runs.
@@ -41,6 +46,7 @@ pub fn hash<W: AsRef<[u8]>>(name: &[u8], parts: &[W]) -> u64 {
 pub enum Stage {
     /// The copy was about to be written, and may exist.
     Intended = 1,
+    /// The copy could not be written.
     Refused,
     Copied,
     /// A run has seen the key's deletion or expiry in Redis.
@@ -51,7 +57,9 @@ pub enum Stage {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct CopyRecord {
     pub stage: Stage,
+    /// The hash of the written value.
     pub value: u64,
+    /// The hash of the user that the value names, if any.
     pub subject: Option<u64>,
     pub expiry: Option<UnixMs>,
     /// A hash that changes when the source server restarts or fails over.
@@ -100,10 +108,14 @@ pub struct Journal {
     pub clock: ClusterClock,
     tenant: Tenant,
     timeout: Duration,
+    /// The index key that all records of this journal share.
     index: KeyDigest,
+    /// A hash of the address of the source Redis.
     source: u64,
-    /// Hashes of the addresses that earlier runs used for this Redis, inferred from its keys.
+    /// Hashes of all known addresses of the source Redis. An earlier run's address is added when
+    /// this run finds a key that was copied from that address.
     aliases: HashSet<u64>,
+    /// The newest entry of each key, by the hash of the key's name.
     entries: HashMap<u64, Entry>,
     unsaved: Vec<StoredEntry>,
     records: Vec<KeyDigest>,
@@ -120,6 +132,7 @@ impl Journal {
     ) -> Result<Self> {
         let index = digest([db]);
         let source = name_hash(source.as_bytes());
+
         let mut entries = HashMap::new();
         let mut records = Vec::new();
         let mut next = None::<String>;
@@ -127,6 +140,7 @@ impl Journal {
             let page =
                 tenant.find_records(RECORD_KIND, index, next.as_deref(), RECORDS_PER_PAGE, timeout);
             let page = page.await.context("the journal of earlier imports can't be read")?.value;
+
             for record in page.records {
                 let (numbers, rest) = record.value.as_chunks();
                 let (stored, more) = numbers.as_chunks();
@@ -134,12 +148,15 @@ impl Journal {
                 let Some(decoded) = decoded.filter(|_| rest.is_empty() && more.is_empty()) else {
                     bail!("a record of the kind {RECORD_KIND} is not from this release: delete it");
                 };
+
+                // Keep only the newest entry of each key.
                 for (name, new) in decoded {
                     let known = entries.entry(name).or_insert(new);
                     *known = std::cmp::max_by_key(*known, new, |entry| entry.recorded_at);
                 }
                 records.push(record.key);
             }
+
             next = page.next;
             if next.is_none() {
                 let aliases = [source].into();
@@ -159,14 +176,14 @@ impl Journal {
         }
     }
 
-    /// Forgets all earlier runs.
+    /// Deletes all entries of earlier runs, in memory and in the cluster.
     pub async fn clear(&mut self) -> Result<()> {
         self.entries.clear();
         self.delete_oldest(self.records.len()).await
     }
 
-    /// Marks a key as seen, and returns an earlier run's record of it. Later calls for the same key
-    /// return `None`.
+    /// Records that this run has found a key in Redis, and returns what an earlier run recorded
+    /// about its copy. Returns `None` if the key was never copied, or was already marked.
     pub fn mark_seen(&mut self, name: &[u8]) -> Option<CopyRecord> {
         let entry = self.entries.get_mut(&name_hash(name)).filter(|entry| !entry.is_seen)?;
         entry.is_seen = true;
@@ -174,7 +191,8 @@ impl Journal {
         Some(entry.copy).filter(|copy| copy.stage != Stage::Refused)
     }
 
-    /// Returns the incarnation of this Redis at the time of the latest copy.
+    /// Returns the [`CopyRecord::incarnation`] of the latest copy from this Redis, which identifies
+    /// the server process that the copy was read from.
     pub fn last_incarnation(&self) -> Option<u64> {
         let is_copy =
             |entry: &&Entry| entry.source == self.source && entry.copy.stage == Stage::Copied;
@@ -186,11 +204,13 @@ impl Journal {
             .incarnation
     }
 
+    /// Returns whether the journal lists keys that this run has not found in Redis so far.
     pub fn has_unseen_keys(&self) -> bool {
         self.entries.values().any(|entry| !entry.is_seen)
     }
 
-    /// Whether an earlier run has copied a key from this Redis, and this run has not found it.
+    /// Returns whether an earlier run may have copied the key from this Redis, but this run has not
+    /// found it there.
     pub fn has_vanished(&self, name: &[u8]) -> bool {
         self.entries.get(&name_hash(name)).is_some_and(|entry| {
             let may_be_copied = matches!(entry.copy.stage, Stage::Intended | Stage::Copied);
@@ -203,6 +223,7 @@ impl Journal {
         let now = self.clock.now();
         let old = self.entries.get(&name);
         if old.is_none_or(|old| old.copy != copy) {
+            // The timestamp must increase, because `load` keeps the entry with the latest one.
             let recorded_at = old.map_or(now, |old| now.max(UnixMs(old.recorded_at.0 + 1)));
             let entry = Entry { copy, source: self.source, recorded_at, is_seen: true };
             self.entries.insert(name, entry);
@@ -226,11 +247,14 @@ impl Journal {
         if old <= 2 * self.entries.len() / ENTRIES_PER_RECORD + SPARE_RECORDS {
             return Ok(());
         }
-        // Keep the entries of expired copies until the key ends in Redis, which may have renewed
-        // it.
+
+        // Drop an expired entry only if its key was refused or is gone from Redis. Otherwise Redis
+        // may have extended the key, and a later run must know that it was copied.
         self.entries.retain(|_, Entry { copy, .. }| {
             matches!(copy.stage, Stage::Intended | Stage::Copied) || !copy.has_expired(now)
         });
+
+        // Write the new records before deleting the old ones, so that a crash loses no entry.
         self.unsaved = self.entries.iter().map(|(name, entry)| entry.encode(*name)).collect();
         self.save().await?;
         self.delete_oldest(old).await
@@ -244,10 +268,12 @@ impl Journal {
             let record =
                 NewRecord::new(RECORD_KIND, key).index_key(self.index).lifetime(RECORD_LIFETIME);
             let record = record.value(entries.as_flattened().concat());
+
             let stored = self.tenant.put_record(record, self.timeout).await;
             stored.context("the import can't record which keys it has copied")?;
             self.records.push(key);
         }
+
         self.unsaved = Vec::new();
         Ok(())
     }

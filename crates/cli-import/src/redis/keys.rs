@@ -33,7 +33,8 @@ pub struct Key {
     pub value: Result<KeyValue, UnsupportedKey>,
     /// A lower bound on the key's expiry time.
     pub expiry: Option<Instant>,
-    /// How much later the key may expire: the round-trip time of the read.
+    /// How much later than `expiry` the key may really expire. This is the round-trip time of the
+    /// read.
     pub expiry_uncertainty: Duration,
 }
 
@@ -48,12 +49,13 @@ pub async fn scan_names(
     {
         return Ok(((next != "0").then(|| String::from_utf8_lossy(&next).into_owned()), names));
     }
-    bail!("Redis sent an unexpected answer to SCAN")
+    bail!("Redis sent an unexpected reply to SCAN")
 }
 
 /// Reads the named keys, omitting those that no longer exist.
 pub async fn read(server: &mut RedisServer, mut names: Vec<Bytes>) -> Result<Vec<Key>> {
     let mut keys = Vec::new();
+    // Retry the keys whose type changed while they were being read.
     for _ in 0..5 {
         names = read_once(server, names, &mut keys).await?;
         if names.is_empty() {
@@ -61,7 +63,7 @@ pub async fn read(server: &mut RedisServer, mut names: Vec<Bytes>) -> Result<Vec
             return Ok(keys);
         }
     }
-    bail!("a key changes its type all the time: leave it out with --except-prefix")
+    bail!("a key's type keeps changing: leave it out with --except-prefix")
 }
 
 /// Appends the named keys to `keys`. Returns the names of keys whose type changed during the read.
@@ -70,10 +72,11 @@ async fn read_once(
     names: Vec<Bytes>,
     keys: &mut Vec<Key>,
 ) -> Result<Vec<Bytes>> {
+    // Determine each key's type. Redis reports "none" for a key that no longer exists.
     let types = query_keys(server, names.iter().map(|name| command("TYPE", name))).await?;
     let mut plans = Vec::new();
     for (name, reply) in names.into_iter().zip(types) {
-        let Some(RedisAnswer::Word(word)) = reply else { bail!("Redis doesn't answer TYPE") };
+        let Some(RedisAnswer::Word(word)) = reply else { bail!("Redis sent an unexpected reply to TYPE") };
         let kind = SUPPORTED_TYPES.into_iter().find(|kind| kind.name() == &*word);
         let kind = kind.ok_or_else(|| UnsupportedKey::Type(word.to_string()));
         let is_short = name.len() <= KEY_NAME_BYTES_MAX;
@@ -81,7 +84,8 @@ async fn read_once(
             plans.push((name, if is_short { kind } else { Err(UnsupportedKey::NameTooLong) }));
         }
     }
-    // Reading a huge key would stall Redis.
+
+    // Check the lengths first, and exclude oversized keys: reading a huge value would block Redis.
     let lengths = commands_for(&plans, |kind| read_commands(kind).0);
     let lengths = query_keys(server, lengths).await?;
     for (plan, length) in
@@ -93,39 +97,48 @@ async fn read_once(
             *plan = Err(UnsupportedKey::TooLarge);
         }
     }
+
+    // Read all values, followed by all TTLs, in one pipeline.
     let sent_at = Instant::now();
     let reads = commands_for(&plans, |kind| read_commands(kind).1);
     let reads = reads.chain(plans.iter().map(|(name, _)| command("PTTL", name)));
     let mut values = query_keys(server, reads).await?;
     let expiry_uncertainty = sent_at.elapsed();
+
     let mut changed = Vec::new();
     let lifetimes = values.split_off(values.len() - plans.len());
     let mut values = values.into_iter();
     for ((name, plan), lifetime) in plans.into_iter().zip(lifetimes) {
         let value = match plan.map(|kind| (kind, values.next().flatten())) {
+            // `WRONGTYPE`: the key's type has changed since `TYPE`.
             Ok((_, None)) => {
                 changed.push(name);
                 continue;
             }
+            // The key was deleted in the meantime.
             Ok((_, Some(RedisAnswer::Nil))) => continue,
             Ok((_, Some(RedisAnswer::List(parts)))) if parts.is_empty() => continue,
             Ok((kind, Some(reply))) => {
-                Ok(parse_value(kind, reply).context("Redis sent a broken value")?)
+                Ok(parse_value(kind, reply).context("Redis sent a malformed value")?)
             }
             Err(reason) => Err(reason),
         };
+
+        // `PTTL` returns -2 for a missing key, and -1 for a key without an expiry.
         let expiry = match lifetime {
             Some(RedisAnswer::Int(-2)) => continue,
             Some(RedisAnswer::Int(-1)) => None,
             Some(RedisAnswer::Int(ttl_ms @ 0..)) => {
                 sent_at.checked_add(Duration::from_millis(ttl_ms.cast_unsigned()))
             }
-            _ => bail!("Redis doesn't answer PTTL"),
+            _ => bail!("Redis sent an unexpected reply to PTTL"),
         };
+
         let is_large = value.as_ref().is_ok_and(|value| value.bytes() > KEY_VALUE_BYTES_MAX);
         let value = if is_large { Err(UnsupportedKey::TooLarge) } else { value };
         keys.push(Key { name, value, expiry, expiry_uncertainty });
     }
+
     Ok(changed)
 }
 
@@ -139,19 +152,22 @@ async fn find_field_lifetimes(server: &mut RedisServer, keys: &mut [Key]) -> Res
         commands.push(head.into_iter().chain(hash.keys().cloned()).collect::<Vec<_>>());
         hashes.push(key);
     }
+
     for (key, reply) in hashes.into_iter().zip(server.pipeline(&commands).await?) {
         match reply {
             RedisAnswer::List(lifetimes) => {
+                // A negative TTL means that the field doesn't expire, or doesn't exist.
                 if lifetimes.iter().any(|ttl| !matches!(ttl, RedisAnswer::Int(..0))) {
                     key.value = Err(UnsupportedKey::FieldLifetimes);
                 }
             }
             RedisAnswer::Error(error) => match error.to_string() {
+                // Older servers have neither `HPTTL` nor expiring fields.
                 error if error.starts_with("ERR unknown command") => {}
                 error if error.starts_with("WRONGTYPE") => {}
                 error => return Err(server.explain_error("HPTTL", &error)),
             },
-            _ => bail!("Redis doesn't answer HPTTL"),
+            _ => bail!("Redis sent an unexpected reply to HPTTL"),
         }
     }
     Ok(())
@@ -175,7 +191,8 @@ fn commands_for(
     plans.iter().filter_map(move |(name, plan)| Some(command(words(*plan.as_ref().ok()?), name)))
 }
 
-/// Builds a command from `words`, with the key's name as its first argument.
+/// Splits `words` at spaces, and inserts the key's `name` after the first word. For example,
+/// `LRANGE 0 -1` becomes `LRANGE name 0 -1`.
 pub fn command(words: &str, name: &Bytes) -> Vec<Bytes> {
     let mut words: Vec<Bytes> = words.split(' ').map(|word| word.to_owned().into()).collect();
     words.insert(1, name.clone());
@@ -210,11 +227,13 @@ fn parse_value(kind: KeyType, reply: RedisAnswer) -> Option<KeyValue> {
     if let (KeyType::Text, RedisAnswer::Text(text)) = (kind, &reply) {
         return Some(KeyValue::Text(text.clone()));
     }
+
     let parts = into_strings(reply)?;
     let (pairs, rest) = parts.as_chunks::<2>();
     let scored = |[member, score]: &[Bytes; 2]| {
         Some((member.clone(), std::str::from_utf8(score).ok()?.parse().ok()?))
     };
+
     Some(match (kind, rest) {
         (KeyType::List, _) => KeyValue::List(parts.into()),
         (KeyType::Set, _) => KeyValue::Set(parts.into_iter().collect()),

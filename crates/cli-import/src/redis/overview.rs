@@ -10,8 +10,8 @@ use super::keys::{Key, UnsupportedKey};
 use super::owners::Owners;
 use jeton_cli_base::output::Printout;
 
-/// Above this many groups, only one-word prefixes start a new group. Above twice as many, new
-/// prefixes count as "(other)".
+/// Limits the number of prefix groups in a report. Once this many exist, new groups use a prefix of
+/// one word instead of two. Once twice as many exist, keys without a group go to "(other)".
 const GROUPS_MAX: usize = 50;
 const OTHER_GROUP: &str = "(other)";
 
@@ -20,10 +20,13 @@ const OTHER_GROUP: &str = "(other)";
 pub struct ByPrefix<T>(pub BTreeMap<String, T>);
 
 impl<T: Default> ByPrefix<T> {
+    /// Returns the value for the group of the key `name`. The group is the prefix of a matching
+    /// rule, or else a prefix guessed from the name.
     pub fn entry(&mut self, name: &[u8], rules: &[OwnerRule]) -> &mut T {
         let matches_rule =
             |rule: &&OwnerRule| !rule.prefix.is_empty() && name.starts_with(rule.prefix.as_bytes());
         let rule_prefix = rules.iter().find(matches_rule).map(|rule| rule.prefix.to_string());
+
         let has_capacity =
             |(prefix, max): &(String, usize)| self.0.len() < *max || self.0.contains_key(prefix);
         let guessed = [(prefix(name, 2), GROUPS_MAX), (prefix(name, 1), 2 * GROUPS_MAX)];
@@ -41,9 +44,12 @@ fn prefix(name: &[u8], words: usize) -> String {
         let is_plain = |c: char| c.is_ascii_alphabetic() || ":_-./{}".contains(c);
         part.len() <= 3 || part.len() <= 32 && part.chars().all(is_plain)
     };
+
+    // A short name that doesn't look like an id is shown whole.
     if name.len() < 16 && !name.contains(':') && is_word(&name) {
         return name.into_owned();
     }
+
     let separators: &[char] = if name.contains(':') { &[':'] } else { &['_', '-', '.', '/'] };
     let parts = name.split_inclusive(separators);
     let parts = parts.take_while(|part| part.ends_with(separators) && is_word(part));
@@ -61,7 +67,7 @@ pub struct PrefixStats {
     with_user: u64,
     /// Keys that match a `redis_subjects` rule, but in which the rule finds no user.
     without_user: u64,
-    /// The subset of `without_user` whose values can't be parsed.
+    /// The number of keys in `without_user` whose values can't be parsed.
     unreadable: u64,
 }
 
@@ -76,6 +82,7 @@ impl Overview {
     pub fn add(&mut self, key: &Key, owners: &Owners) {
         let stats = self.prefixes.entry(&key.name, &owners.rules);
         stats.keys += 1;
+
         let value = match &key.value {
             Ok(value) => value,
             Err(reason) => {
@@ -86,6 +93,7 @@ impl Overview {
                 return;
             }
         };
+
         stats.nearly_too_large += u64::from(value.bytes() > KEY_VALUE_BYTES_MAX / 4 * 3);
         match owners.find(&key.name, value) {
             OwnerFinding::Read(PathContent::Subject(_)) => stats.with_user += 1,
@@ -97,7 +105,7 @@ impl Overview {
         }
     }
 
-    /// Whether there are keys, and all of them can be copied.
+    /// Returns whether the dry run found at least one key, and every key can be copied.
     pub fn is_success(&self) -> bool {
         !self.prefixes.0.is_empty() && self.unsupported_reasons.is_empty()
     }
@@ -119,6 +127,7 @@ impl Overview {
             let row = Printout::default().cells(cells).json("prefix", &**prefix);
             counts.into_iter().fold(row, |row, (name, count)| row.json(name, count))
         });
+
         let headings = [
             "PREFIX",
             "KEYS",
@@ -129,6 +138,7 @@ impl Overview {
             "NO USER",
             "UNREADABLE",
         ];
+
         let keys: u64 = self.prefixes.0.values().map(|stats| stats.keys).sum();
         let refused: u64 = self.unsupported_reasons.values().sum();
         let no_rules = "No session has a user, so no revocation will end one: set redis_subjects.";
@@ -166,6 +176,9 @@ mod tests {
         ] {
             assert_eq!(prefix(name.as_bytes(), 2), want);
         }
+
+        // Add 1,000 distinct two-word prefixes; adding 49 maps the digits to the letters a to j.
+        // The first 50 get their own groups, and the rest share "user:".
         let mut counts = ByPrefix::<u64>::default();
         for number in 0..1_000_u32 {
             let word: String = number.to_string().bytes().map(|b| char::from(b + 49)).collect();

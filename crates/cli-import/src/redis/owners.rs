@@ -1,5 +1,5 @@
-//! Finds the owners of keys by the cluster's session rules, and checks whether they have logged
-//! out.
+//! Determines which user owns a key, by the tenant's `redis_subjects` rules, and checks whether
+//! that user has logged out in the cluster.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use jeton_core::reply::RedisAnswer;
 
 use super::target::ClusterTarget;
 
-/// The tenant's `redis_subjects` rules.
+/// Applies the tenant's `redis_subjects` rules to determine the users that own keys.
 pub struct Owners {
     pub rules: Vec<OwnerRule>,
     tenant: Tenant,
@@ -23,7 +23,8 @@ pub struct Owners {
 }
 
 impl Owners {
-    /// Fetches the rules from a node. A node of release 0.2 returns none.
+    /// Fetches the tenant's `redis_subjects` rules from a node. Nodes of release 0.2 don't know the
+    /// command, which counts as having no rules.
     pub async fn fetch(
         target: &mut ClusterTarget,
         tenant: Tenant,
@@ -36,9 +37,10 @@ impl Owners {
             }
             other => bail!("the node did not return its redis_subjects: {other:?}"),
         };
+
         let mut rules = Vec::new();
         for entry in entries {
-            let RedisAnswer::Text(entry) = entry else { bail!("the node answered {entry:?}") };
+            let RedisAnswer::Text(entry) = entry else { bail!("the node returned {entry:?}") };
             rules.push(OwnerRule::parse(&String::from_utf8_lossy(&entry))?.1);
         }
         Ok(Self { rules, tenant, timeout })
@@ -55,21 +57,28 @@ impl Owners {
         }
     }
 
-    /// Returns, for each session, whether its user was revoked after its earliest possible start.
+    /// Takes the user and the earliest possible login time of each session. Returns for each
+    /// whether the cluster has revoked the user since that time.
     pub async fn are_logged_out(&self, sessions: &[(&SubjectId, UnixMs)]) -> Result<Vec<bool>> {
         let mut logged_out = Vec::with_capacity(sessions.len());
         for sessions in sessions.chunks(ACCESS_CHECKS_MAX) {
             let claims = sessions.iter().map(|(subject, since)| Claims {
                 subject: Some(subject.as_str()),
-                // Compensate for the clock skew that the check subtracts.
+                // `check_access` subtracts `ACCESS_SKEW` from the issue time. Add it here to cancel
+                // that out.
                 issued_at: Some(since.plus(ACCESS_SKEW)),
                 ..Claims::default()
             });
             let claims: Vec<_> = claims.collect();
-            // A local check could miss a logout that is in flight.
+
+            // Allow no staleness: a node's local state could lack a logout that is still being
+            // replicated.
             let consistency = Consistency::Bounded(Duration::ZERO);
             let read = self.tenant.check_access(&claims, consistency, self.timeout);
-            // A suspension masks revocations here, so `JETON.ADOPT` checks such sessions later.
+
+            // For a suspended user, the check reports only the suspension, even if the user was
+            // also revoked. Let such sessions pass: `JETON.ADOPT` checks them when they are
+            // written.
             let is_revoked =
                 |access| matches!(access, Access::Denied(by) if by.basis != Basis::Suspension);
             logged_out.extend(read.await?.value.into_iter().map(is_revoked));

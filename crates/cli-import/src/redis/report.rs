@@ -16,17 +16,22 @@ pub struct PassCounts {
     pub deleted: u64,
     /// Sessions that were skipped because their users have logged out in the cluster.
     pub logged_out: u64,
-    /// Copies that were retained because their keys may have been evicted or flushed.
+    /// Keys that vanished from Redis, but whose copies were kept because the cause may have been an
+    /// eviction or a flush instead of a logout.
     pub retained: u64,
-    /// Copies of possible sessions that expired just before Redis renewed their keys.
+    /// Keys whose copies expired before Redis' extension of the key reached them. They were not
+    /// copied again, because they may be sessions.
     pub expired: u64,
-    /// Copies of earlier runs that the cluster has ended.
+    /// Keys that an earlier run copied, and whose copies have since been deleted or revoked in the
+    /// cluster.
     pub ended: u64,
-    /// Keys that were skipped because copying them might undo a logout since an earlier run.
+    /// Keys that were skipped because copying them might undo a logout that happened after an
+    /// earlier run.
     pub uncertain: u64,
     /// Copies from earlier runs that were retained although Redis no longer has their keys.
     pub vanished: u64,
-    /// Keys that the first pass has copied from a Redis that has restarted since an earlier run.
+    /// The number of keys in the initial copy, if Redis has restarted since an earlier run. The
+    /// restart may have restored sessions that were logged out.
     pub after_restart: u64,
     /// How many keys the last pass has not copied, by prefix and reason.
     pub refused: ByPrefix<BTreeMap<String, u64>>,
@@ -34,9 +39,9 @@ pub struct PassCounts {
 
 /// The final key counts in Redis and in the cluster.
 pub struct Comparison {
-    /// The selected keys that Redis has.
+    /// The number of keys in Redis that match the prefix filter.
     pub in_redis: u64,
-    /// The number of selected keys that also exist in the cluster.
+    /// The number of keys counted in `in_redis` that also exist in the cluster.
     pub in_jeton: u64,
 }
 
@@ -52,6 +57,8 @@ impl PassCounts {
         self.expired += later.expired;
         self.ended += later.ended;
         self.uncertain += later.uncertain;
+
+        // Each pass retries all refused keys, so only the latest counts are relevant.
         self.refused.clone_from(&later.refused);
     }
 
@@ -71,6 +78,7 @@ impl PassCounts {
             refused,
             ..
         } = self;
+
         let refusals = refused.0.iter().flat_map(|(prefix, reasons)| {
             reasons
                 .iter()
@@ -84,6 +92,7 @@ impl PassCounts {
             "{retained} keys vanished while Redis evicted keys or emptied a database. Jeton keeps \
              them, although some may be logouts. Raise maxmemory, and flush nothing during the move"
         );
+
         Printout::default()
             .cells([
                 format!("{copied} copied"),
@@ -134,6 +143,7 @@ impl PassCounts {
                  has undone logouts itself: revoke the users who have logged out lately",
             ),
         ];
+
         notes.into_iter().filter(|note| note.0 > 0).map(|(count, text)| format!("{count} {text}"))
     }
 
@@ -143,6 +153,7 @@ impl PassCounts {
         let Comparison { in_redis, in_jeton } = comparison;
         let refused = self.refused_keys();
         let summary = format!("Jeton has {in_jeton} of the {in_redis} keys that Redis had");
+
         let (result, last_line) = if refused > 0 {
             (
                 "INCOMPLETE",
@@ -160,12 +171,14 @@ impl PassCounts {
             ("NONE_ACTIVE", format!("Nothing was imported: {summary}."))
         } else if in_jeton + self.logged_out < in_redis / 10 || self.ended > 1 && self.existing == 0
         {
+            // Suspiciously few keys exist in the cluster.
             ("UNCERTAIN", format!("{summary}. Has the cluster lost its data, or was it flushed?"))
         } else if in_jeton < in_redis {
             ("IMPORTED", format!("{summary}. The others have ended in Jeton."))
         } else {
             ("IMPORTED", format!("{summary}."))
         };
+
         let printout = self.printout().json("result", result);
         let printout = printout.json("in_redis", *in_redis).json("in_jeton", *in_jeton);
         (printout.notes(notes).note(last_line), result == "IMPORTED")

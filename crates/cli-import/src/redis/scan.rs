@@ -25,7 +25,7 @@ impl KeyFilter<'_> {
 pub struct Page {
     pub shard: usize,
     pub keys: Vec<Key>,
-    /// How many names Redis has listed, selected or not.
+    /// The number of names that `SCAN` returned, before the prefix filter was applied.
     pub listed: u64,
 }
 
@@ -46,10 +46,13 @@ impl<'a> Scan<'a> {
         let Some(server) = source.shards.get_mut(shard).map(|shard| &mut shard.server) else {
             return Ok(None);
         };
+
         let (next, mut names) =
             keys::scan_names(server, self.cursor.as_deref().unwrap_or("0")).await?;
+        // After a shard's last page, continue with the next shard.
         self.shard += usize::from(next.is_none());
         self.cursor = next;
+
         let listed = names.len() as u64;
         names.retain(|name| self.selection.contains(name));
         names.sort();

@@ -41,8 +41,8 @@ impl Info {
     }
 }
 
-/// A connection to a Redis server. It reconnects only to the same process, because a restarted
-/// Redis may have lost keys or restored old ones.
+/// A connection to a Redis server. After a lost connection, it continues only if the server hasn't
+/// restarted, because a restarted Redis may have lost keys or restored old ones.
 pub struct RedisServer {
     pub address: Address,
     connection: RedisConnection,
@@ -59,6 +59,7 @@ impl RedisServer {
         let connection = timeout(options.timeout, RedisConnection::connect(&endpoint, tls)).await;
         let connection = connection.map_err(std::io::Error::from).flatten();
         let connection = connection.with_context(|| format!("can't reach Redis at {endpoint}"))?;
+
         let login = [&["AUTH".to_owned()], &address.credentials[..]].concat();
         let handshake = [
             (!address.credentials.is_empty()).then_some(login),
@@ -71,10 +72,12 @@ impl RedisServer {
                 bail!("Redis at {endpoint} refuses the connection: {error}");
             }
         }
+
         Ok(server)
     }
 
-    /// Pipelines commands. The caller must check the replies for errors.
+    /// Sends commands in one pipeline, and retries once after reconnecting. Error replies are
+    /// returned like other replies, so the caller must check for them.
     pub async fn pipeline<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],
@@ -97,6 +100,7 @@ impl RedisServer {
         let Ok(mut new) = Self::connect(self.address.clone(), &self.options).await else {
             return false;
         };
+
         let is_same = |info: &[u8]| String::from_utf8_lossy(info).contains(&self.run_id);
         let replies = new.send(&[vec!["INFO", "server"]]).await.unwrap_or_default();
         let is_same = matches!(&replies[..], [RedisAnswer::Text(info)] if is_same(info));
@@ -129,23 +133,26 @@ impl RedisServer {
             }
             _ => (error, "Import again when Redis answers"),
         };
+
         let endpoint = self.address.host_port();
         let message = message.trim_end_matches('.');
         anyhow!("Redis at {endpoint} refuses {command}: {message}. {advice}")
     }
 
-    /// Reads `INFO`. Fails unless the server is a Redis with up-to-date data.
+    /// Reads `INFO`. Fails if the server is unsuitable as a source: Jeton itself, a Sentinel, a
+    /// Redis that is still loading, or a replica that is disconnected from its primary.
     pub async fn info(&mut self) -> Result<Info> {
         let mut info = Info::default();
         for command in [&["INFO"][..], &["INFO", "commandstats"]] {
             let RedisAnswer::Text(text) = self.query(command).await? else {
-                bail!("Redis sent an unexpected answer to INFO");
+                bail!("Redis sent an unexpected reply to INFO");
             };
             let text = String::from_utf8_lossy(&text);
             let fields = text.lines().filter_map(|line| line.split_once(':'));
             info.0.extend(fields.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
         info.text("run_id").clone_into(&mut self.run_id);
+
         let endpoint = self.address.host_port();
         // `REDIS_URL` may already point to Jeton.
         let is_jeton = !info.text("jeton_version").is_empty();
@@ -158,7 +165,9 @@ impl RedisServer {
             info.text("loading") != "1",
             "Redis at {endpoint} is loading its data: wait for that"
         );
-        // A primary sends a heartbeat every 10 s, but a replica times out only after 60 s.
+
+        // A replica reports its link as up until a timeout of 60 s. The primary sends a heartbeat
+        // every 10 s, so treat 25 s of silence as a broken link.
         let is_linked = info.text("master_link_status") == "up"
             && info.number("master_last_io_seconds_ago").is_none_or(|seconds| seconds < 25);
         ensure!(
@@ -166,6 +175,7 @@ impl RedisServer {
             "Redis at {endpoint} is a replica that is cut off from its primary, so it lacks the \
              latest logouts: name the primary"
         );
+
         Ok(info)
     }
 

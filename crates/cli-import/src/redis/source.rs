@@ -28,20 +28,25 @@ pub struct Counters {
     flushes: u64,
     /// The number of processed commands. Decreases only when the statistics are reset.
     commands: u64,
+    /// Whether `CONFIG RESETSTAT` has been run.
     was_reset: bool,
+    /// Whether the eviction policy spares keys without an expiry.
     evicts_only_expiring: bool,
 }
 
 impl Counters {
-    /// Whether a key may have been evicted since `earlier`.
+    /// Returns whether Redis may have evicted a key since the snapshot `earlier`. `has_expiry`
+    /// tells whether that key has a TTL.
     pub fn may_have_evicted(&self, earlier: &Self, has_expiry: bool) -> bool {
         let is_exempt = !has_expiry && self.evicts_only_expiring && earlier.evicts_only_expiring;
+        // After a reset of the statistics, the eviction counter proves nothing.
         self.commands < earlier.commands
             || self.was_reset != earlier.was_reset
             || !is_exempt && (self.evicted.is_none() || self.evicted != earlier.evicted)
     }
 
-    /// Whether some database was emptied since `earlier`.
+    /// Returns whether any database of the shard was flushed or swapped since the snapshot
+    /// `earlier`.
     pub fn has_flushed(&self, earlier: &Self) -> bool {
         self.flushes != earlier.flushes
     }
@@ -50,9 +55,11 @@ impl Counters {
 /// A server that holds part of the keyspace.
 pub struct Shard {
     pub server: RedisServer,
-    /// The primary, if `server` is a replica. A replica may lag, and sees evictions as deletions.
+    /// The connection to the primary, if `server` is a replica. It is needed to detect replication
+    /// lag, and to count evictions, which a replica receives as ordinary deletions.
     primary: Option<RedisServer>,
-    /// Changes if the server's data set is replaced. `None` if the user may not run `INFO`.
+    /// A text that changes when the server restarts, fails over or migrates keys. `None` if the
+    /// Redis user may not run `INFO`.
     pub identity: Option<String>,
 }
 
@@ -66,7 +73,8 @@ pub struct RedisSource {
 }
 
 impl RedisSource {
-    /// Connects to all shards. Follow mode requires access to their statistics.
+    /// Connects to a standalone Redis, or to all shards of a Redis Cluster. With `follows_changes`,
+    /// fails unless their statistics can be read.
     pub async fn connect(
         address: Address,
         options: &ConnectOptions,
@@ -75,16 +83,21 @@ impl RedisSource {
         let mut first = RedisServer::connect(address.clone(), options).await?;
         let mut source =
             Self { shards: Vec::new(), slots: Vec::new(), other_databases: BTreeMap::new() };
+
+        // A one-time import from a standalone primary works without permission for `INFO`.
         let can_read_info =
             !matches!(first.pipeline(&[vec!["INFO"]]).await?[..], [RedisAnswer::Error(_)]);
         if !can_read_info && !follows && first.is_standalone_primary().await? {
             source.shards.push(Shard { server: first, primary: None, identity: None });
             return Ok(source);
         }
+
         if first.info().await?.text("cluster_enabled") != "1" {
             source.add_shard(first, options, follows).await?;
             return Ok(source);
         }
+
+        // This is a Redis Cluster: connect to the primary of each slot range.
         source.slots = slots(&mut first).await?;
         let mut endpoints: Vec<_> =
             source.slots.iter().map(|range| (range.1.clone(), range.2)).collect();
@@ -93,7 +106,9 @@ impl RedisSource {
         for (host, port) in endpoints {
             let server = RedisServer::connect(address.with_host_port(&host, port), options).await;
             let mut server = server.context("a shard of the cluster is missing")?;
-            // Keys of a migrating slot may be on a node that has no slots yet.
+
+            // Refuse to import while a slot migrates, which `CLUSTER NODES` marks with `>`. The
+            // slot's keys may be on a node that the slot map doesn't list yet.
             let nodes = server.query(&["CLUSTER", "NODES"]).await?;
             ensure!(
                 matches!(nodes, RedisAnswer::Text(text) if !text.contains(&b'>')),
@@ -101,7 +116,9 @@ impl RedisSource {
             );
             source.add_shard(server, options, follows).await?;
         }
-        // Nodes may report different addresses for each other, so always query the same node.
+
+        // Read the slot map again from the node that later checks will query, because nodes may
+        // report different addresses for each other.
         source.slots = slots(&mut source.shards[0].server).await?;
         Ok(source)
     }
@@ -116,6 +133,7 @@ impl RedisSource {
         for (db, keys) in info.databases().filter(|(db, _)| *db != u32::from(server.address.db)) {
             *self.other_databases.entry(db).or_default() += keys;
         }
+
         let primary = match info.text("role") {
             "slave" => match connect_to_primary(&server, &info, options).await {
                 Err(_) if !follows => None,
@@ -126,6 +144,7 @@ impl RedisSource {
             },
             _ => None,
         };
+
         self.shards.push(Shard { server, primary, identity: Some(identity(&info)) });
         Ok(())
     }
@@ -136,6 +155,7 @@ impl RedisSource {
         for shard in &mut self.shards {
             counters.push(shard.counters().await?);
         }
+
         ensure!(
             self.slots.is_empty() || slots(&mut self.shards[0].server).await? == self.slots,
             "the cluster was resharded, or has a new primary: import \
@@ -165,9 +185,10 @@ impl Shard {
     async fn counters(&mut self) -> Result<Counters> {
         self.catch_up().await?;
         let RedisAnswer::Int(keys @ 0..) = self.server.query(&["DBSIZE"]).await? else {
-            bail!("Redis sent an unexpected answer to DBSIZE");
+            bail!("Redis sent an unexpected reply to DBSIZE");
         };
         let keys = keys.cast_unsigned();
+
         let Some(known) = &self.identity else {
             return Ok(Counters { keys, ..Counters::default() });
         };
@@ -178,11 +199,15 @@ impl Shard {
              not be a logout",
             self.server.address.host_port()
         );
+
         let calls = |name: &str| info.number(&format!("cmdstat_{name}")).unwrap_or(0);
         let flushes = calls("flushall") + calls("flushdb") + calls("swapdb");
+
+        // Only the primary counts evictions.
         if let Some(primary) = &mut self.primary {
             info = primary.info().await?;
         }
+
         Ok(Counters {
             keys,
             evicted: info.number("evicted_keys"),
@@ -204,9 +229,10 @@ async fn connect_to_primary(
     let address =
         replica.address.with_host_port(info.text("master_host"), info.text("master_port").parse()?);
     let mut primary = RedisServer::connect(address, options).await?;
+
     let primary_info = primary.info().await?;
     let is_same = primary_info.text("master_replid") == info.text("master_replid");
-    ensure!(is_same && primary_info.text("role") == "master", "another server has answered");
+    ensure!(is_same && primary_info.text("role") == "master", "the server at that address is not the replica's primary");
     Ok(primary)
 }
 
@@ -227,12 +253,15 @@ async fn slots(server: &mut RedisServer) -> Result<SlotMap> {
         };
         Some(((*first, *last), host, u16::try_from(*port).ok()?))
     };
+
     let slots: Option<SlotMap> = match server.query(&["CLUSTER", "SLOTS"]).await? {
         List(ranges) => ranges.iter().map(parse_range).collect(),
         _ => None,
     };
-    let mut slots = slots.context("Redis sent an unexpected answer to CLUSTER SLOTS")?;
+    let mut slots = slots.context("Redis sent an unexpected reply to CLUSTER SLOTS")?;
     slots.sort();
+
+    // Keys in an unassigned slot would be missed.
     let sizes = slots.iter().map(|((first, last), ..)| i128::from(*last) - i128::from(*first) + 1);
     let served: i128 = sizes.sum();
     ensure!(

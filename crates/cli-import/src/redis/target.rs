@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::clock::ClusterClock;
 use super::keys::{command, into_strings};
 
-/// Delay before a retry.
+/// Delay before a pipeline is sent again after a transient error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Prefixes of retryable errors: an unavailable node, or an unknown outcome.
 const TRANSIENT_ERRORS: [&str; 3] = ["CLUSTERDOWN", "LOADING", "ERR outcome unknown"];
@@ -22,8 +22,9 @@ pub struct ClusterTarget {
     config: Config,
     tenant: TenantId,
     db: u8,
-    /// The timeouts for one attempt, and for all attempts together.
+    /// Timeout for one attempt to send a pipeline and read its replies.
     attempt_timeout: Duration,
+    /// How long a pipeline is retried before the import fails.
     pub outage_timeout: Duration,
     connection: Option<RedisConnection>,
 }
@@ -48,6 +49,7 @@ impl ClusterTarget {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
+
         let deadline = Instant::now() + self.outage_timeout;
         loop {
             let reason = match timeout(self.attempt_timeout, self.try_once(commands)).await {
@@ -56,8 +58,10 @@ impl ClusterTarget {
                     Some(reason) => reason,
                 },
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "no answer in time".to_owned(),
+                Err(_) => "the request timed out".to_owned(),
             };
+
+            // Reconnect for the next attempt, possibly to another node.
             self.connection = None;
             if Instant::now() >= deadline {
                 bail!("the cluster refused the keys: {reason}");
@@ -66,7 +70,8 @@ impl ClusterTarget {
         }
     }
 
-    /// Reads the cluster's current time with `TIME`. The status reports only the last write's time.
+    /// Reads the cluster's current time with `TIME`. The clock in the cluster's status would not
+    /// do, because it only advances with writes.
     pub async fn clock(&mut self) -> anyhow::Result<ClusterClock> {
         let replies = self.pipeline(&[vec!["TIME"]]).await?;
         let number = |text| str::from_utf8(text).ok()?.parse::<u64>().ok();
@@ -84,7 +89,7 @@ impl ClusterTarget {
         let number = |reply| match reply {
             RedisAnswer::Int(number) => Ok(number.unsigned_abs()),
             RedisAnswer::Error(error) => bail!("the cluster refused the keys: {error}"),
-            other => bail!("the node answered {other:?}"),
+            other => bail!("the node returned {other:?}"),
         };
         self.pipeline(commands).await?.into_iter().map(number).collect()
     }
@@ -94,6 +99,8 @@ impl ClusterTarget {
         let queries: Vec<_> = names.iter().map(|name| command("EXISTS", name)).collect();
         let counts = self.query_integers(&queries).await?;
         let mut found: Vec<bool> = counts.into_iter().map(|count| count > 0).collect();
+
+        // `EXISTS` doesn't count the keys of suspended users, but `JETON.OWNER` reports them.
         let missing: Vec<usize> = (0..names.len()).filter(|&index| !found[index]).collect();
         let queries: Vec<_> =
             missing.iter().map(|&index| command("JETON.OWNER", names[index])).collect();
@@ -105,15 +112,17 @@ impl ClusterTarget {
         Ok(found)
     }
 
-    /// Lists the next names, including those that a suspension hides. Returns the next cursor,
-    /// unless this was the last page.
+    /// Scans one page of the tenant's keys, including those of suspended users. Returns the next
+    /// cursor, which is `None` after the last page, and the names.
     pub async fn scan(&mut self, cursor: &Bytes) -> anyhow::Result<(Option<Bytes>, Vec<Bytes>)> {
         let mut replies =
             self.pipeline(&[command("SCAN COUNT 200 INCLUDE SUSPENDED", cursor)]).await?;
+
         // Nodes before release 0.4.0 don't support `INCLUDE SUSPENDED`.
         if replies == [RedisAnswer::from(RedisError::new(&RedisError::Syntax.to_string()))] {
             replies = self.pipeline(&[command("SCAN COUNT 200", cursor)]).await?;
         }
+
         let [RedisAnswer::List(page)] = &replies[..] else { bail!("SCAN failed: {replies:?}") };
         if let [RedisAnswer::Text(next), names] = &page[..]
             && let Some(names) = into_strings(names.clone())
@@ -123,7 +132,7 @@ impl ClusterTarget {
         bail!("the node doesn't list its keys")
     }
 
-    /// Whether the database has any key, even if a suspension hides it.
+    /// Returns whether the target database has any key, including keys of suspended users.
     pub async fn has_any_key(&mut self) -> anyhow::Result<bool> {
         let mut cursor = Some(Bytes::from("0"));
         while let Some(current) = cursor {
@@ -151,6 +160,7 @@ impl ClusterTarget {
                 none.insert(new)
             }
         };
+
         connection.ask(commands).await
     }
 }

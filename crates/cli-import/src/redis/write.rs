@@ -7,12 +7,22 @@ use tokio::time::Instant;
 
 use super::keys::{command, read_commands};
 
-/// The maximum number of a collection's arguments per command. Lua's limit is 8,000.
+/// The maximum number of arguments with which one command adds elements to a collection. It stays
+/// below Lua's limit of 8,000 for `unpack`.
 const ARGUMENTS_MAX: usize = 4_000;
 /// The temporary key in which a collection is built. Other clients never see it.
 const DRAFT_KEY: &str = "jeton:import:draft";
 
-/// Renames the draft to the key, if the draft is complete and the key's existence is as expected.
+/// Adds the last elements to the draft `KEYS[2]`, and renames it to the target `KEYS[1]`. Discards
+/// the draft instead if it is incomplete, or if the target unexpectedly exists or is missing.
+///
+/// The arguments are:
+/// 1. whether the target must exist (1) or must not exist (0),
+/// 2. the TTL in milliseconds, or an empty string,
+/// 3. the command that returns the collection's length,
+/// 4. the expected length,
+/// 5. the login time for `JETON.ADOPT`,
+/// 6. the command that adds elements, followed by the elements.
 const REPLACE_SCRIPT: &str = "\
     local draft, is_expected = KEYS[2], redis.call('EXISTS', KEYS[1]) == tonumber(ARGV[1]) \
     local added = redis.pcall(ARGV[6], draft, unpack(ARGV, 7)) \
@@ -25,12 +35,14 @@ const REPLACE_SCRIPT: &str = "\
     if not is_expected then return false end \
     return type(added) == 'table' and added or redis.error_reply('ERR the copy is incomplete')";
 
-/// Adopts a key, then runs a command. A cluster that can't adopt keys runs only the command.
+/// Runs `JETON.ADOPT` on a key with the login time `ARGV[1]`, and then the command in the other
+/// arguments. Ignores errors of `JETON.ADOPT`, which older clusters don't support.
 const ADOPT_SCRIPT: &str =
     "redis.pcall('JETON.ADOPT', KEYS[1], ARGV[1]) return redis.call(unpack(ARGV, 2))";
 
-/// Wraps the `SET` of [`write`] in `JETON.ADOPT`, so that it also works for a suspended user, and
-/// for a name that an earlier copy has closed. This is slower, so only retries use it.
+/// Wraps a `SET` from [`write_commands`] in a script that calls `JETON.ADOPT` first. The `SET` then
+/// also works if the user is suspended, or if the end of an earlier copy has blocked the key's
+/// name. The script is slower, so only retries use it.
 pub fn with_adoption(set: &[Bytes], since: UnixMs) -> Vec<Bytes> {
     let script: [Bytes; 5] = [
         "EVAL".into(),
@@ -44,7 +56,7 @@ pub fn with_adoption(set: &[Bytes], since: UnixMs) -> Vec<Bytes> {
 
 /// Formats the milliseconds until `expiry` as a command argument.
 pub fn millis_until(expiry: Instant) -> Bytes {
-    // A lifetime of zero is an error.
+    // Use at least 1 ms, because `SET` rejects a TTL of zero.
     expiry.duration_since(Instant::now()).as_millis().max(1).to_string().into()
 }
 
@@ -64,9 +76,12 @@ pub fn encode_value(value: &KeyValue) -> (&'static str, Vec<Bytes>) {
     }
 }
 
-/// Returns the commands that create a key if it is absent or, with `is_update`, replace it if it
-/// exists. The last reply is `OK` or nil, or an array that ends with either. `since` is the
-/// earliest possible start of a session in the key.
+/// Returns the commands that write a key atomically. With `is_update`, they only replace an
+/// existing key; otherwise they only create a missing one. If the key holds a session, `login_time`
+/// is its earliest possible start.
+///
+/// The last reply is `OK` if the key was written, and nil if it was skipped. For a transaction, the
+/// last reply is an array that ends with that result.
 pub fn write(
     name: &Bytes,
     value: &KeyValue,
@@ -85,6 +100,8 @@ pub fn write(
         KeyValue::List(_) | KeyValue::Set(_) => arguments.len(),
         KeyValue::Hash(_) | KeyValue::Sorted(_) => arguments.len() / 2,
     };
+
+    // Build a collection in the draft key. The script adds the last chunk of elements.
     let mut parts: Vec<&[Bytes]> = arguments.chunks(ARGUMENTS_MAX).collect();
     let mut script: Vec<Bytes> =
         vec!["EVAL".into(), REPLACE_SCRIPT.into(), "2".into(), name.clone()];
@@ -99,6 +116,8 @@ pub fn write(
     if parts.is_empty() {
         return vec![script];
     }
+
+    // For a large collection, add the earlier chunks first, in the same transaction.
     let parts = parts.into_iter().map(|part| [&command(add, &DRAFT_KEY.into()), part].concat());
     [vec!["MULTI".into()]].into_iter().chain(parts).chain([script, vec!["EXEC".into()]]).collect()
 }

@@ -12,10 +12,11 @@ use super::names::{self, ColumnKind, Field, Rank, normalize};
 use super::rows::Row;
 use super::values;
 
-/// The maximum number of columns. More suggests that data, such as tokens, is used as JSON keys.
+/// The maximum number of distinct columns. A file with more probably uses data, such as tokens, as
+/// the names of JSON members.
 const COLUMNS_MAX: usize = 2_000;
 
-/// JSON with one of these words may contain a token's state.
+/// Substrings which suggest that a cell with JSON records whether its token is still valid.
 const STATES_IN_JSON: [&str; 8] = [
     "revoked",
     "invalidated",
@@ -35,7 +36,8 @@ pub struct ColumnOverrides<'a> {
 }
 
 impl ColumnOverrides<'_> {
-    /// Whether these names are the header of a table with tokens.
+    /// Returns whether `names` can be the header of a token table: they include a token or digest
+    /// column, or match a known framework.
     pub fn is_header(&self, names: &[String]) -> bool {
         let has_tokens = |name: &String| {
             matches!(self.meaning(name), ColumnKind::Field(Field::Token | Field::Digest, _))
@@ -62,7 +64,8 @@ impl ColumnOverrides<'_> {
 struct ColumnStats {
     name: Arc<str>,
     meaning: ColumnKind,
-    /// Whether a row also has a column whose name fits the same field better.
+    /// Whether another column of the same row maps to the same field with a better [`Rank`]. This
+    /// column is then not read.
     is_outranked: bool,
     values: u64,
     /// The number of values that mean "refresh token".
@@ -70,7 +73,7 @@ struct ColumnStats {
     has_dates: bool,
     /// Whether a value is a word like `revoked`, or JSON with such a member.
     has_states: bool,
-    /// Whether any value is not 64 hexadecimal digits.
+    /// Whether any value doesn't look like a SHA-256 hash, which has 64 hexadecimal digits.
     has_non_hash_value: bool,
 }
 
@@ -89,7 +92,8 @@ pub struct Columns {
     pub fields: BTreeMap<Arc<str>, Field>,
     /// Columns that the import doesn't read.
     pub unused: BTreeSet<String>,
-    /// Type columns that explicitly mark refresh tokens, so any other value means another type.
+    /// The token-type columns in which at least one row says "refresh token". Rows with another
+    /// value in such a column are not treated as refresh tokens.
     pub type_columns: BTreeSet<Arc<str>>,
     pub framework: Option<&'static Framework>,
     /// Whether the file also contains access tokens, so that a row may have no refresh token.
@@ -112,8 +116,12 @@ impl ColumnSurvey {
                 indexes.push((index, field.group().clone(), *rank));
             }
         }
+
+        // If several columns map to one field, use only the best-ranked ones. State columns don't
+        // compete, because each of them can end a token.
         for (index, field, rank) in indexes.iter().filter(|(_, field, _)| !field.is_state()) {
-            // Keep additional expiry columns: they can only shorten a token's lifetime.
+            // An expiry column given by `--column` doesn't displace other expiry columns. The
+            // earliest expiry wins, so reading them all can only shorten a token's lifetime.
             let is_additive =
                 |better: &Rank| *better == Rank::Explicit && *field == Field::ExpiresAt;
             let has_better = indexes
@@ -121,8 +129,9 @@ impl ColumnSurvey {
                 .any(|(_, other, better)| other == field && better < rank && !is_additive(better));
             self.columns[*index].is_outranked |= has_better;
         }
+
         if self.columns.len() > COLUMNS_MAX {
-            Err(format!("it has more than {COLUMNS_MAX} columns: write one row a token"))
+            Err(format!("it has more than {COLUMNS_MAX} columns: write one row per token"))
         } else {
             Ok(())
         }
@@ -140,14 +149,17 @@ impl ColumnSurvey {
         {
             return Err(format!("it has no column \"{column}\", which --column {field} names"));
         }
+
         let mut columns = Columns {
             framework: frameworks::recognize(&names),
             has_access_tokens: names
                 .iter()
                 .any(|name| ["accesstoken", "accesstokenvalue"].contains(&&*normalize(name))),
+            // Use the inferred order only if all dates agree.
             date_order: self.date_orders.first().copied().filter(|_| self.date_orders.len() == 1),
             ..Columns::default()
         };
+
         let mut unused = Vec::new();
         for column in &self.columns {
             match column.meaning_in(columns.framework, overrides) {
@@ -157,6 +169,7 @@ impl ColumnSurvey {
                     columns.fields.insert(Arc::clone(&column.name), field);
                 }
                 meaning => {
+                    // A `token` column that lost to `refresh_token` holds access tokens.
                     columns.has_access_tokens |=
                         matches!(meaning, ColumnKind::Field(Field::Token, _));
                     columns
@@ -166,7 +179,10 @@ impl ColumnSurvey {
                 }
             }
         }
+
         self.check_tokens(&columns)?;
+
+        // Refuse the file if a column that won't be read may mark tokens as revoked or expired.
         unused.retain(|(column, meaning)| column.may_end_tokens(meaning, &columns, self.rows));
         let unresolved: Vec<_> = unused.iter().map(|(column, _)| &*column.name).collect();
         let Some(first) = unresolved.first() else { return Ok(columns) };
@@ -184,11 +200,14 @@ impl ColumnSurvey {
             columns.fields.get(&column.name).is_some_and(|field| *field.group() == Field::Token)
         };
         let tokens = self.columns.iter().find(has_tokens);
+
+        // Trust a column that the user has chosen with `--column`.
         if tokens
             .is_some_and(|column| matches!(column.meaning, ColumnKind::Field(_, Rank::Explicit)))
         {
             return Ok(());
         }
+
         match (columns.framework, tokens) {
             (Some(Framework { name, unsupported_reason: Some(obstacle), .. }), _) => {
                 Err(format!("it is a table of {name}. {obstacle}"))
@@ -201,6 +220,7 @@ impl ColumnSurvey {
                  hash_token_secrets is on, add --column digest={column}. If not, add --column \
                  token={column}"
             )),
+            // The framework's table has six columns, so no revocation column was joined to it.
             (Some(Framework { name, quirk: Some(Quirk::SeparateRevocationTable), .. }), _)
                 if self.columns.len() == 6 =>
             {
@@ -236,6 +256,7 @@ impl ColumnStats {
         if value.is_empty() {
             return;
         }
+
         self.values += 1;
         self.refresh_values += u64::from(values::is_refresh_type(value));
         match &self.meaning {
@@ -252,6 +273,7 @@ impl ColumnStats {
             ColumnKind::Unknown => {
                 let mentions_expiry = value.starts_with('{') && value.contains("\"exp");
                 self.has_dates |= mentions_expiry || dates::is_date(value);
+
                 let is_state = value.len() < 16 && values::parse_status(value).flatten().is_some();
                 let mentions_state = |name| value.to_ascii_lowercase().contains(name);
                 self.has_states |= is_state
@@ -262,6 +284,8 @@ impl ColumnStats {
         }
     }
 
+    /// Returns the column's meaning after applying the framework's special cases. The user's flags
+    /// take precedence over them.
     fn meaning_in(
         &self,
         framework: Option<&Framework>,
@@ -271,6 +295,7 @@ impl ColumnStats {
         let is_chosen = overrides.ignored.iter().any(|ignored| normalize(ignored) == name)
             || matches!(self.meaning, ColumnKind::Field(_, Rank::Explicit));
         let is_needed = name == "accesstokenid" && self.values > 0;
+
         match framework.filter(|_| !is_chosen) {
             Some(framework) if framework.ignored_columns.contains(&&*name) => {
                 ColumnKind::Irrelevant
@@ -288,13 +313,17 @@ impl ColumnStats {
         let is_detail =
             ["reason", "by", "byip", "byuser"].iter().any(|suffix| name.ends_with(suffix))
                 || name.starts_with("reason");
+
         match meaning {
+            // A column such as `revoked_by` only adds detail to a revocation column that is read.
             ColumnKind::PossibleState if is_detail && columns.has(&Field::Revoked) => false,
             ColumnKind::PossibleState => self.values > 0,
-            // A date that only some rows have may be a revocation time.
+            // A date that only some rows have may be a revocation time. If the file has no expiry
+            // column, any date may be the expiry.
             ColumnKind::Unknown if self.has_dates => self.values < rows || !columns.has_expiry(),
             ColumnKind::Unknown => {
-                // A refresh token may come from any grant.
+                // If only some rows say "refresh token", the column may hold token types. A grant
+                // type is exempt, because refresh tokens come from several grant types.
                 let has_types = (1..rows).contains(&self.refresh_values) && !name.contains("grant");
                 self.has_states || has_types
             }
@@ -308,7 +337,8 @@ impl Columns {
         self.fields.values().any(|mapped| mapped == field)
     }
 
-    /// Whether a row without an expiry is a token that never expires.
+    /// Returns whether the file determines when its tokens expire: it has an expiry column, or its
+    /// framework's tokens never expire. A row without an expiry then never expires.
     pub fn has_expiry(&self) -> bool {
         self.has(&Field::ExpiresAt) || self.has_quirk(Quirk::NonExpiringMaybeHashed)
     }

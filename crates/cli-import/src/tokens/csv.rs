@@ -16,18 +16,22 @@ pub struct CsvRow {
     pub is_terminated: bool,
 }
 
-/// Skips to the first line whose names `is_header` accepts. Returns its separator and its names.
+/// Reads lines until `is_header` accepts the cells of one. Returns that line's separator and column
+/// names, or `None` if the file has no header.
 pub fn find_header(
     lines: &mut LineReader<impl BufRead>,
     is_header: &dyn Fn(&[String]) -> bool,
 ) -> Result<Option<(char, Vec<String>)>, String> {
     while let Some(line) = lines.next_line()? {
+        // Reject the vertical output formats of `psql` and `mysql`.
         if line.starts_with("-[ RECORD") || line.starts_with("*****") && line.contains(" 1. row ") {
             return Err("it has a line for each value: export it as CSV".to_owned());
         }
+
         let count = |separator: &char| line.matches(*separator).count();
-        // Defaults to the comma if the line has no separator.
+        // Pick the most frequent separator. The comma comes last, so that it wins a tie.
         let separator = ['│', '|', '\t', ';', ','].into_iter().max_by_key(count).unwrap_or(',');
+
         let mut row = RowBuilder::default();
         row.push_line(&line, separator);
         let names: Vec<String> = row.finish().iter().map(|name| name.trim().to_owned()).collect();
@@ -38,7 +42,7 @@ pub fn find_header(
     Ok(None)
 }
 
-/// Returns the next data row, skipping blank lines and decoration.
+/// Returns the next data row. Skips blank lines, table borders and row-count footers.
 pub fn next_row(
     lines: &mut LineReader<impl BufRead>,
     separator: char,
@@ -52,6 +56,8 @@ pub fn next_row(
         if row.is_quoted && bytes > LINE_BYTES_MAX {
             break;
         }
+
+        // A line break inside quotes belongs to the cell, so the row continues on the next line.
         if !row.is_quoted {
             let cells = std::mem::take(&mut row).finish();
             if !is_decoration(&cells) {
@@ -61,6 +67,7 @@ pub fn next_row(
             bytes = 0;
         }
     }
+
     if row.is_quoted {
         Err(format!("the quotation mark in line {line} is never closed"))
     } else {
@@ -68,7 +75,8 @@ pub fn next_row(
     }
 }
 
-/// Whether a row is empty, or one of the rules and footers that `psql` and `mysql` print.
+/// Returns whether a row is blank, or is a table border or a "(2 rows)" footer as printed by `psql`
+/// and `mysql`.
 fn is_decoration(cells: &[String]) -> bool {
     let is_rule =
         |cell: &String| cell.chars().all(|c| c.is_whitespace() || "-+─┼├┤└┴┘".contains(c));
@@ -92,6 +100,7 @@ impl RowBuilder {
         let mut characters = line.chars().peekable();
         while let Some(character) = characters.next() {
             match (self.is_quoted, character) {
+                // A doubled quotation mark stands for a literal one.
                 (true, '"') if characters.next_if_eq(&'"').is_some() => self.cell.push('"'),
                 (true, '"') => self.is_quoted = false,
                 (true, other) => self.cell.push(other),

@@ -7,9 +7,11 @@ use jeton_client::UnixMs;
 
 use jeton_cli_base::output::time;
 
-/// 2001-01-01. A smaller number is probably a count of days, or of seconds from now.
+/// The earliest plausible timestamp, 2001-01-01. A smaller number is probably a count of days, or
+/// of seconds from now.
 const UNIX_MS_MIN: u64 = 978_307_200_000;
-/// 2200-01-01. A larger number is in another unit.
+/// The latest plausible numeric timestamp, 2200-01-01. A larger number is probably in a finer unit
+/// than milliseconds.
 const UNIX_MS_MAX: u64 = 7_258_118_400_000;
 /// The expiry time of a token that never expires.
 pub const NEVER: UnixMs = UnixMs(u64::MAX);
@@ -34,7 +36,8 @@ pub enum FileTime {
 }
 
 impl DateOrder {
-    /// Infers the order from a date in which one number can't be a month.
+    /// Infers the order of day and month from a date whose day is above 12. Returns `None` for
+    /// other dates.
     pub fn infer(text: &str) -> Option<Self> {
         let (date, _) = split_date(text);
         match numbers(date, &['/', '-'])? {
@@ -45,9 +48,10 @@ impl DateOrder {
     }
 }
 
-/// Whether a text begins with a date from 2001 on.
+/// Returns whether `text` begins with a date in the year 2001 or later.
 pub fn is_date(text: &str) -> bool {
-    // Versions have dots, too, but no leading zeros.
+    // Accept dots only in texts as long as `01.02.2027`, so that a version number such as
+    // `1.2.2027` is not mistaken for a date.
     let numbers =
         numbers(split_date(text).0, if text.len() < 10 { &['-', '/'] } else { &['-', '/', '.'] });
     matches!(numbers, Some([2_001..3_000, 1..=12, 1..=31] | [1..=31, 1..=31, 2_001..3_000]))
@@ -60,13 +64,15 @@ pub fn parse(text: &str, order: Option<DateOrder>) -> Result<FileTime, &'static 
     if ["INFINITY", "+INFINITY", "NEVER"].contains(&&*text) {
         return Ok(FileTime::Exact(NEVER));
     }
-    // Some programs write seconds with a fraction.
+
+    // A Unix timestamp may have a fractional part, which is dropped.
     let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((&text, "0"));
     let (unix_ms, has_zone) = if is_digits(whole) && is_digits(fraction) {
         (parse_unix_time(whole)?, true)
     } else {
         parse_date_time(&text, order)?
     };
+
     match u64::try_from(unix_ms) {
         Ok(unix_ms @ UNIX_MS_MIN..) if has_zone => Ok(FileTime::Exact(UnixMs(unix_ms))),
         Ok(unix_ms @ UNIX_MS_MIN..) => Ok(FileTime::Local(UnixMs(unix_ms))),
@@ -81,23 +87,27 @@ fn parse_unix_time(digits: &str) -> Result<i64, &'static str> {
     plausible.map(|timestamp| timestamp.0.cast_signed()).ok_or(too_late)
 }
 
-/// Parses a date and time. Returns Unix milliseconds, and `false` if a time zone is missing.
+/// Parses a date with an optional time. Returns Unix milliseconds and a flag that is `false` if the
+/// text has a time but no time zone.
 fn parse_date_time(text: &str, order: Option<DateOrder>) -> Result<(i64, bool), &'static str> {
     if let Ok(rfc2822) = DateTime::parse_from_rfc2822(text) {
         return Ok((rfc2822.timestamp_millis(), true));
     }
+
     let (date, rest) = split_date(text);
     let date = parse_date(date, order)?;
     // A date without a time is too coarse for the time zone to matter.
     if rest.is_empty() {
         return Ok((date.and_time(NaiveTime::MIN).and_utc().timestamp_millis(), true));
     }
+
     let patterns = ["%I:%M:%S%.f %p", "%I:%M %p", "%H:%M:%S%.f", "%H:%M"];
     let parsed =
         patterns.iter().find_map(|pattern| NaiveTime::parse_and_remainder(rest, pattern).ok());
     let (time, zone) = parsed.ok_or(FORMAT_ERROR)?;
     let local = date.and_time(time);
-    // Go writes both offset and name.
+
+    // The offset may be followed by the zone's name, as in Go's `+0100 CET`.
     let mut words = zone.split_whitespace();
     let offset = match (words.next(), words.next()) {
         (None, _) => return Ok((local.and_utc().timestamp_millis(), false)),
@@ -105,6 +115,7 @@ fn parse_date_time(text: &str, order: Option<DateOrder>) -> Result<(i64, bool), 
         (Some(offset), name) if !name.is_some_and(|name| name.contains(':')) => offset,
         _ => return Err(FORMAT_ERROR),
     };
+
     let timestamp =
         DateTime::parse_from_str(&format!("{local}{offset}"), "%Y-%m-%d %H:%M:%S%.f%#z");
     let unknown = "has an unknown time zone: export it in UTC, or with an offset like +01:00";
@@ -113,12 +124,14 @@ fn parse_date_time(text: &str, order: Option<DateOrder>) -> Result<(i64, bool), 
 
 fn parse_date(text: &str, order: Option<DateOrder>) -> Result<NaiveDate, &'static str> {
     let Some([first, second, third]) = numbers(text, &['-', '/', '.']) else {
+        // The month may be a name, as in `15-Jan-27`.
         let patterns = ["%d-%b-%y", "%d-%b-%Y"];
         return patterns
             .iter()
             .find_map(|pattern| NaiveDate::parse_from_str(text, pattern).ok())
             .ok_or(FORMAT_ERROR);
     };
+
     let year = if third < 100 { 2_000 + third } else { third };
     let has_year_first = text.find(['-', '/', '.']) >= Some(4);
     let (year, month, day) = match order {
@@ -129,6 +142,7 @@ fn parse_date(text: &str, order: Option<DateOrder>) -> Result<NaiveDate, &'stati
         Some(DateOrder::Mdy) => (year, first, second),
         None => return Err("may begin with the day or the month: add --date-order dmy or mdy"),
     };
+
     NaiveDate::from_ymd_opt(year.cast_signed(), month, day)
         .filter(|_| year <= 9_999)
         .ok_or(FORMAT_ERROR)
@@ -148,6 +162,7 @@ fn split_date(text: &str) -> (&str, &str) {
     }
 }
 
+/// Parses exactly three numbers that are divided by any of `separators`.
 fn numbers(date: &str, separators: &[char]) -> Option<[u32; 3]> {
     let mut parts = date.split(separators).map(|part| part.parse().ok());
     let numbers = [parts.next()??, parts.next()??, parts.next()??];
@@ -181,6 +196,8 @@ mod tests {
         ] {
             assert_eq!(parse(text, None), Ok(FileTime::Exact(EXPECTED_TIME)), "{text}");
         }
+
+        // These formats have no time zone.
         for text in [
             "2027-01-15 08:00:00",
             "2027/01/15 8:00",
@@ -197,6 +214,7 @@ mod tests {
                 "{text}"
             );
         }
+
         let midnight = UnixMs(EXPECTED_TIME.0 - 8 * 3_600_000);
         assert_eq!(parse("2027-01-15", None), Ok(FileTime::Exact(midnight)));
         assert_eq!(parse("1/15/27 12:00 AM", Some(DateOrder::Mdy)), Ok(FileTime::Local(midnight)));

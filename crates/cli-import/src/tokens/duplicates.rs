@@ -1,5 +1,6 @@
-//! Finds tokens that appear in several rows, as happens in SQL joins. The row with the earliest end
-//! wins, so a token is never valid, even briefly, if any row marks it as ended.
+//! Finds tokens that appear in several rows, as happens in SQL joins. The row with the earliest
+//! expiry is used. If any row marks a token as revoked or expired, the token is not imported, so it
+//! never becomes valid, even briefly.
 //!
 //! Rows are partitioned by digest, and the partitions are sorted one at a time. Large partitions
 //! spill to unnamed temporary files, so a crash leaves nothing behind.
@@ -14,21 +15,25 @@ use super::entry::RowContent;
 use super::values::SkipReason;
 
 const PARTITION_COUNT: usize = 64;
-/// A partition of up to this size stays in memory.
+/// The size above which a partition spills from memory to a temporary file.
 const PARTITION_BYTES_MAX: usize = 256 << 10;
 
-/// The expiry of a token that its row marks as ended. Sorts first.
+/// The expiry in the sort key of a revoked or expired row. It is zero, so that such a row sorts
+/// before the other rows of its token.
 const ENDED: u64 = 0;
 
 /// A row's sort key, as big-endian numbers: both halves of its digest, its expiry, its issue time,
 /// a hash of its owners, and its index in the file.
 type SortKey = [[u8; 8]; 6];
 
-/// The reason why another row overrides an active row.
+/// The reason why a row is not imported when another row has the same token.
 #[derive(Clone, Copy)]
 enum DuplicateKind {
+    /// Another row marks the token as revoked or expired.
     Ended,
+    /// Another row with the same owners is imported instead.
     Repeated,
+    /// The rows disagree about the token's subject, client or device.
     OtherOwner,
 }
 
@@ -56,6 +61,8 @@ impl DuplicateFinder {
             RowContent::Skipped(_, Some(digest)) => (*digest, ENDED, 0, 0),
             RowContent::Skipped(_, None) => return Ok(()),
         };
+
+        // Append the row's `SortKey` to the partition for its digest.
         let digest = digest.expose();
         let partition = &mut self.partitions[usize::from(digest[0]) % PARTITION_COUNT];
         partition.write_all(&digest[..])?;
@@ -69,6 +76,8 @@ impl DuplicateFinder {
             let mut bytes = Vec::new();
             partition.rewind()?;
             partition.read_to_end(&mut bytes)?;
+
+            // Sorting groups the rows by digest, with each token's earliest expiry first.
             let keys: &mut [SortKey] = bytes.as_chunks_mut().0.as_chunks_mut().0;
             keys.sort_unstable();
             keys.chunk_by(|previous, next| previous[..2] == next[..2])
@@ -78,12 +87,14 @@ impl DuplicateFinder {
     }
 }
 
-/// The overridden rows, by index. Takes at most one byte per row.
+/// For each row index, the reason why the row is dropped as a duplicate, if it is. Takes at most
+/// one byte per row.
 #[derive(Default)]
 pub struct Duplicates(Vec<Option<DuplicateKind>>);
 
 impl Duplicates {
-    /// Marks the overridden rows among the sorted rows of one token.
+    /// Takes the sorted rows of one token, and marks all but the first as duplicates. Marks all
+    /// rows if they are active but name different owners.
     fn resolve(&mut self, rows: &[SortKey]) {
         let [[_, _, end, _, owner, _], others @ ..] = rows else { return };
         let (reason, overridden) = if u64::from_be_bytes(*end) == ENDED {
@@ -93,13 +104,15 @@ impl Duplicates {
         } else {
             (DuplicateKind::OtherOwner, rows)
         };
+
         for index in overridden.iter().map(|[.., index]| u64::from_be_bytes(*index) as usize) {
             self.0.resize(self.0.len().max(index + 1), None);
             self.0[index] = Some(reason);
         }
     }
 
-    /// Returns a row's content after duplicates are resolved. Fails if their owners conflict.
+    /// Returns the content of the row at `index`, changed to skipped if the row is a duplicate.
+    /// Fails if another row has the same token with different owners.
     pub fn apply(&self, index: usize, content: RowContent) -> Result<RowContent, String> {
         match (self.0.get(index).copied().flatten(), content) {
             (None, content) => Ok(content),

@@ -14,10 +14,10 @@ use super::values::{self, SkipReason};
 
 /// The largest offset of any time zone from UTC.
 const UTC_OFFSET_MAX: DurationMs = DurationMs::from_secs(14 * 60 * 60);
-/// How far the old store's clock may be ahead.
+/// How far the clock of the exporting system may be ahead of the cluster's clock.
 const CLOCK_SKEW_MAX: DurationMs = DurationMs::from_secs(5 * 60);
 
-/// The length of a whole SHA-256 in base64.
+/// The length of a complete SHA-256 hash in unpadded base64. A shorter digest is truncated.
 const SHA256_CHARS_MIN: usize = 43;
 
 /// Parses the rows of one file.
@@ -42,7 +42,8 @@ pub struct RowParser {
 #[derive(Debug, Clone)]
 pub struct TokenEntry {
     pub digest: OpaqueDigest,
-    /// Whether the file has only half of a SHA-256, which looks like an MD5.
+    /// Whether the row's digest has only 16 bytes. It is read as the first half of a SHA-256 hash,
+    /// but might be an MD5 hash, so the report warns about it.
     pub has_half_digest: bool,
     pub subject: SubjectId,
     pub client: ClientId,
@@ -58,7 +59,8 @@ pub struct TokenEntry {
 #[derive(Debug)]
 pub enum RowContent {
     Active(Box<TokenEntry>),
-    /// A skipped row. Has the token's digest if an earlier import may have stored it as active.
+    /// A row that is not imported. Includes the token's digest if the token must be revoked in case
+    /// an earlier import stored it.
     Skipped(SkipReason, Option<OpaqueDigest>),
 }
 
@@ -71,7 +73,8 @@ struct Cell<'a> {
 }
 
 impl RowParser {
-    /// Checks that tokens with an issue time also have an expiry or a lifetime.
+    /// Fails if the file has issue times, but neither the file nor `--lifetime` tells when tokens
+    /// expire.
     pub fn check_lifetime(&self) -> Result<(), String> {
         let issued = self.columns.fields.iter().find(|(_, field)| **field == Field::IssuedAt);
         let is_known = self.columns.has_expiry() || self.columns.has(&Field::Lifetime);
@@ -91,6 +94,8 @@ impl RowParser {
             Some(Cell { column, field: self.columns.fields.get(column)?, value })
         });
         let cells: Vec<Cell<'_>> = cells.collect();
+
+        // A truncated last cell might have marked the token as revoked.
         if row.may_be_truncated
             && row.cells.last().is_some_and(|cell| self.columns.fields.contains_key(&cell.0))
         {
@@ -98,24 +103,31 @@ impl RowParser {
                         break at its end"
                 .to_owned());
         }
+
+        // Skip rows that don't describe a refresh token.
         let digest = self.digest(&cells);
         if cells.iter().any(|cell| *cell.field == Field::Type && values::is_other_type(cell.value))
             || self.columns.has_access_tokens && matches!(digest, Ok(None))
         {
             return Ok(RowContent::Skipped(SkipReason::NoRefreshToken, None));
         }
+
         let end = match self.evaluate_states(&cells)? {
             Err(reason) => return Ok(RowContent::Skipped(reason, digest.ok().flatten())),
             Ok(end) => end,
         };
+
         let issued_at = self.issued_at(&cells)?;
         let mut entry =
             self.entry(&cells, digest?.ok_or("it has neither a token nor a digest")?)?;
+
+        // The earliest of all known expiry times applies.
         let jwt_expiry =
             unique_value(&cells, &Field::Token)?.and_then(values::jwt_expiry).unwrap_or(NEVER);
         let end = end.min(jwt_expiry).min(self.expires_at(&cells, issued_at)?);
         if end <= self.now {
-            // A mistyped `--lifetime` must not revoke previously imported tokens.
+            // Returning the digest revokes the token if it was imported before. Do that only if the
+            // expiry comes from the file, so that a mistyped `--lifetime` can't revoke tokens.
             let is_explicit =
                 self.lifetime.is_none() || non_empty_cells(&cells, &Field::ExpiresAt).count() > 0;
             return Ok(RowContent::Skipped(
@@ -123,6 +135,8 @@ impl RowParser {
                 is_explicit.then_some(entry.digest),
             ));
         }
+
+        // With `--idle`, the family outlives this token's expiry, unless a revocation is scheduled.
         let end = if self.is_sliding { self.scheduled_revocation(cells)? } else { end };
         entry.expires_at = Some(end).filter(|end| *end != NEVER);
         entry.issued_at = issued_at.map(|(_, timestamp)| self.earliest(timestamp));
@@ -144,6 +158,7 @@ impl RowParser {
             subject.ok_or("it names no subject: add a column, or --column subject=NAME")?;
         let client = unique_value(cells, &Field::Client)?.or(self.client.as_deref());
         let client = client.ok_or("it names no client: add a column, or give --client")?;
+
         if [subject, client].into_iter().any(values::is_mangled_number) {
             return Err(
                 "its subject or client is a number that a spreadsheet or pandas has turned \
@@ -151,11 +166,13 @@ impl RowParser {
                     .to_owned(),
             );
         }
+
         let is_invalid_id =
             |id: &&str| values::is_wrapped(id) || ["None", "NaN", "#N/A"].contains(id);
         if let Some(id) = [subject, client].into_iter().find(is_invalid_id) {
             return Err(format!("its subject or client is {id}: export the bare id as text"));
         }
+
         let device = unique_value(cells, &Field::Device)?.map(DeviceId::new).transpose();
         let mut attributes = Vec::new();
         for Cell { field, .. } in cells {
@@ -165,6 +182,7 @@ impl RowParser {
                 );
             }
         }
+
         Ok(TokenEntry {
             digest,
             has_half_digest: non_empty_cells(cells, &Field::Token).count() == 0
@@ -179,19 +197,23 @@ impl RowParser {
         })
     }
 
-    /// Evaluates the state columns. Returns when the token ends, or why it has already ended.
+    /// Evaluates all state columns of a row, such as `revoked` or `status`. The inner result is the
+    /// time until which they leave the token valid, or the reason to skip the row. The outer error
+    /// reports a value that is not understood.
     fn evaluate_states(&self, cells: &[Cell<'_>]) -> Result<Result<UnixMs, SkipReason>, String> {
         let states = cells
             .iter()
             .filter(|cell| cell.field.is_state())
             .map(|cell| self.evaluate_state(*cell));
         let states: Vec<_> = states.collect();
-        // A column that ends the token is enough, even if another one is not understood.
+
+        // If any column marks the token as revoked or expired, ignore errors in the other columns.
         for reason in [SkipReason::Revoked, SkipReason::Expired] {
             if states.contains(&Ok(Err(reason))) {
                 return Ok(Err(reason));
             }
         }
+
         let ends = states.into_iter().collect::<Result<Vec<_>, _>>()?;
         Ok(Ok(ends.into_iter().flatten().min().unwrap_or(NEVER)))
     }
@@ -202,12 +224,13 @@ impl RowParser {
         Ok(self.evaluate_states(&cells)?.unwrap_or(self.now))
     }
 
+    /// Evaluates one state cell. See [`Self::evaluate_states`] for the meaning of the result.
     fn evaluate_state(&self, cell: Cell<'_>) -> Result<Result<UnixMs, SkipReason>, String> {
         let Cell { column, field, value } = cell;
         let ended =
             if *field == Field::Expired { SkipReason::Expired } else { SkipReason::Revoked };
         let unknown = |hint: &str| {
-            // A short value can't be a token.
+            // Quote the value only if it is too short to be a token.
             let value = if value.len() < OPAQUE_BYTES_MIN {
                 format!("\"{value}\"")
             } else {
@@ -215,6 +238,7 @@ impl RowParser {
             };
             format!("\"{column}\" contains {value}, which is not understood: {hint}")
         };
+
         let has_ended = match (field, values::parse_bool(value)) {
             (Field::Active, flag) => !flag.ok_or_else(|| unknown("write true or false"))?,
             (Field::Status, _) => {
@@ -237,6 +261,7 @@ impl RowParser {
             }
             (Field::Type, _) => false,
             (Field::Required, _) => value.is_empty(),
+            // The remaining fields are `Revoked`, `Expired` and `ReplacedBy`.
             (_, Some(flag)) => flag,
             _ if values::is_null_time(value) => false,
             (Field::ReplacedBy, _) if values::is_placeholder(value) => {
@@ -245,7 +270,8 @@ impl RowParser {
             (Field::ReplacedBy, _) => true,
             (Field::Expired, _) => return self.parse_time(cell).map(Ok),
             _ => match dates::parse(value, self.order()) {
-                // Some servers schedule revocations. The margin rules out a time zone offset.
+                // A time in the future is a scheduled revocation. It must be further ahead than any
+                // time zone offset, or it could be a past revocation in local time.
                 Ok(FileTime::Exact(timestamp) | FileTime::Local(timestamp))
                     if timestamp > self.now.plus(UTC_OFFSET_MAX) =>
                 {
@@ -259,6 +285,7 @@ impl RowParser {
                 }
             },
         };
+
         Ok(if has_ended { Err(ended) } else { Ok(NEVER) })
     }
 
@@ -273,6 +300,7 @@ impl RowParser {
             }
             times.push((column, timestamp));
         }
+
         let first = times.into_iter().min_by_key(|(_, timestamp)| self.earliest(*timestamp));
         Ok(first.or(self.issued_at.map(|timestamp| ("--issued-at", FileTime::Exact(timestamp)))))
     }
@@ -286,6 +314,9 @@ impl RowParser {
         if let Some(end) = ends.collect::<Result<Vec<_>, _>>()?.into_iter().min() {
             return Ok(end);
         }
+
+        // Without an expiry, add the row's lifetime or `--lifetime` to the issue time.
+        // `Duration::MAX` means unlimited.
         let row_lifetime =
             unique_value(cells, &Field::Lifetime)?.map(|seconds| match seconds.parse() {
                 Ok(seconds @ 1..=u32::MAX) => Ok(Duration::from_secs(seconds.into())),
@@ -294,6 +325,7 @@ impl RowParser {
         let row_lifetime = row_lifetime.transpose()?;
         let lifetime = row_lifetime.or(self.lifetime).filter(|lifetime| *lifetime != Duration::MAX);
         let Some(lifetime) = lifetime else { return Ok(NEVER) };
+
         let from = match issued_at {
             Some((column, timestamp)) => self.to_utc(column, timestamp)?,
             None if row_lifetime.is_some() || self.columns.has(&Field::IssuedAt) => {
@@ -323,6 +355,7 @@ impl RowParser {
         }
     }
 
+    /// Returns the earliest UTC time that `timestamp` can mean if its time zone is unknown.
     fn earliest(&self, timestamp: FileTime) -> UnixMs {
         match timestamp {
             FileTime::Local(timestamp) if !self.utc => timestamp.minus(UTC_OFFSET_MAX),
@@ -335,12 +368,14 @@ fn non_empty_cells<'a>(cells: &[Cell<'a>], field: &Field) -> impl Iterator<Item 
     cells.iter().copied().filter(move |cell| cell.field == field && !cell.value.is_empty())
 }
 
-/// Returns the value of a field. Fails if the field's columns disagree.
+/// Returns the row's value for `field`. Fails if several columns map to the field and have
+/// different values.
 fn unique_value<'a>(cells: &[Cell<'a>], field: &Field) -> Result<Option<&'a str>, String> {
     let mut cells = non_empty_cells(cells, field);
     let Some(Cell { column, value, .. }) = cells.next() else { return Ok(None) };
     let is_list =
         || value.starts_with('[') && serde_json::from_str::<serde_json::Value>(value).is_ok();
+
     match cells.find(|other| other.value != value).map(|other| other.column) {
         Some(other) if other == column => {
             Err(format!("\"{column}\" appears twice, with different values"))

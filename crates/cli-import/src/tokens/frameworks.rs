@@ -2,7 +2,7 @@
 
 use super::names::normalize;
 
-/// A framework's table.
+/// Describes the token table of an OAuth framework: how to recognise it, and how to import it.
 pub struct Framework {
     pub name: &'static str,
     /// The space-separated column names that identify the table.
@@ -21,7 +21,8 @@ pub enum Quirk {
     NonExpiringMaybeHashed,
     /// Tokens are blobs, which databases export as hexadecimal digits.
     Blobs,
-    /// A refresh token ends when its access token is deleted.
+    /// A refresh token is valid only while it refers to an access token. An empty `access_token_id`
+    /// means that it was revoked.
     NeedsAccessToken,
     /// Revocations are stored in a second table.
     SeparateRevocationTable,
@@ -122,6 +123,7 @@ pub fn recognize(names: &[impl AsRef<str>]) -> Option<&'static Framework> {
     let names: Vec<String> = names.iter().map(|name| normalize(name.as_ref())).collect();
     let has_column = |name: &str| names.iter().any(|column| column == name);
     let has_tokens = has_column("token") || has_column("refreshtoken") || has_column("digest");
+
     FRAMEWORKS.iter().find(|framework| {
         let signature_has_token = framework.signature.split(' ').any(|column| column == "token");
         // An otherwise unsupported table is importable if the export query added a token column.

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, Read};
 /// The maximum size of a line, or of a multi-line row.
 pub const LINE_BYTES_MAX: usize = 16 << 20;
 
-/// A reader that tracks the line number. Its errors concern the whole file.
+/// A reader that tracks the line number. An error from it aborts the whole file, not just one row.
 pub struct LineReader<R> {
     reader: R,
     /// The byte that ends a line.
@@ -33,11 +33,14 @@ impl<R: BufRead> LineReader<R> {
             LINE_BYTES_MAX => return Err(format!("line {number} has more than 16 MiB")),
             _ => {}
         }
+
+        // Normalise the line ending to `\n`.
         if line.pop_if(|last| *last == self.terminator).is_some() {
             line.pop_if(|last| *last == b'\r');
             line.push(b'\n');
             self.number += 1;
         }
+
         let encoding_error = |_| format!("line {number} is not UTF-8: save the file as UTF-8");
         String::from_utf8(line).map(Some).map_err(encoding_error)
     }

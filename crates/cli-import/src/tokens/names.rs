@@ -18,15 +18,16 @@ pub enum Field {
     IssuedAt,
     /// The token's lifetime in seconds.
     Lifetime,
-    /// True, or a timestamp, if the token was revoked or spent.
+    /// Holds true or a timestamp if the token was revoked or spent.
     Revoked,
-    /// True if the token has expired, or its expiry time.
+    /// Holds either a boolean that is true if the token has expired, or the expiry time.
     Expired,
-    /// Non-empty if the token was spent, for example its successor's id.
+    /// Refers to the token's successor. Any value means that the token was spent.
     ReplacedBy,
-    /// Empty if the token has ended, for example a foreign key that was cleared.
+    /// Must have a value for the token to be valid. An example is a foreign key that is cleared on
+    /// revocation.
     Required,
-    /// False if the token has ended.
+    /// Holds a boolean that is false if the token is no longer valid.
     Active,
     /// A word such as `active` or `revoked`.
     Status,
@@ -77,10 +78,10 @@ const NAME_SUFFIXES: [&str; 8] =
     ["at", "on", "date", "time", "datetime", "timestamp", "ts", "flag"];
 const UNIT_SUFFIXES: [&str; 5] = ["utc", "ms", "millis", "unix", "epoch"];
 
-/// Prefixes of columns that describe a grant's other tokens.
+/// Name prefixes of columns that describe other tokens than the refresh token, and are ignored.
 const OTHER_TOKEN_PREFIXES: [&str; 6] =
     ["accesstoken", "idtoken", "oidcidtoken", "authorizationcode", "usercode", "devicecode"];
-/// Prefixes of columns that record a token's use.
+/// Name prefixes of columns that record when a token was used, such as `last_used_at`.
 const USAGE_PREFIXES: [&str; 6] =
     ["last", "updated", "modified", "accessed", "authtime", "authenticated"];
 /// Substrings that suggest a state or expiry column.
@@ -113,7 +114,8 @@ pub enum Rank {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ColumnKind {
     Field(Field, Rank),
-    /// The column describes another token, or the token's use.
+    /// The column can safely be ignored, for example because it describes an access token or the
+    /// time of last use.
     Irrelevant,
     /// The name suggests a state or an expiry, but matches no field.
     PossibleState,
@@ -136,13 +138,15 @@ impl Field {
         FIELDS.map(|(_, name, _)| name).join(", ") + ", attribute.NAME"
     }
 
-    /// Returns whether this is a state field. Any one of its columns can end a token.
+    /// Returns whether the field describes a token's state. A row may have several such columns,
+    /// and each can exclude the token from the import.
     pub fn is_state(&self) -> bool {
         use Field::{Active, Expired, ReplacedBy, Required, Revoked, Status, Type};
         matches!(self, Revoked | Expired | ReplacedBy | Required | Active | Status | Type)
     }
 
-    /// Returns the field under which columns are ranked: `Digest` competes with `Token`.
+    /// Returns the field within which columns compete by [`Rank`]. `Digest` maps to `Token`,
+    /// because both identify the token. Every other field maps to itself.
     pub fn group(&self) -> &Self {
         if *self == Self::Digest { &Self::Token } else { self }
     }
@@ -167,6 +171,7 @@ pub fn classify(name: &str) -> ColumnKind {
     if let Some(attribute) = name.trim().strip_prefix("attribute.") {
         return ColumnKind::Field(Field::Attribute(attribute.to_owned()), Rank::Exact);
     }
+
     let normalized = normalize(name);
     let after_refresh = normalized.strip_prefix("refresh");
     let found = match after_refresh.map(|rest| rest.trim_start_matches("token")) {
@@ -175,6 +180,7 @@ pub fn classify(name: &str) -> ColumnKind {
         Some("metadata") => Some(Field::Revoked),
         _ => find_field(after_refresh.unwrap_or(&normalized)),
     };
+
     let has_prefix = |list: &[&str]| list.iter().any(|prefix| normalized.starts_with(prefix));
     let is_exact =
         after_refresh.is_some() || ["subject", "sub", "client", "clientid"].contains(&&*normalized);
@@ -196,7 +202,9 @@ fn find_field(normalized: &str) -> Option<Field> {
     let without_unit =
         UNIT_SUFFIXES.iter().find_map(|unit| normalized.strip_suffix(unit)).unwrap_or(normalized);
     let stems = NAME_SUFFIXES.iter().filter_map(|suffix| without_unit.strip_suffix(suffix));
-    // Only times, states and digests take affixes: `user_date` is not a user.
+
+    // Allow prefixes and suffixes only for times, states and digests. Otherwise `user_date` would
+    // be read as `user`.
     let allows_affixes = |field: &Field| {
         field.is_state() && *field != Field::Type
             || [Field::ExpiresAt, Field::IssuedAt, Field::Digest].contains(field)
@@ -204,6 +212,7 @@ fn find_field(normalized: &str) -> Option<Field> {
     let forms: Vec<&str> = ([without_unit].into_iter().chain(stems))
         .flat_map(|stem| NAME_PREFIXES.iter().filter_map(|prefix| stem.strip_prefix(prefix)))
         .collect();
+
     let is_named = |(field, _, names): &(Field, &str, &str)| {
         let is_match = |name| name == normalized || allows_affixes(field) && forms.contains(&name);
         names.split_whitespace().any(is_match)
@@ -216,6 +225,7 @@ fn has_state_substring(normalized: &str) -> bool {
 }
 
 fn has_state_word(name: &str) -> bool {
+    // Split the name at camelCase boundaries, and then at punctuation.
     let segments =
         name.as_bytes().chunk_by(|a, b| !a.is_ascii_lowercase() || !b.is_ascii_uppercase());
     let mut words =

@@ -26,7 +26,7 @@ const REASONS_MAX: usize = 20;
 pub enum ImportOutcome {
     Imported,
     DryRun,
-    /// `--all-or-nothing` has found an error.
+    /// Nothing was imported, because `--all-or-nothing` is set and a row has an error.
     Stopped,
     /// The file was imported before.
     AlreadyImported,
@@ -38,28 +38,33 @@ pub struct ImportReport {
     rows: usize,
     /// Rows that the file shows as active.
     pub active: usize,
-    /// Rows that would revoke a previously imported token.
+    /// The number of revoked or expired rows whose tokens must be revoked if an earlier import
+    /// stored them.
     pub revocation_candidates: usize,
     revoked: usize,
     pub imported: usize,
     existing: usize,
-    /// The subset of `existing` that has ended in the cluster.
+    /// The number of tokens in `existing` whose families are revoked or expired in the cluster.
     existing_ended: usize,
     expired: usize,
     no_refresh_token: usize,
     repeated: usize,
     logged_out: usize,
+    /// The number of previously imported tokens that this import has revoked.
     ended: usize,
-    /// Active tokens that end sooner than in the file, because of the tenant's limit.
+    /// The number of active tokens whose expiry is brought forward by the tenant's maximum family
+    /// lifetime.
     pub shortened: usize,
-    /// Whether an expiry in the file applies to a whole family.
+    /// Whether a token's expiry in the file becomes the expiry of its whole family, which happens
+    /// without `--idle`.
     pub ends_successors: bool,
     pub invalid: usize,
     problems: Vec<RowError>,
     reasons: BTreeMap<String, usize>,
     first_rows: Vec<Printout>,
-    /// Whether any active token has a non-numeric client, and whether any lacks an issue time.
+    /// Whether any active token has a client id that is not just a number.
     has_named_client: bool,
+    /// Whether any active token has no issue time.
     lacks_issue_times: bool,
     has_half_digests: bool,
 }
@@ -73,6 +78,7 @@ impl ImportReport {
         if self.first_rows.len() < PREVIEW_ROWS {
             self.first_rows.push(preview_row(line, content.as_ref().ok().copied()));
         }
+
         match content {
             Ok(RowContent::Active(entry)) => {
                 self.active += 1;
@@ -113,23 +119,27 @@ impl ImportReport {
         }
     }
 
-    /// Returns whether no row failed, and at least one token was imported, found or revoked.
+    /// Returns whether no row failed, and at least one token was imported, already existed, or was
+    /// revoked.
     pub fn is_success(&self) -> bool {
         self.invalid == 0 && self.imported + self.existing + self.ended > 0
     }
 
-    /// Prints the report. Errors in single lines go to standard error first.
+    /// Prints the errors of individual rows to standard error, and then the report. Returns the
+    /// exit code.
     pub fn print(
         mut self,
         outcome: ImportOutcome,
         columns: &Columns,
         format: Format,
     ) -> anyhow::Result<Exit> {
+        // If no tokens were sent, take the count from the file.
         match outcome {
             ImportOutcome::Stopped => self.imported = self.active,
             ImportOutcome::AlreadyImported => self.existing = self.active,
             ImportOutcome::Imported | ImportOutcome::DryRun => {}
         }
+
         self.problems.sort_by_key(|problem| problem.line);
         if format == Format::Table {
             for RowError { line, reason } in self.problems.iter().take(TABLE_ERRORS_MAX) {
@@ -139,6 +149,7 @@ impl ImportReport {
                 print_stderr(&format!("… and {more} more: -o json lists up to {JSON_ERRORS_MAX}"));
             }
         }
+
         let exit = if self.is_success() { Exit::Ok } else { Exit::Refused };
         let mut printout = self.printout(outcome, columns);
         if outcome == ImportOutcome::DryRun {
@@ -149,6 +160,7 @@ impl ImportReport {
             }
             printout = printout.and(rows.json_only());
         }
+
         format.print(&printout)?;
         Ok(exit)
     }
@@ -158,6 +170,7 @@ impl ImportReport {
         let Self { rows, imported, invalid, .. } = self;
         let nothing = |reason: &str| format!("Nothing was imported: {reason}.");
         let failed = format!("{invalid} of {rows} rows are wrong");
+
         match outcome {
             _ if *rows == 0 => ("EMPTY", nothing("the file has no rows")),
             ImportOutcome::AlreadyImported => (
@@ -207,6 +220,7 @@ impl ImportReport {
             ("no_refresh_token", "no refresh token", self.no_refresh_token),
             ("wrong", "wrong", self.invalid),
         ];
+
         let (result, mut last_line) = self.result(outcome);
         if let ended @ 1.. = self.ended {
             let verb = if is_dry_run { "would be" } else { "are now" };
@@ -214,11 +228,13 @@ impl ImportReport {
                 " {ended} imported tokens {verb} revoked, since the file shows them as ended."
             );
         }
+
         let mut printout = Printout::result(result);
         for (name, label, count) in counts {
             let done = if name == "imported" && is_dry_run { 0 } else { count };
             printout = printout.row(label, count.to_string()).json(name, done);
         }
+
         let problem = |error: &RowError| {
             Printout::default().json("line", error.line).json("reason", &*error.reason)
         };
@@ -240,6 +256,7 @@ impl ImportReport {
     fn notes(&self, is_dry_run: bool, columns: &Columns) -> Vec<String> {
         let mut notes = Vec::new();
         let mut note = |applies: bool, text: String| notes.extend(applies.then_some(text));
+
         let mappings = columns.fields.iter().map(|(name, field)| format!("{name} as {field}"));
         note(
             is_dry_run && self.rows > 0,
@@ -247,10 +264,12 @@ impl ImportReport {
         );
         let unused = columns.unused.iter().cloned().collect::<Vec<_>>().join(", ");
         note(!unused.is_empty(), format!("Columns that are not read: {unused}."));
+
         for (reason, count) in &self.reasons {
-            note(*count > 1, format!("{count} rows are wrong alike: {reason}"));
+            note(*count > 1, format!("{count} rows have the same error: {reason}"));
         }
         note(self.repeated > 0, format!("{} rows repeat the token of another row.", self.repeated));
+
         note(
             self.has_half_digests,
             "The digests have 16 bytes, and are read as the first half of a SHA-256. If they are \
@@ -263,6 +282,7 @@ impl ImportReport {
              import with --idle."
                 .to_owned(),
         );
+
         let shortened = &self.shortened;
         note(
             *shortened > 0,
@@ -270,6 +290,7 @@ impl ImportReport {
                 "{shortened} expire earlier than in the file: at the tenant's maximum lifetime."
             ),
         );
+
         for (name, _) in columns.fields.iter().filter(|(_, field)| **field == Field::ExpiresAt) {
             note(
                 columns.has_access_tokens && !normalize(name).starts_with("refresh"),
@@ -279,12 +300,14 @@ impl ImportReport {
                 ),
             );
         }
+
         note(
             self.logged_out > 0 && self.lacks_issue_times,
             "Tokens without a time of issue count as older than every logout and restore. If all \
              of them are really newer, --issued-at gives them a time."
                 .to_owned(),
         );
+
         for (name, _) in columns.fields.iter().filter(|(_, field)| **field == Field::Client) {
             let name = normalize(name);
             let is_number = name == "applicationid" && !self.has_named_client;
@@ -295,6 +318,7 @@ impl ImportReport {
                     .to_owned(),
             );
         }
+
         notes
     }
 }
@@ -309,6 +333,7 @@ fn preview_row(line: usize, content: Option<&RowContent>) -> Printout {
         Some(RowContent::Skipped(SkipReason::Repeated, _)) => ("repeated", None),
         None => ("wrong", None),
     };
+
     let fields = [
         ("subject", entry.map(|entry| entry.subject.to_string())),
         ("client", entry.map(|entry| entry.client.to_string())),
@@ -322,6 +347,7 @@ fn preview_row(line: usize, content: Option<&RowContent>) -> Printout {
         ),
         ("state", Some(state.to_owned())),
     ];
+
     let cells = fields.clone().map(|(_, text)| text.unwrap_or_else(|| "–".to_owned()));
     let row = Printout::default().cells([line.to_string()].into_iter().chain(cells));
     fields.into_iter().fold(row.json("line", line), |row, (name, text)| row.json(name, text))

@@ -16,7 +16,8 @@ use super::lines::LineReader;
 pub struct Row {
     /// The line number, or the element's number in a JSON array.
     pub line: usize,
-    /// A missing value is an empty text. Nested members have names like `user.id`.
+    /// Pairs of column name and value. A null value is an empty string. Nested JSON members have
+    /// names like `user.id`.
     pub cells: Vec<(Arc<str>, String)>,
     /// Whether the file ends within the row's last cell, which may therefore be truncated.
     pub may_be_truncated: bool,
@@ -43,17 +44,21 @@ enum Layout {
     },
 }
 
-/// An iterator over the rows of a file. An outer error means that the rest is unreadable.
+/// An iterator over the rows of a file. An item's inner error concerns only that row. An outer
+/// error means that the rest of the file can't be read.
 pub struct Rows<R> {
     lines: LineReader<R>,
     layout: Layout,
 }
 
 impl<R: BufRead> Rows<R> {
-    /// Detects the format. `is_header` finds the header of a table.
+    /// Detects the file's format from its first bytes. For CSV, `is_header` decides which line is
+    /// the header.
     pub fn open(text: R, is_header: &dyn Fn(&[String]) -> bool) -> Result<Self, String> {
         let mut lines = LineReader::new(text)?;
-        // Don't consume leading whitespace: a header may begin with a tab.
+
+        // Only peek past leading whitespace, because a leading tab may be a separator in the
+        // header.
         let first = lines.buffered()?.trim_ascii_start();
         let layout = match first.first() {
             None => Layout::JsonLines,
@@ -85,6 +90,7 @@ impl<R: BufRead> Rows<R> {
             Layout::JsonArray { index, is_closed } => loop {
                 match (lines.skip(b",")?, *is_closed) {
                     (None, true) => return Ok(None),
+                    // Enter or leave an array. A file may contain several arrays.
                     (Some(b'['), true) | (Some(b']'), false) => *is_closed = !*is_closed,
                     _ => {
                         *index += 1;
@@ -95,7 +101,7 @@ impl<R: BufRead> Rows<R> {
             },
             Layout::Csv { separator, names } => loop {
                 let Some(row) = csv::next_row(lines, *separator)? else { return Ok(None) };
-                // Concatenated files repeat their header.
+                // Skip repetitions of the header, which occur if several exports were concatenated.
                 let cells = row.cells.iter().map(|cell| cell.trim_start_matches('\u{feff}').trim());
                 if !cells.eq(names.iter().map(|name| &**name)) {
                     return Ok(Some(parse_csv_row(row, names)));
@@ -117,6 +123,8 @@ impl<R: BufRead> Iterator for Rows<R> {
 fn is_json_lines(beginning: &[u8]) -> bool {
     let mut lines = beginning.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty());
     let first = serde_json::from_slice::<JsonMembers>(lines.next().unwrap_or_default());
+    // An incomplete first line is either truncated, or the start of a multi-line object. It is
+    // truncated if no line follows, or the next line begins a new object.
     !first.is_err_and(|error| error.is_eof())
         || lines.next().is_none_or(|line| line.starts_with(b"{"))
 }
@@ -127,6 +135,7 @@ fn parse_json_line(line: usize, text: &str) -> Result<Row, RowError> {
         Ok(members) => return Ok(members.into_row(line)),
         Err(error) => error,
     };
+
     // Don't use serde's message, which may quote a token.
     let reason = if error.is_eof() {
         "it is not a valid JSON object: it is cut off".to_owned()
@@ -162,6 +171,7 @@ fn parse_csv_row(
         let reason = format!("it has {found} cells, but the header has {columns}: {hint}?");
         return Err(RowError { line, reason });
     }
+
     let may_be_truncated =
         !is_terminated && cells.last().is_some_and(|last| last.trim().is_empty());
     let cells = names.iter().cloned().zip(cells.iter().map(|cell| normalize_null(cell)));
@@ -175,7 +185,7 @@ fn normalize_null(value: &str) -> String {
     if is_missing { String::new() } else { value.to_owned() }
 }
 
-/// The members of an object. Unlike a map, it keeps both values of a name that appears twice.
+/// The members of a JSON object. Unlike a map, it keeps both values of a name that appears twice.
 struct JsonMembers(Vec<(String, Value)>);
 
 impl JsonMembers {
@@ -250,6 +260,7 @@ mod tests {
         let first = r#"{"token":"t1","sub":{"$oid":"alice"},"exp":5}"#;
         let second = r#"{"token":"t2","sub":"bob","exp":null}"#;
         let pretty = first.replace(',', ",\n ");
+
         for (text, lines) in [
             (format!("{first}\n{second}\n"), [1, 2]),
             (format!("{first},\r\n\r\n{second}"), [1, 3]),
@@ -264,7 +275,9 @@ mod tests {
             let want = [format!("{} t1/alice/5", lines[0]), format!("{} t2/bob/", lines[1])];
             assert_eq!(read(&text).unwrap(), want, "{text}");
         }
+
         assert_eq!(read(" \n").unwrap(), [""; 0]);
+
         let quoted = read("token,b\n\"x, \"\"y\"\"\nz\", 2 \n3,\"4\"").unwrap();
         assert_eq!(quoted, ["2 x, \"y\"\nz/2", "4 3/4"]);
     }

@@ -10,7 +10,7 @@ use jeton_server::text::TextError;
 use jeton_server::waiting::Wait;
 use tempfile::SpooledTempFile;
 
-/// A copy of up to this size stays in memory.
+/// The size above which a copy of the input spills from memory to a temporary file.
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 
 /// Decodes a UTF-16 code unit in a particular byte order.
@@ -39,11 +39,13 @@ impl Source {
         Self::from_reader(if file.metadata()?.is_file() { Box::new(file) } else { spool(file)? })
     }
 
-    /// Detects the encoding, as [`jeton_server::text::decode`] does.
+    /// Wraps `text`, converting it to UTF-8 if necessary. Detects the encoding as
+    /// [`jeton_server::text::decode`] does, and rejects gzip and zip files.
     pub fn from_reader(mut text: Box<dyn SeekableText>) -> io::Result<Self> {
         let mut first = Vec::new();
         text.rewind()?;
         text.by_ref().take(4).read_to_end(&mut first)?;
+
         let binary_error =
             |description: &str| Err(io::Error::other(format!("it is {description}")));
         let (start, unit): (_, Option<ReadUnit>) = match first[..] {
@@ -51,13 +53,16 @@ impl Source {
                 return binary_error("compressed: unpack it, or pipe it through zcat");
             }
             [b'P', b'K', 3, 4] => return binary_error("a workbook or an archive: save it as CSV"),
+            // The byte-order marks of UTF-8, UTF-16LE and UTF-16BE.
             [0xef, 0xbb, 0xbf, ..] => (3, None),
             [0xff, 0xfe, ..] => (2, Some(u16::from_le_bytes)),
             [0xfe, 0xff, ..] => (2, Some(u16::from_be_bytes)),
+            // Without a byte-order mark, a zero byte in the first character indicates UTF-16.
             [1..=255, 0, ..] => (0, Some(u16::from_le_bytes)),
             [0, 1..=255, ..] => (0, Some(u16::from_be_bytes)),
             _ => (0, None),
         };
+
         let mut source = Self { text, start };
         match unit {
             Some(unit) => Ok(Self { text: utf16_to_utf8(source.read()?, unit)?, start: 0 }),
@@ -84,6 +89,7 @@ fn utf16_to_utf8(
     unit: ReadUnit,
 ) -> io::Result<Box<dyn SeekableText>> {
     let mut copy = BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX));
+    // The iterator can't return errors, so it stores them here.
     let mut read_result = Ok(());
     let units = std::iter::from_fn(|| {
         let mut pair = [0; 2];
@@ -93,12 +99,14 @@ fn utf16_to_utf8(
         read_result = reader.read_exact(&mut pair);
         read_result.is_ok().then(|| unit(pair))
     });
+
     let encoding_error = || io::Error::other(TextError::Utf16);
     for character in char::decode_utf16(units) {
         copy.write_all(
             character.map_err(|_| encoding_error())?.encode_utf8(&mut [0; 4]).as_bytes(),
         )?;
     }
+
     read_result.map_err(|_| encoding_error())?;
     Ok(Box::new(copy.into_inner().map_err(io::IntoInnerError::into_error)?))
 }
@@ -109,6 +117,7 @@ mod tests {
 
     fn text(bytes: &[u8]) -> io::Result<String> {
         let mut source = Source::from_reader(Box::new(io::Cursor::new(bytes.to_vec())))?;
+        // Read once before, to check that the next read starts from the beginning.
         source.read()?.fill_buf()?;
         io::read_to_string(source.read()?)
     }
@@ -122,9 +131,10 @@ mod tests {
                 let utf16: Vec<u8> = saved.encode_utf16().flat_map(unit).collect();
                 assert_eq!(text(&utf16).unwrap(), plain);
                 assert!(text(&utf16[..utf16.len() - 1]).is_err());
-                assert!(text(&utf16[..utf16.len() - 4]).is_err(), "half a character");
+                assert!(text(&utf16[..utf16.len() - 4]).is_err(), "unpaired surrogate");
             }
         }
+
         assert!(text(b"PK\x03\x04").unwrap_err().to_string().contains("save it as CSV"));
     }
 }

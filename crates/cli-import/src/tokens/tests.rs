@@ -24,10 +24,12 @@ fn parse_export(text: &str, flags: &str) -> String {
         source: Source::from_reader(Box::new(text)).unwrap(),
         duplicates: Arc::default(),
     };
+
     let parser = match file.survey() {
         Ok(parser) => RowParser { now: NOW, ..parser },
         Err(error) => return format!("refused: {error}"),
     };
+
     let show = |row: Result<Row, RowError>| match row
         .map_err(|error| error.reason)
         .and_then(|row| parser.parse(&row))
@@ -45,7 +47,9 @@ fn parse_export(text: &str, flags: &str) -> String {
         Ok(RowContent::Skipped(reason, _)) => format!("{reason:?}"),
         Err(reason) => format!("wrong: {reason}"),
     };
+
     let output: Vec<_> = file.rows().unwrap().map(|row| show(row.unwrap())).collect();
+    // No output may reveal the token.
     assert!(!output.concat().contains(TOKEN));
     output.join("; ")
 }
@@ -89,14 +93,18 @@ fn state_columns_mark_tokens_active_or_ended() {
             }
         }
     }
+
     assert_eq!(parse_with_column("status", "expired", ""), "Expired");
     assert_eq!(parse_with_column("is_expired", "t", ""), "Expired");
     assert_eq!(parse_with_column("type", "access_token", ""), "NoRefreshToken");
     assert_eq!(parse_with_column("token_type", "Bearer", ""), NEVER_EXPIRES);
+
+    // A revocation time in the future becomes the expiry.
     assert_eq!(
         parse_with_column("revoked_at", "2027-03-04T00:00Z", ""),
         "7 at web until 2027-03-04"
     );
+
     let twice = r#"{"token":"$","sub":"7","revoked":true,"revoked":false}"#;
     assert_eq!(parse_export(twice, ""), "Revoked");
 }
@@ -141,14 +149,19 @@ fn unrecognized_state_column_requires_a_flag() {
         );
         assert_eq!(parse_with_column(column, value, &format!("--ignore {column}")), NEVER_EXPIRES);
     }
+
     assert_eq!(parse_with_column("ablauf", "2020-01-01", "--column expires_at=ablauf"), "Expired");
+
+    // Mapping a second expiry column doesn't disable the first.
     let two = "token,sub,expires_at,idle_until\n$,7,2020-01-01,2028-01-01\n";
     assert_eq!(parse_export(two, "--column expires_at=idle_until"), "Expired");
     assert!(parse_with_column("a", "1", "--column revoked=b").contains("no column \"b\""));
+
     let nested = r#"{"token":"$","sub":"7","meta":{"revoked":true}}"#;
     assert!(parse_export(nested, "").starts_with("refused"));
     assert_eq!(parse_export(nested, "--column revoked=meta.revoked"), "Revoked");
     assert_eq!(parse_export(nested, "--ignore meta"), NEVER_EXPIRES);
+
     let marked = "token,sub,exp,purged\n$,7,1900000000,\n$,7,1900000000,2026-01-01\n";
     assert!(parse_export(marked, "").starts_with("refused"));
 }
@@ -160,6 +173,7 @@ fn a_file_without_times_or_states_needs_no_flag() {
     {
         assert_eq!(parse_with_column(column, value, ""), NEVER_EXPIRES);
     }
+
     let local = "token,sub,created,exp,synced\n$,7,2026-01-01 10:00,2027-03-04,2026-01-01";
     assert_eq!(parse_export(local, ""), "7 at web until 2027-03-04");
 }
@@ -176,6 +190,8 @@ fn expiry_comes_from_the_file_or_the_lifetime_flag() {
         assert!(parse_with_column(column, "2027-03-04 10:00:00", "").contains("--utc"));
         assert!(parse_with_column(column, "60000.5", "").contains("before 2001"));
     }
+
+    // With only an issue time, the lifetime must come from the flag.
     assert!(parse_with_column("created_at", "2015-01-01", "").contains("--lifetime 30d"));
     assert_eq!(parse_with_column("created_at", "2015-01-01", "--lifetime 30d"), "Expired");
     assert_eq!(
@@ -191,11 +207,14 @@ fn expiry_comes_from_the_file_or_the_lifetime_flag() {
     );
     assert!(parse_with_column("created_at", "", "--lifetime 30d").contains("no time of issue"));
     assert_eq!(parse_with_column("id", "1", "--lifetime 1d"), "7 at web until 2027-01-16");
+
     // The JWT's payload is {"exp":1600000000}.
     assert_eq!(
         parse_export("token,sub\neyJhbGciOiJIUzI1NiJ9.eyJleHAiOjE2MDAwMDAwMDB9.x,7\n", ""),
         "Expired"
     );
+
+    // The second date shows that the month comes first.
     let dates = "token,sub,exp\n$,7,3/4/2027\n$,7,3/25/2027\n";
     assert_eq!(parse_export(dates, ""), "7 at web until 2027-03-04; 7 at web until 2027-03-25");
 }
@@ -238,10 +257,13 @@ fn competing_columns_resolve_by_exact_name_or_flag() {
         parse_export(users, "").contains("--column subject=user_id or --column subject=username")
     );
     assert_eq!(parse_export(users, "--column subject=username"), "alice at web until never");
+
+    // `sub` and `client_id` outrank `username` and `application_id`.
     assert_eq!(
         parse_export("token,sub,username,application_id,client_id\n$,7,a,1,web", ""),
         NEVER_EXPIRES
     );
+
     let omitted =
         "{\"token\":\"a\",\"refresh_token\":\"$\",\"sub\":7}\n{\"token\":\"$\",\"sub\":7}";
     assert_eq!(parse_export(omitted, ""), format!("{NEVER_EXPIRES}; NoRefreshToken"));
@@ -256,6 +278,7 @@ fn framework_tables_are_parsed_or_rejected_with_advice() {
         parse_export(&format!("{doorkeeper}{rows}"), ""),
         format!("{NEVER_EXPIRES}; Revoked; NoRefreshToken")
     );
+
     let hashed = format!("{doorkeeper}1,7,a,{},7200,,\n", "ab".repeat(32));
     assert!(parse_export(&hashed, "").contains("--column digest=refresh_token"));
 
@@ -281,6 +304,7 @@ fn framework_tables_are_parsed_or_rejected_with_advice() {
     ] {
         assert!(parse_export(&format!("{header}\n$,$,0,1\n"), "").contains(message), "{header}");
     }
+
     let outstanding = "id,token,created_at,expires_at,user_id,jti\n1,$,,,7,a\n";
     assert!(parse_export(outstanding, "").contains("in a second table"));
     assert!(parse_export("-[ RECORD 1 ]\ntoken | $\n", "").ends_with("export it as CSV"));

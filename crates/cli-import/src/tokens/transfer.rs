@@ -25,7 +25,8 @@ pub enum TokenOutcome {
     },
     /// The token expired during the import.
     Expired,
-    /// A revocation in the cluster is newer than the token.
+    /// The token is not imported, because the cluster has a revocation that covers it and is newer
+    /// than its issue time.
     LoggedOut,
     /// The token was imported earlier, and is now revoked because the file marks it as ended.
     Ended,
@@ -36,9 +37,10 @@ pub enum TokenOutcome {
 pub struct TokenImporter {
     pub tenant: Tenant,
     pub is_dry_run: bool,
-    /// Whether the cluster compares issue times itself. Release 0.2 doesn't.
+    /// Whether the cluster compares an imported token's issue time with its revocations. For
+    /// release 0.2, the importer has to make that check.
     pub supports_issue_times: bool,
-    /// The cluster's clock at an instant.
+    /// A reading of the cluster's clock, and the local instant at which it was requested.
     pub clock: (UnixMs, Instant),
     pub lifetime_max: Duration,
     /// The idle lifetime, which each refresh restarts. `None` means the tenant's default.
@@ -85,9 +87,10 @@ impl TokenImporter {
 
     async fn try_import(&self, entry: &TokenEntry) -> Result<TokenOutcome, Error> {
         let id = self.family_id(entry.digest);
-        // A token without an issue time may be older than any logout.
+        // Treat a token without an issue time as older than every logout.
         let issued_at = entry.issued_at.unwrap_or(UnixMs(0));
         let mut request = NewFamily::new(entry.subject.as_str(), entry.client.as_str()).family(id);
+
         if self.is_dry_run || !self.supports_issue_times {
             let predicted = self.predict(entry, issued_at).await?;
             if self.is_dry_run || predicted != TokenOutcome::Imported {
@@ -96,6 +99,7 @@ impl TokenImporter {
         } else {
             request = request.issued_at(issued_at);
         }
+
         if let Some(device) = &entry.device {
             request = request.device(device.as_str());
         }
@@ -105,6 +109,8 @@ impl TokenImporter {
         if let Some(idle) = self.idle {
             request = request.idle(idle);
         }
+
+        // The request takes a lifetime, so convert the expiry by the cluster's clock.
         if let Some(end) = entry.expires_at {
             let (cluster_time, read_at) = self.clock;
             let remaining =
@@ -114,6 +120,7 @@ impl TokenImporter {
             }
             request = request.lifetime(remaining.min(self.lifetime_max));
         }
+
         self.tenant.import_opaque_family(request, entry.digest, self.timeout).await?;
         Ok(TokenOutcome::Imported)
     }
@@ -124,16 +131,19 @@ impl TokenImporter {
         if let Some(earlier) = self.earlier_import(entry).await? {
             return Ok(earlier);
         }
+
         let claims = [Claims {
             subject: Some(entry.subject.as_str()),
             client: Some(entry.client.as_str()),
             device: entry.device.as_ref().map(|device| device.as_str()),
-            // Compensate for the clock skew that the check subtracts.
+            // `check_access` subtracts `ACCESS_SKEW` from the issue time. Add it here to cancel
+            // that out.
             issued_at: Some(issued_at.plus(ACCESS_SKEW)),
             ..Claims::default()
         }];
         let read =
             self.tenant.check_access(&claims, Consistency::Linearizable, self.timeout).await?;
+
         Ok(match read.value[..] {
             [Access::Active] => TokenOutcome::Imported,
             [Access::Denied(denied)] if denied.basis == Basis::Suspension => {
@@ -143,7 +153,8 @@ impl TokenImporter {
         })
     }
 
-    /// Revokes the family of a token that the file shows as ended, if an earlier import made one.
+    /// Handles a token that the file marks as revoked or expired: revokes its family if an earlier
+    /// import created one. Returns `None` if there is nothing to revoke.
     async fn revoke_imported(
         &self,
         digest: OpaqueDigest,
@@ -152,10 +163,14 @@ impl TokenImporter {
         let Some(family) = self.family(digest).await.map_err(with_resume_hint)? else {
             return Ok(None);
         };
+
+        // With `--idle`, a refresh in Jeton starts a new lifetime, so the file's expiry no longer
+        // applies.
         let is_renewed = self.idle.is_some() && family.generation.0 > 0;
         if has_ended(&family) || skip_reason == SkipReason::Expired && is_renewed {
             return Ok(None);
         }
+
         if !self.is_dry_run {
             let reason = Some("ended in the imported file");
             let revoking = self.tenant.revoke_family(self.family_id(digest), reason, self.timeout);
@@ -164,7 +179,8 @@ impl TokenImporter {
         Ok(Some(TokenOutcome::Ended))
     }
 
-    /// Compares an entry with the family from an earlier import. Returns `None` if there is none.
+    /// Returns the outcome for a token that was imported before, or `None` if it wasn't. Refuses
+    /// the token if its active family has another subject or client.
     async fn earlier_import(&self, entry: &TokenEntry) -> Result<Option<TokenOutcome>, Error> {
         let Some(family) = self.family(entry.digest).await? else { return Ok(None) };
         let has_ended = has_ended(&family);
@@ -185,8 +201,8 @@ impl TokenImporter {
         }
     }
 
-    /// Derives the family's id from the token, so that a second import finds the family of the
-    /// first.
+    /// Derives the family's id from the tenant and the token's digest, so that importing a token
+    /// again finds its existing family.
     fn family_id(&self, digest: OpaqueDigest) -> FamilyId {
         let hash = Sha256::new()
             .chain_update("jeton/import/1")

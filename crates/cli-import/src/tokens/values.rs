@@ -45,6 +45,8 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     if contains_word(TRUE_WORDS, text) || contains_word(FALSE_WORDS, text) {
         return Some(contains_word(TRUE_WORDS, text));
     }
+
+    // Spring stores its metadata as a blob, which may be exported as hex without a prefix.
     let metadata: Value = serde_json::from_str(&decode_blob(text, true)).ok()?;
     metadata.get("metadata.token.invalidated")?.as_bool()
 }
@@ -55,7 +57,8 @@ pub fn is_null_time(text: &str) -> bool {
     text.is_empty() || is_zero || contains_word("none nil nan nat", text)
 }
 
-/// Parses a status word. Returns `Some(None)` for an active token, and `None` for an unknown word.
+/// Parses a status word. Returns `Some(None)` for an active token, `Some(Some(reason))` for a
+/// revoked or expired token, and `None` for an unknown word.
 pub fn parse_status(text: &str) -> Option<Option<SkipReason>> {
     match &*normalize(text) {
         "expired" => Some(Some(SkipReason::Expired)),
@@ -74,7 +77,8 @@ pub fn is_placeholder(text: &str) -> bool {
     contains_word("(null) [null] <null> n/a #n/a - 00000000-0000-0000-0000-000000000000", text)
 }
 
-/// Returns whether a value is still in its exporter's syntax, such as `ObjectId(…)`.
+/// Returns whether the exporting program has left its own syntax around a value, such as
+/// `ObjectId(…)` or `b'…'`.
 pub fn is_wrapped(text: &str) -> bool {
     let wrappers = [("ObjectId(", ')'), ("UUID(", ')'), ("b'", '\''), ("=\"", '"')];
     wrappers.into_iter().any(|(prefix, suffix)| text.starts_with(prefix) && text.ends_with(suffix))
@@ -88,7 +92,8 @@ pub fn is_other_type(text: &str) -> bool {
     !text.contains("refresh") && others.iter().any(|other| text.contains(other))
 }
 
-/// Decodes a hex or base64 blob that contains text. With `is_expected`, hex needs no prefix.
+/// Decodes a hex or base64 blob that contains text, and returns any other value unchanged. Hex
+/// needs a prefix such as `0x`, unless `allows_bare_hex` is set.
 pub fn decode_blob(text: &str, is_expected: bool) -> Cow<'_, str> {
     let prefixed = ["\\x", "\\\\x", "0x"].into_iter().find_map(|prefix| text.strip_prefix(prefix));
     let digits = prefixed.or(is_expected.then_some(text));
@@ -97,6 +102,7 @@ pub fn decode_blob(text: &str, is_expected: bool) -> Cow<'_, str> {
         Some((_, encoded)) => decode_base64(encoded),
         None => digits.and_then(hex::decode),
     };
+
     let decoded = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
     decoded.filter(|value| !value.contains(char::is_control)).map_or(text.into(), Cow::Owned)
 }
@@ -107,18 +113,21 @@ pub fn digest_token(token: &str) -> Result<OpaqueDigest, String> {
     if token.contains(char::is_whitespace) {
         return Err("its token contains a space or a line break".to_owned());
     }
+
+    // Reject values that are clearly not the text that a client presents.
     let description = if SALTED_HASH_PREFIXES.iter().any(|prefix| token.starts_with(prefix)) {
         "a salted hash, by which no token can be found"
     } else if token.starts_with("\\x") || token.contains(char::is_control) {
         "binary data, perhaps encrypted"
     } else if is_wrapped(token) {
-        "wrapped in the marks of a program, as in b'…'"
+        "wrapped in the exporting program's syntax, as in b'…'"
     } else if token.starts_with("{\"p\":") || token.starts_with("eyJpdiI6") {
         "encrypted by Rails or Laravel"
     } else {
         let token = OpaqueToken::new(token).map_err(|error| error.to_string())?;
         return Ok(OpaqueDigest::from(&token));
     };
+
     Err(format!(
         "its token is {description}: export the text that clients hold, or let the old server \
          serve it until it expires"
@@ -141,6 +150,8 @@ pub fn parse_digest(text: &str) -> Result<OpaqueDigest, String> {
         text.trim_start_matches("sha256:").trim_start_matches("\\\\x").trim_start_matches("\\x");
     let digits =
         text.strip_prefix("0x").filter(|value| [32, 64].contains(&value.len())).unwrap_or(text);
+
+    // A text of 32 or 64 characters is hex. Anything else must be base64.
     let bytes =
         if [32, 64].contains(&digits.len()) { hex::decode(digits) } else { decode_base64(text) };
     let whole = bytes.filter(|bytes| [16, 32].contains(&bytes.len()));
@@ -189,6 +200,7 @@ mod tests {
         ] {
             assert_eq!(parse_digest(&encoded), Ok(token), "{encoded}");
         }
+
         for invalid in ["", "12", &digits[..40], &"g".repeat(64)] {
             assert!(parse_digest(invalid).is_err(), "{invalid}");
         }

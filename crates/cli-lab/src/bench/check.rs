@@ -24,11 +24,12 @@ use jeton_cli_base::output::{Format, Printout, print_stderr};
 
 /// Timeout for loading the view's snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
-/// Concurrent revocations.
+/// The number of concurrent requests while the benchmark writes its revocations.
 const CONCURRENCY: usize = 1_024;
-/// One in this many entries revokes a subject, the others revoke access tokens.
+/// One in this many revocations is a cutoff of a subject. All others revoke one access token.
 const ENTRIES_PER_CUTOFF: usize = 4;
-/// Number of checks between two readings of the clock.
+/// The number of checks between two readings of the clock. It is large, so that reading the clock
+/// doesn't distort the result.
 const CHECKS_PER_ROUND: usize = 65_536;
 
 /// The arguments of `jeton bench check`.
@@ -56,16 +57,18 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
     revoke(&tenant, args.entries as usize).await?;
     let seconds = started.elapsed().as_secs_f64();
     print_stderr(&format!("{} revocations in {seconds:.1} s", args.entries));
+    // Once the view has reached this final revocation, it contains all earlier ones.
     let last = tenant.revoke_where(Cut::of_subject("last"), STEP_TIMEOUT).await?;
 
     let resident = || Memory::from_pid(std::process::id()).map(|memory| memory.now_bytes);
     let before = resident();
     let started = Instant::now();
-    // Only the check is measured, so a lagging view must not change the results.
+    // Tolerate a long lag, so that checks on a busy machine don't fail because the view is stale.
     let options = ViewOptions { max_staleness: STEP_TIMEOUT, ..ViewOptions::default() };
     let view = tenant.view(options)?;
     view.fresh(last, SNAPSHOT_TIMEOUT).await?;
     let load_time = started.elapsed();
+
     let entries = view.len();
     ensure!(entries == u64::from(args.entries) + 1, "the view holds {entries} entries");
     let resident = resident().zip(before).map(|(now, before)| now.saturating_sub(before));
@@ -79,27 +82,28 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
     let bytes = bench.view.bytes();
     let times = bench.measure().await?;
     cluster.stop_all(Duration::from_secs(20)).await?;
+
     format.print(&printout(&times, entries, bytes, resident, load_time))?;
     Ok(Exit::Ok)
 }
 
-/// Nanoseconds for one call.
+/// The mean duration of each kind of check, in nanoseconds.
 #[derive(Debug)]
 struct CheckTimes {
-    /// An active token with all claims: no look-up finds anything.
+    /// Checking an active token with all claims, for which every lookup misses.
     active_ns: f64,
-    /// A token with all claims that was revoked by its `jti`.
+    /// Checking a token with all claims that was revoked by its `jti`.
     denied_ns: f64,
-    /// A revoked token with only its `jti`: one look-up.
+    /// Checking a revoked token by its `jti` alone, which takes one lookup.
     single_lookup_ns: f64,
-    /// The check of the view's age, which is a part of `active_ns`.
+    /// Checking whether the view is stale. This time is included in `active_ns`.
     staleness_ns: f64,
     /// The baseline: one lookup of the same keys in `std`'s hash map.
     hash_map_ns: f64,
 }
 
-/// Formats the results. `resident` is the growth of the process's memory, including what the
-/// snapshot left behind. `bytes` is the size of the view's tables alone.
+/// Formats the results. `table_bytes` is the size of the view's tables. `memory_growth` is the
+/// growth of the process's resident memory, which includes leftovers from loading the snapshot.
 fn printout(
     times: &CheckTimes,
     entries: u64,
@@ -110,6 +114,7 @@ fn printout(
     let one_decimal = |value: f64| (value * 10.0).round() / 10.0;
     let per_entry = |bytes: u64| one_decimal(ratio(u128::from(bytes), u128::from(entries)));
     let snapshot_s = rounded(load_time.as_secs_f64());
+
     let printout = Printout::default()
         .field("entries", entries)
         .json("snapshot_s", snapshot_s)
@@ -117,12 +122,13 @@ fn printout(
         .json("bytes_per_entry", per_entry(bytes))
         .row("tables, per entry", format!("{:.0} B", per_entry(bytes)))
         .json_if("resident_bytes_per_entry", resident.map(per_entry));
+
     let figures = [
         ("active_ns", "active token, all claims", times.active_ns),
         ("staleness_ns", "of this, the clock", times.staleness_ns),
         ("denied_ns", "revoked token, all claims", times.denied_ns),
-        ("one_look_ns", "revoked token, one look", times.single_lookup_ns),
-        ("hash_map_ns", "plain hash map, one look", times.hash_map_ns),
+        ("one_look_ns", "revoked token, one lookup", times.single_lookup_ns),
+        ("hash_map_ns", "plain hash map, one lookup", times.hash_map_ns),
     ];
     figures
         .into_iter()
@@ -150,7 +156,8 @@ fn jti(number: usize) -> String {
     format!("{number:016x}-access-token")
 }
 
-/// The claims of tokens, created before the measurement, in the order of the checks.
+/// The claim values for the checks, in the order of use. They are built in advance, so that
+/// formatting them is not measured.
 struct PreparedClaims {
     revoked: Vec<String>,
     active: Vec<String>,
@@ -178,7 +185,8 @@ struct Bench {
     view: RevocationView,
     prepared: PreparedClaims,
     duration: Duration,
-    /// The position of all checked tokens. No subject's cutoff is newer.
+    /// The position of the last revocation. Checked tokens carry it as their position, so no cutoff
+    /// applies to them.
     last: Position,
 }
 
@@ -200,15 +208,18 @@ impl Bench {
                 issued_at: None,
             }
         };
+
         let active_ns = self
             .time_calls(|index| {
                 view.check(&full_claims(&*prepared.active[index], index)) == Verdict::Active
             })
             .await?;
+
         let is_denied = |claims: &Claims<'_>| matches!(view.check(claims), Verdict::Denied(_));
         let denied_ns = self
             .time_calls(|index| is_denied(&full_claims(&*prepared.revoked[index], index)))
             .await?;
+
         let only_jti = |index: usize| Claims {
             jti: Some(&*prepared.revoked[index]),
             client: Some(CLIENT),
@@ -216,10 +227,12 @@ impl Bench {
         };
         let single_lookup_ns = self.time_calls(|index| is_denied(&only_jti(index))).await?;
         let staleness_ns = self.time_calls(|_| view.staleness().is_some()).await?;
+
         let map: HashMap<&str, usize> =
             prepared.revoked.iter().enumerate().map(|(index, jti)| (&**jti, index)).collect();
         let hash_map_ns =
             self.time_calls(|index| map.get(&*prepared.revoked[index]) == Some(&index)).await?;
+
         Ok(CheckTimes { active_ns, denied_ns, single_lookup_ns, staleness_ns, hash_map_ns })
     }
 
@@ -230,6 +243,7 @@ impl Bench {
         let mut calls = 0_u64;
         let mut correct = 0_u64;
         let mut index = 0;
+
         let started = Instant::now();
         while started.elapsed() < self.duration {
             for _ in 0..CHECKS_PER_ROUND {
@@ -237,11 +251,12 @@ impl Bench {
                 index = if index + 1 == len { 0 } else { index + 1 };
             }
             calls += CHECKS_PER_ROUND as u64;
-            // Lets the benchmark react to a signal between two rounds.
+            // Yield between rounds, so that the benchmark can react to Ctrl-C.
             tokio::task::yield_now().await;
         }
+
         let elapsed = started.elapsed();
-        ensure!(correct == calls, "{} of {calls} answers were wrong", calls - correct);
+        ensure!(correct == calls, "{} of {calls} checks had a wrong result", calls - correct);
         Ok(ratio(elapsed.as_nanos(), u128::from(calls)))
     }
 }
@@ -271,6 +286,7 @@ mod tests {
             staleness_ns: 20.06,
             hash_map_ns: 100.0,
         };
+
         let report = printout(&times, 10, 1_000, None, Duration::from_millis(1_500));
         assert_eq!(
             serde_json::to_string(&report).unwrap(),

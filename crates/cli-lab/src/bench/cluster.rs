@@ -51,7 +51,7 @@ pub struct ClusterArgs {
     pub families: u32,
 }
 
-/// The nodes of a running cluster.
+/// One client for each member of an existing cluster.
 struct RemoteNodes(Vec<Client>);
 
 impl RemoteNodes {
@@ -85,15 +85,19 @@ impl Nodes for RemoteNodes {
 pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
     let ClusterArgs { connection, rate, in_flight, seconds, families } = args;
     if in_flight > families {
-        return Err(Usage::error("--families must be at least --in-flight: one for each"));
+        return Err(Usage::error("--families must be at least --in-flight: one for each caller"));
     }
+
     let client = Client::connect(connect::config(&connection)?.prefer_leader(true)).await?;
     let nodes = RemoteNodes::connect(&connection, &client).await?;
+
     let created = client.admin().create_tenant(TENANT, unlimited(), STEP_TIMEOUT).await;
     if created.is_err() {
-        // The tenant probably exists from an earlier run. If not, this call fails too.
+        // The tenant probably exists from an earlier run, so update its settings. If creating it
+        // failed for another reason, this call reports an error too.
         client.admin().set_tenant(TENANT, None, unlimited(), STEP_TIMEOUT).await?;
     }
+
     let tenants = [client.tenant(TENANT)?];
     let filled = fill::fill(&tenants, families, in_flight, None, short_lived).await?;
 
@@ -106,9 +110,12 @@ pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
         items = Caller::gather(callers);
         steps.push(Step { in_flight, rate, figures: LoadSummary::new(&measured) });
     }
+
+    // Verify the results, and then clean up.
     rotate::check(&tenants, items, None).await?;
     let cutoff = Cut::of_whole_tenant().reason("the benchmark has ended");
     tenants[0].revoke_where(cutoff, STEP_TIMEOUT).await?;
+
     let durability = format!("that of the {} running nodes", nodes.0.len());
     let item_count = ("families", families);
     LoadReport { operation_name: "rotations", steps, durability, item_count, footprint: None }

@@ -40,6 +40,7 @@ pub async fn run(args: CreateArgs, format: Format) -> Result<Exit> {
     let mut cluster = args.nodes.start().await?;
     let tenants =
         nodes::tenants(&cluster, args.connections, |config| config.prefer_leader(true)).await?;
+
     let mut footprint = Footprint::empty(&cluster);
     let meter = UsageMeter::start(&cluster).await?;
     let filled =
@@ -53,6 +54,7 @@ pub async fn run(args: CreateArgs, format: Format) -> Result<Exit> {
     footprint.record_end(&cluster, args.families as usize)?;
     let durability = args.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
+
     let printout = LoadSummary::new(&measured)
         .printout("creations")
         .json("first_tenth_per_s", first)

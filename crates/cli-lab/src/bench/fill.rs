@@ -13,7 +13,7 @@ use jeton_cli_base::output::numbers::format_number;
 use jeton_cli_base::output::print_stderr;
 use jeton_cli_base::runtime::parallel;
 
-/// A created family.
+/// A family that the benchmark has created, with the timing of its request.
 #[derive(Debug)]
 pub struct CreatedFamily {
     /// The family's number, which is part of its subject's name.
@@ -30,7 +30,7 @@ pub struct CreatedFamily {
 pub struct FillResult {
     /// The families, in no particular order.
     pub families: Vec<CreatedFamily>,
-    /// Duration of the whole creation.
+    /// The time that it took to create all families.
     pub elapsed: Duration,
 }
 
@@ -63,9 +63,11 @@ pub async fn fill(
             })
         }
     };
+
     let families =
         parallel::run_all("creating families", families, callers, deadline, create).await?;
     let filled = FillResult { families, elapsed: started_at.elapsed() };
+
     let count = format_number(filled.families.len() as u64);
     let seconds = filled.elapsed.as_secs_f64();
     print_stderr(&format!("{count} families in {seconds:.1} s"));
@@ -73,13 +75,15 @@ pub async fn fill(
 }
 
 impl FillResult {
-    /// Returns the families per second during the first tenth and during the last tenth.
+    /// Returns the creation rate, in families per second, for the first and for the last tenth of
+    /// the families.
     pub fn first_and_last_tenth_per_s(&self) -> (f64, f64) {
         first_and_last_tenth_rates(self.families.iter().map(|family| family.completed_at).collect())
     }
 
     /// Returns the latencies in microseconds.
     pub fn latencies(&self) -> Result<Histogram<u64>> {
+        // The histogram keeps three significant digits.
         let mut latencies = Histogram::new(3)?;
         for family in &self.families {
             latencies.record(micros(family.latency))?;
@@ -99,6 +103,7 @@ fn first_and_last_tenth_rates(mut completions: Vec<Duration>) -> (f64, f64) {
     let rate = |from, to| {
         rounded_ratio(as_f64(tenth as u64), (time_after(to) - time_after(from)).as_secs_f64())
     };
+
     (rate(0, tenth), rate(completions.len() - tenth, completions.len()))
 }
 
@@ -108,11 +113,13 @@ mod tests {
 
     #[test]
     fn throughput_is_reported_for_first_and_last_tenth() {
-        // First ten per second, then one per second for the second half, in no particular order.
+        // 50 responses arrive at ten per second, and then 50 at one per second. Reverse them,
+        // because the input need not be sorted.
         let mut completions: Vec<_> =
             (1..=50).map(|tenth| Duration::from_millis(tenth * 100)).collect();
         completions.extend((1..=50).map(|second| Duration::from_secs(5 + second)));
         completions.reverse();
+
         assert_eq!(first_and_last_tenth_rates(completions), (10.0, 1.0));
         assert_eq!(first_and_last_tenth_rates(vec![Duration::from_secs(2)]), (0.5, 0.5));
         assert_eq!(first_and_last_tenth_rates(Vec::new()), (0.0, 0.0));

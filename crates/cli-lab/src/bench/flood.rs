@@ -39,7 +39,7 @@ use jeton_cli_base::output::{Format, Printout};
 
 /// The address that the flood comes from.
 const FLOOD_SOURCE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
-/// Operations in one message of the flood.
+/// The maximum number of operations that the flood sends in one pipeline message.
 const OPERATIONS_PER_MESSAGE: usize = 64;
 /// Length of the values that the flood writes.
 const VALUE_BYTES: usize = 100;
@@ -110,6 +110,7 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     if args.nodes.tls {
         return Err(Usage::error("jeton bench flood does not support TLS: omit --tls"));
     }
+
     let mut cluster = args.nodes.start().await?;
     let tenants = nodes::tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
     let filled = fill::fill(
@@ -120,11 +121,15 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
         fill::default_family,
     )
     .await?;
+
     let mut families = Family::from_fill(filled);
     let mut baseline = Histogram::new(3)?;
     let mut flooded = Histogram::new(3)?;
+    // The numbers of the flood's served and refused operations.
     let mut totals = (0, 0);
     let mut time = Duration::ZERO;
+
+    // Alternate between both conditions, so that background load affects them alike.
     for _ in 0..args.turns {
         for with_flood in [false, true] {
             let flood = if with_flood { Some(Flood::start(&args, &cluster).await?) } else { None };
@@ -134,6 +139,7 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
             let (callers, measured) =
                 load::measure(&cluster, callers, WARMUP, duration, rate).await?;
             families = Caller::gather(callers);
+
             match flood {
                 None => baseline.add(measured.latencies)?,
                 Some(flood) => {
@@ -145,15 +151,18 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
             }
         }
     }
+
     rotate::check(&tenants, families, None).await?;
     let durability = args.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
+
     let per_second = |count| rounded_ratio(as_f64(count), time.as_secs_f64());
     let served = per_second(totals.0);
     let refused = per_second(totals.1);
-    // The ratio of the two 99th percentiles.
+    // The main result: by which factor the flood raises the 99th percentile.
     let p99 = |latencies: &Histogram<u64>| as_f64(latencies.value_at_quantile(0.99));
     let p99_ratio = rounded_ratio(p99(&flooded), p99(&baseline));
+
     let printout = Printout::default()
         .part("alone", latency_printout(&baseline, "rotations alone"))
         .part("beside_flood", latency_printout(&flooded, "beside the flood"))
@@ -185,11 +194,12 @@ struct FloodState {
 }
 
 impl Flood {
-    /// Starts the flood on the leader.
+    /// Starts a thread that floods the current leader with requests.
     async fn start(args: &FloodArgs, cluster: &Cluster) -> Result<Self> {
         let leader = cluster.leader(nodes::STEP_TIMEOUT).await?;
         let endpoint = format!("http://{}", cluster.endpoints()[leader]);
         let endpoint = Endpoint::try_from(endpoint)?.local_address(Some(FLOOD_SOURCE_IP));
+
         let shared = Arc::<FloodState>::default();
         let args = args.clone();
         let state = Arc::clone(&shared);
@@ -199,6 +209,7 @@ impl Flood {
                 (0..args.connections).map(|_| flood_connection(&endpoint, &args, &state));
             runtime.block_on(future::try_join_all(connections)).map(drop)
         })?;
+
         Ok(Self { shared, started_at: Instant::now(), thread: Some(thread) })
     }
 
@@ -208,6 +219,7 @@ impl Flood {
         let refused = &self.shared.refused;
         let counts = (served.load(Ordering::Relaxed), refused.load(Ordering::Relaxed));
         let elapsed = self.started_at.elapsed();
+
         self.shared.is_stopped.store(true, Ordering::Relaxed);
         let thread = self.thread.take().context("it has already stopped")?;
         thread.join().map_err(|_| anyhow!("the flood panicked"))??;
@@ -228,6 +240,7 @@ async fn flood_connection(
     shared: &FloodState,
 ) -> Result<()> {
     let channel = endpoint.connect().await.context("the flood can't connect")?;
+
     let (mut sender, requests) = mpsc::channel(4);
     let mut unsent = args.in_flight as usize;
     let mut send = async |count: &mut usize| {
@@ -239,11 +252,14 @@ async fn flood_connection(
         }
         anyhow::Ok(())
     };
+
     let mut client = PipelineServiceClient::new(channel);
+    // Queue only one message for now: nothing drains the channel until the call has started.
     let mut first = unsent.min(OPERATIONS_PER_MESSAGE);
     unsent -= first;
     send(&mut first).await?;
     let mut responses = client.pipeline(requests).await?.into_inner();
+
     // The remaining operations are sent while the first responses arrive.
     while !shared.is_stopped.load(Ordering::Relaxed) {
         let message =
@@ -253,6 +269,7 @@ async fn flood_connection(
             let count = if refused { &shared.refused } else { &shared.served };
             count.fetch_add(1, Ordering::Relaxed);
         }
+
         unsent += message.results.len();
         // Send at most two operations per response, so that sending doesn't starve receiving.
         let mut to_send = unsent.min(2 * message.results.len());
@@ -267,6 +284,7 @@ fn operation(shared: &FloodState, reads: bool) -> v1::Operation {
     let key = Bytes::copy_from_slice(&u128::from(number).to_be_bytes());
     let tenant = TENANT.to_owned();
     let kind = "flood".to_owned();
+
     let request = if reads {
         Request::GetRecord(v1::GetRecordRequest { tenant, kind, key, ..Default::default() })
     } else {
@@ -280,6 +298,7 @@ fn operation(shared: &FloodState, reads: bool) -> v1::Operation {
             ..Default::default()
         })
     };
+
     let request = Some(request);
     v1::Operation { tag: number, deadline_ms: 30_000, request, ..v1::Operation::default() }
 }

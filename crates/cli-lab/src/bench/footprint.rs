@@ -25,7 +25,7 @@ pub struct Footprint {
 }
 
 impl Footprint {
-    /// Records the memory of nodes without families.
+    /// Creates a footprint, and records the nodes' memory usage before any family exists.
     pub fn empty(cluster: &Cluster) -> Self {
         Self { memory_empty_bytes: memory(cluster), ..Self::default() }
     }
@@ -47,11 +47,12 @@ impl Footprint {
         let growth = growth.filter_map(|(end, empty)| Some((*end)?.saturating_sub((*empty)?)));
         self.memory_bytes_per_family = growth.max().map(per_family);
         self.disk_bytes_per_family = per_family(disk.iter().copied().max().unwrap_or_default());
+
         self.memory_end_bytes = memory;
         self.disk_bytes = disk;
     }
 
-    /// Returns the memory of the largest node at the end.
+    /// Returns the highest memory usage of any node at the end of the run.
     pub fn memory_bytes(&self) -> Option<u64> {
         self.memory_end_bytes.iter().copied().flatten().max()
     }
@@ -61,13 +62,14 @@ impl Footprint {
         self.disk_bytes.iter().copied().max().unwrap_or_default()
     }
 
-    /// Formats the values.
+    /// Formats the memory and disk usage for the benchmark's report.
     pub fn printout(&self) -> Printout {
         let per_family = self.memory_bytes_per_family;
         let disk: Vec<_> = self.disk_bytes.iter().copied().map(Some).collect();
         let add_row = |printout: Printout, name, label, bytes: &[Option<u64>]| {
             printout.json(name, bytes).row(label, mebibytes(bytes))
         };
+
         let printout = Printout::default();
         let empty = &self.memory_empty_bytes;
         let filled = &self.memory_filled_bytes;
@@ -106,9 +108,12 @@ mod tests {
         let mut footprint = Footprint { memory_empty_bytes: empty, ..Footprint::default() };
         let end = vec![Some((30 << 20) + 5_000), Some((20 << 20) + 9_000), Some(1 << 30)];
         footprint.set_final_usage(end, vec![7_000, 8_000, 1_000], 10);
+
+        // The second node has grown most. The third has no initial value, and is ignored.
         assert_eq!(footprint.memory_bytes_per_family, Some(900.0));
         assert_eq!(footprint.disk_bytes_per_family, 800.0);
         assert_eq!(mebibytes(&footprint.memory_end_bytes), "30, 20, 1024 MiB");
+
         footprint.set_final_usage(vec![None; 3], Vec::new(), 0);
         assert_eq!(footprint.memory_bytes_per_family, None);
     }

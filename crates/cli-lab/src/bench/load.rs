@@ -14,7 +14,7 @@ use super::meter::{Nodes, ResourceUsage, UsageMeter};
 use super::report::{as_f64, micros};
 use jeton_cli_base::runtime::progress::with_timer_bar;
 
-/// The work of a caller.
+/// The requests that one caller of a benchmark sends, one after another.
 pub trait Workload: Send + 'static {
     /// Sends one request, and verifies the response.
     fn send_request(&mut self) -> impl Future<Output = Result<()>> + Send;
@@ -47,7 +47,7 @@ enum Stage {
     Stopped,
 }
 
-/// The results of a caller.
+/// A stopped caller's workload, and the latencies that it has recorded.
 #[derive(Debug)]
 struct CallerResult<W> {
     work: W,
@@ -61,6 +61,7 @@ impl<W: Workload> Load<W> {
         let stage = watch::Sender::new(Stage::Unmeasured);
         let count = callers.len();
         let started_at = Instant::now();
+
         let mut set = JoinSet::new();
         for (number, work) in callers.into_iter().enumerate() {
             let schedule = rate.map(|rate| Schedule::new(number, count, rate, started_at));
@@ -69,7 +70,7 @@ impl<W: Workload> Load<W> {
         Self { callers: set, stage }
     }
 
-    /// Keeps the callers running while `other` runs. Ends early if a caller fails.
+    /// Awaits `future` while the callers keep running. Returns an error at once if a caller fails.
     pub async fn run_during<T>(&mut self, other: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             result = other => result,
@@ -80,7 +81,7 @@ impl<W: Workload> Load<W> {
         }
     }
 
-    /// Keeps the callers running for this long.
+    /// Lets the callers run for `duration`. Returns an error at once if a caller fails.
     async fn keep_running(&mut self, time: Duration) -> Result<()> {
         let delay = async {
             sleep(time).await;
@@ -98,6 +99,7 @@ impl<W: Workload> Load<W> {
     /// latencies.
     pub async fn stop(mut self) -> Result<(Vec<W>, Histogram<u64>)> {
         self.stage.send_replace(Stage::Stopped);
+
         let mut callers = Vec::new();
         let mut latencies = Histogram::new(3)?;
         while let Some(caller) = self.callers.join_next().await {
@@ -125,6 +127,7 @@ async fn run_caller<W: Workload>(
                 _ = stage.wait_for(|stage| *stage == Stage::Stopped) => break,
             },
         };
+
         work.send_request().await?;
         let latency = due.elapsed();
         if *stage.borrow() == Stage::Measured {
@@ -143,16 +146,19 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// Creates the schedule of one of `callers` callers that together send `rate` requests per
-    /// second.
+    /// Creates the schedule for the caller with index `number`, out of `callers` callers that
+    /// together send `rate` requests per second.
     fn new(number: usize, callers: usize, rate: u32, started_at: Instant) -> Self {
-        let turns = |turns: usize| Duration::from_secs_f64(as_f64(turns as u64) / f64::from(rate));
+        let turns = |count: usize| Duration::from_secs_f64(as_f64(count as u64) / f64::from(rate));
         Self { next: started_at + turns(number), interval: turns(callers) }
     }
 
-    /// Waits until the next request is due, and returns the start time for its latency. An overdue
-    /// request counts from its scheduled time, which avoids coordinated omission: a stall shows in
-    /// every request that it delays. After a sleep it counts from now, which excludes timer lag.
+    /// Waits until the next request is due, and returns the instant from which its latency is
+    /// measured.
+    ///
+    /// If the request is overdue, that is its scheduled time. This avoids coordinated omission: a
+    /// stall then shows in every request that it delays. If the caller had to sleep, it is the
+    /// wake-up time, so that the timer's inaccuracy is not measured.
     async fn next(&mut self) -> Instant {
         let mut due = self.next;
         if due > Instant::now() {
@@ -175,11 +181,13 @@ pub async fn measure<W: Workload>(
 ) -> Result<(Vec<W>, Measurement)> {
     let mut load = Load::start(callers, rate);
     load.keep_running(warmup).await?;
+
     let meter = UsageMeter::start(nodes).await?;
     load.set_recording(true);
     with_timer_bar("measuring", time, load.keep_running(time)).await?;
     load.set_recording(false);
     let usage = meter.stop(nodes).await?;
+
     let (callers, latencies) = load.stop().await?;
     Ok((callers, Measurement { latencies, usage }))
 }
@@ -206,9 +214,10 @@ mod tests {
         load.set_recording(true);
         load.keep_running(Duration::from_millis(995)).await.unwrap();
         let (_, latencies) = load.stop().await.unwrap();
+
         assert_eq!(latencies.len(), 100);
         let late = latencies.count_between(2_000, 1_000_000);
-        assert_eq!(late, 6, "the requests due at 0, 10, 20, 30, 40 and 50 ms");
+        assert_eq!(late, 6, "the requests due at 0, 10, 20, 30, 40 and 50 ms must be late");
         assert!(latencies.max() >= 50_000);
     }
 
@@ -217,6 +226,8 @@ mod tests {
         let mut load = Load::start((0..500).map(|_| FakeWorkload(Vec::new())).collect(), Some(10));
         load.set_recording(true);
         load.keep_running(Duration::from_millis(1_950)).await.unwrap();
+
+        // Each caller sleeps 50 s between requests, but stopping must not wait for that.
         let ended = Instant::now();
         let (callers, latencies) = load.stop().await.unwrap();
         assert!(ended.elapsed() < Duration::from_millis(10));

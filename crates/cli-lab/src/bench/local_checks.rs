@@ -1,4 +1,5 @@
-//! `jeton bench local-checks`: the same calls at every node, with and without local checks.
+//! `jeton bench local-checks`: compares the latency of calls at every node with local checks on and
+//! off.
 
 mod calls;
 
@@ -53,7 +54,9 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
     let pinned = cluster.pinned()?.into_iter().map(|node| node.tenant(TENANT));
     let tenants = pinned.collect::<Result<Vec<_>, _>>()?;
     let admin = cluster.client(leader)?.admin();
+
     let mut latencies = Latencies::new();
+    // Alternate between both settings, so that background load affects them alike.
     for is_local in [false, true].repeat(args.turns.into()) {
         if is_local {
             drop(admin.enable_local_checks(&[], &[], STEP_TIMEOUT).await?)
@@ -66,6 +69,7 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
             "a turn without local checks"
         });
         sleep(WARMUP).await;
+
         let checks =
             calls::time_checks(&tenants, args.rate, Duration::from_secs(args.seconds)).await?;
         let logins = calls::time_logins(&tenants).await?;
@@ -76,24 +80,30 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
             }
         }
     }
+
     let mut printout = table(latencies, tenants.len())
         .json("leader_node", leader + 1)
         .note(format!("\nMedians and 99th percentiles in ms; node {} leads.", leader + 1));
+
+    // A partition needs simulated links, and enough voters to keep a majority.
     let voters = usize::from(args.nodes.nodes);
     if args.round_trips.is_some() && voters >= 3 {
         printout = printout.and(cut_off_followers(&cluster, &tenants[..voters], leader).await?);
     }
+
     nodes::stop(&mut cluster).await?;
     format.print(&printout)?;
     Ok(Exit::Ok)
 }
 
-/// Starts the voters and the learners. Returns the leader, too.
+/// Starts the voters and the learners. Returns the cluster and the index of its leader.
 async fn start(args: &LocalChecksArgs) -> Result<(Cluster, usize)> {
     let mut cluster = args.nodes.start_with_latency(args.round_trips.clone()).await?;
     let leader = args.round_trips.as_ref().map_or(0, |trips| centre(trips, cluster.len()));
     calls::log_in(&nodes::tenants(&cluster, 1, |config| config).await?[0]).await?;
     make_leader(&cluster, leader).await?;
+
+    // Add a learner for each region that has no voter.
     while cluster.len() < args.round_trips.as_ref().map_or(0, RoundTrips::regions) {
         let learner = cluster.grow()?;
         sleep(WARMUP).await;
@@ -104,7 +114,8 @@ async fn start(args: &LocalChecksArgs) -> Result<(Cluster, usize)> {
     Ok((cluster, leader))
 }
 
-/// Partitions each follower in turn, while its callers keep checking and other callers log out.
+/// Isolates each follower in turn. Measures how long the follower still reports a token as active,
+/// and how long logouts at the other voters take in the meantime.
 async fn cut_off_followers(
     cluster: &Cluster,
     voters: &[Tenant],
@@ -115,6 +126,7 @@ async fn cut_off_followers(
     for follower in (0..voters.len()).filter(|node| *node != leader) {
         print_stderr(&format!("node {} is cut off", follower + 1));
         cluster.cut_off(Some(follower))?;
+
         let checks = async {
             let started_at = Instant::now();
             let mut last_success = Duration::ZERO;
@@ -126,15 +138,19 @@ async fn cut_off_followers(
             }
             Ok(last_success)
         };
+
         let others = [&voters[..follower], &voters[follower + 1..]].concat();
         let (last_success, logins) = try_join(checks, calls::time_logins(&others)).await?;
         longest_serving = longest_serving.max(last_success);
         let logouts = logins.concat().into_iter().filter(|(call, _)| *call == Call::LogOut);
         slowest_logout = logouts.fold(slowest_logout, |longest, (_, latency)| longest.max(latency));
+
+        // Heal the partition, and wait until the follower serves again.
         cluster.cut_off(None)?;
         calls::check(&voters[follower], 0, STEP_TIMEOUT).await?;
         sleep(WARMUP).await;
     }
+
     Ok(Printout::default()
         .json("cut_off_answers_us", micros(longest_serving))
         .json("cut_off_logout_max_us", micros(slowest_logout))
@@ -151,6 +167,7 @@ fn table(latencies: Latencies, nodes: usize) -> Printout {
     let headings = ["CALL", "LOCAL"].map(str::to_owned).into_iter();
     let mut printout =
         Printout::default().cells(headings.chain((1..=nodes).map(|node| format!("NODE {node}"))));
+
     let mut rows = Vec::new();
     for ((call, is_local), per_node) in latencies {
         let mut cells =
@@ -165,5 +182,6 @@ fn table(latencies: Latencies, nodes: usize) -> Printout {
         }
         printout = printout.cells(cells);
     }
+
     printout.json("calls", rows.into_iter().collect::<Json>())
 }

@@ -18,10 +18,11 @@ use tokio::time::{Instant, sleep};
 use super::nodes::STEP_TIMEOUT;
 use super::probe::StallProbe;
 
-/// Interval for polling the status for new checkpoints. Shorter than a checkpoint takes to write.
+/// Interval for polling a node's status for new checkpoints. It is shorter than writing a
+/// checkpoint takes, so that none is missed.
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The nodes that are measured.
+/// Access to the nodes under test, which are either local processes or an existing cluster.
 pub trait Nodes {
     /// Returns one client per node, pinned to that node.
     fn clients(&self) -> Result<Vec<Client>>;
@@ -84,7 +85,7 @@ pub struct ResourceUsage {
     pub file_counts: Vec<FileCounts>,
 }
 
-/// The files that a node wrote so that it can purge its log.
+/// The numbers of checkpoints and base files that a node wrote during a measurement.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FileCounts {
     /// Number of checkpoints.
@@ -98,6 +99,7 @@ impl UsageMeter {
     pub async fn start(nodes: &impl Nodes) -> Result<Self> {
         let clients = nodes.clients()?;
         let before = statuses(&clients).await?;
+
         let file_counts = Arc::new(Mutex::new(vec![FileCounts::default(); clients.len()]));
         let mut pollers = JoinSet::new();
         for (node, client) in clients.iter().cloned().enumerate() {
@@ -108,9 +110,12 @@ impl UsageMeter {
                 Arc::clone(&file_counts),
             ));
         }
+
         let probe = StallProbe::for_machine()?;
         let disk_probe = nodes.dir().map(StallProbe::for_disk).transpose()?;
-        // Read last, so that the requests above don't count.
+
+        // Read the CPU time last, so that the status requests above are not part of the
+        // measurement.
         let cpu = nodes.cpu_time().map_or_else(|| reported_cpu_time(&before), Ok)?;
         Ok(Self {
             clients,
@@ -131,13 +136,16 @@ impl UsageMeter {
         let max_stall = self.probe.stop()?;
         let max_disk_stall = self.disk_probe.map(StallProbe::stop).transpose()?;
         let file_counts = self.file_counts.lock().clone();
+
         let after = statuses(&self.clients).await?;
         let cpu = cpu.map_or_else(|| reported_cpu_time(&after), Ok)?.saturating_sub(self.cpu);
+
         let pairs = || self.before.iter().zip(&after);
         let deltas = |counter: fn(&ClusterStatus) -> u64| {
             pairs().map(move |(before, after)| counter(after).saturating_sub(counter(before)))
         };
         let first_node_delta = |counter| deltas(counter).next().unwrap_or_default();
+
         Ok(ResourceUsage {
             time,
             cpu,
@@ -184,6 +192,7 @@ async fn count_files(
         sleep(STATUS_POLL_INTERVAL).await;
         // If the node is too busy to respond, retry at the next poll.
         let Ok(status) = fetch_status(&client).await else { continue };
+
         let now = (status.checkpoint_index, status.base_index);
         let count = &mut counts.lock()[node];
         count.checkpoints += u32::from(now.0 != last.0);

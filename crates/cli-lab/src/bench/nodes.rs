@@ -1,4 +1,4 @@
-//! The nodes of a benchmark, which are real processes, and clients for them.
+//! Starts and stops the node processes of a benchmark, and connects clients to them.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -55,6 +55,7 @@ impl NodesArgs {
             Some(server) => server.clone(),
             None => this_program()?,
         };
+
         let mut spec = ClusterSpec::new(binary, usize::from(self.nodes));
         spec.dir = self.dir.clone();
         spec.tls = self.tls;
@@ -63,6 +64,7 @@ impl NodesArgs {
         for (key, value) in &self.settings {
             spec.flags.push(format!("--{}={value}", key.replace('_', "-")).into());
         }
+
         let mut cluster = Cluster::start(spec)?;
         print_stderr(&format!("{} nodes start, data in {}", self.nodes, cluster.dir().display()));
         cluster.wait_ready(STEP_TIMEOUT).await?;
@@ -70,7 +72,8 @@ impl NodesArgs {
         Ok(cluster)
     }
 
-    /// Describes the durability of an acknowledged write. On tmpfs, fsync guarantees nothing.
+    /// Describes for the report how durable an acknowledged write is. It is not durable at all if
+    /// the data directory is on tmpfs, where fsync has no effect.
     pub fn durability(&self, cluster: &Cluster) -> String {
         let nodes = self.nodes;
         let majority = self.nodes / 2 + 1;
@@ -89,6 +92,7 @@ pub async fn start_single(dir: Option<PathBuf>) -> Result<(Cluster, Client)> {
     spec.flags = vec!["--log-filter".into(), "warn".into()];
     let mut cluster = Cluster::start(spec)?;
     cluster.wait_ready(STEP_TIMEOUT).await?;
+
     let client = Client::connect(Config::new(cluster.endpoints())).await?;
     client.admin().create_tenant(TENANT, Default::default(), STEP_TIMEOUT).await?;
     Ok((cluster, client))
@@ -103,8 +107,8 @@ pub async fn stop(cluster: &mut Cluster) -> Result<()> {
     cluster.stop_all(SHUTDOWN_TIMEOUT).await
 }
 
-/// Creates the tenant without a rotation limit, and opens connections to it. Each connection is a
-/// separate client with the configuration that `config` returns for the nodes' addresses.
+/// Creates the benchmark's tenant without a rate limit for rotations. Returns `connections` handles
+/// to it, each with its own client. `configure` adjusts each client's configuration.
 pub async fn tenants(
     cluster: &Cluster,
     connections: u32,

@@ -115,8 +115,8 @@ pub struct Caller<I: Item> {
 }
 
 impl<I: Item> Caller<I> {
-    /// Distributes items among this many callers, so that together they spread evenly over the
-    /// whole set from the beginning.
+    /// Creates `callers` callers, and deals `items` out to them in the order of [`spread`]. Even a
+    /// short run then touches items from all parts of the set.
     pub fn distribute(tenants: &[Tenant], items: Vec<I>, callers: u32) -> Vec<Self> {
         let callers = callers as usize;
         let mut assigned: Vec<Self> = (0..callers)
@@ -128,6 +128,7 @@ impl<I: Item> Caller<I> {
                 state: I::CallerState::default(),
             })
             .collect();
+
         let mut items: Vec<Option<I>> = items.into_iter().map(Some).collect();
         for (sequence, index) in spread(items.len()).enumerate() {
             assigned[sequence % callers].items.extend(items[index].take());
@@ -152,7 +153,7 @@ impl<I: Item> Workload for Caller<I> {
 }
 
 impl LoadArgs {
-    /// Returns the callers and the rate of each step.
+    /// Returns the number of callers and the optional request rate for each step of the run.
     fn steps(&self) -> Result<Vec<(u32, Option<u32>)>> {
         match (self.in_flight.as_slice(), self.rate.as_slice()) {
             (callers, []) => Ok(callers.iter().map(|callers| (*callers, None)).collect()),
@@ -161,11 +162,12 @@ impl LoadArgs {
         }
     }
 
-    /// Validates the options before the slow setup begins.
+    /// Validates the options before the slow setup begins, and prepares the plot file, if any.
+    /// `items` is the number of items, and `flag` names the flag that sets it.
     fn check(&self, items: u32, flag: &str) -> Result<Option<PlotFile>> {
         self.steps()?;
         if self.in_flight.iter().any(|callers| *callers > items) {
-            let problem = format!("--{flag} must be at least --in-flight: one for each");
+            let problem = format!("--{flag} must be at least --in-flight: one for each caller");
             return Err(Usage::error(problem));
         }
         self.plot.as_deref().map(PlotFile::new).transpose()
@@ -189,11 +191,13 @@ impl LoadArgs {
         let warmup = Duration::from_secs(self.warmup);
         let time = Duration::from_secs(self.seconds);
         let steps = self.steps()?;
+
         let mut results = Vec::new();
         for (in_flight, rate) in &steps {
             let callers = Caller::distribute(tenants, items, *in_flight);
             let (callers, measured) = load::measure(cluster, callers, warmup, time, *rate).await?;
             items = Caller::gather(callers);
+
             let figures = LoadSummary::new(&measured);
             if steps.len() > 1 {
                 let throughput = figures.ops_per_s;
@@ -203,6 +207,7 @@ impl LoadArgs {
                     "{in_flight} in flight{rate_label}: {throughput:.0}/s, p99 {p99:.1} ms"
                 ));
             }
+
             results.push(Step { in_flight: *in_flight, rate: *rate, figures });
         }
         Ok((items, results))
@@ -222,6 +227,7 @@ async fn run_on_families<I: Item>(
     let plot = load.check(families, "families")?;
     let mut cluster = load.nodes.start().await?;
     let tenants = load.tenants(&cluster).await?;
+
     let mut footprint = Footprint::empty(&cluster);
     let filled =
         fill::fill(&tenants, families, parallel::BULK_CALLERS, None, fill::default_family).await?;
@@ -231,6 +237,7 @@ async fn run_on_families<I: Item>(
     let (items, steps) = load.measure(&cluster, &tenants, items).await?;
     footprint.record_end(&cluster, families as usize)?;
     rotate::check(&tenants, items.into_iter().map(to_family).collect(), None).await?;
+
     let durability = load.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
     let item_count = ("families", families);

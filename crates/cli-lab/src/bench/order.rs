@@ -1,9 +1,10 @@
 //! An order that visits many items evenly, for runs that are too short to visit all.
 
-/// Returns the numbers below `count`, each once, so that any part of the sequence is spread evenly.
+/// Returns a permutation of `0..count` in which every run of consecutive elements is spread evenly
+/// over the whole range.
 pub fn spread(count: usize) -> impl Iterator<Item = usize> {
-    // Steps of the golden ratio leave the smallest gaps at any point. A step without a common
-    // divisor with `count` reaches all numbers.
+    // Stepping by `count` times 0.618 (the golden ratio) keeps the gaps between visited numbers
+    // small. The step must be coprime with `count`, so that every number is visited.
     let golden = count * 618_034 / 1_000_000;
     let step = (golden.max(1)..).find(|step| coprime(*step, count)).unwrap_or(1);
     std::iter::successors(Some(0), move |last| Some((last + step) % count)).take(count)
@@ -37,6 +38,7 @@ mod tests {
             for number in spread(count).skip(from).take(2_000) {
                 tenths[number * 10 / count] += 1;
             }
+            // Each tenth of the range should get about 200 of the 2,000 visits.
             assert!(tenths.iter().all(|visits| (180..=220).contains(visits)), "{tenths:?}");
         }
     }

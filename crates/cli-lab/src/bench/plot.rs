@@ -19,7 +19,7 @@ const LEFT_MARGIN: f64 = 76.0;
 const RIGHT_MARGIN: f64 = 170.0;
 const HEADER_HEIGHT: f64 = 66.0;
 const PANEL_HEIGHT: f64 = 230.0;
-/// Space between panels, for the numbers and name of the axis and the next panel's title.
+/// The vertical space between panels. It holds the x axis' labels and the next panel's title.
 const PANEL_GAP: f64 = 84.0;
 /// The minimum vertical distance between two labels.
 const LINE_HEIGHT: f64 = 17.0;
@@ -60,14 +60,14 @@ pub struct Panel {
     pub x_log: bool,
     /// Whether the y axis is logarithmic.
     pub y_log: bool,
-    /// At most four lines.
+    /// The data series. There are colours for at most four.
     pub lines: Vec<Series>,
 }
 
 /// One line of a chart.
 #[derive(Debug)]
 pub struct Series {
-    /// The name at the line's end.
+    /// The label that is drawn at the end of the line.
     pub name: &'static str,
     /// x and y values, in the order in which they are joined.
     pub points: Vec<(f64, f64)>,
@@ -89,6 +89,7 @@ impl PlotFile {
         let file = tempfile::Builder::new().prefix(".plot-").tempfile_in(folder);
         let path_error =
             |reason: String| Usage::error(format!("--plot {}: {reason}", path.display()));
+
         if path.is_dir() {
             return Err(path_error("is a directory: name a file in it".to_owned()));
         }
@@ -102,6 +103,7 @@ impl PlotFile {
         self.file
             .write_all(plot.svg().as_bytes())
             .with_context(|| format!("can't write {display_path}"))?;
+
         // Temporary files are owner-only, but the plot should be world-readable.
         let public = std::os::unix::fs::PermissionsExt::from_mode(0o644);
         self.file.as_file().set_permissions(public).context("can't set permissions")?;
@@ -117,6 +119,7 @@ impl Plot {
         let height = HEADER_HEIGHT + panels * (PANEL_HEIGHT + PANEL_GAP);
         let mut svg = String::new();
         let title = escaped(&self.title);
+
         // Writing to a String can't fail.
         let _ = write!(
             svg,
@@ -128,10 +131,12 @@ impl Plot {
              <text x=\"20\" y=\"50\">{}</text>\n",
             escaped(&self.subtitle)
         );
+
         for (index, panel) in self.panels.iter().enumerate() {
             let top = HEADER_HEIGHT + 34.0 + as_f64(index as u64) * (PANEL_HEIGHT + PANEL_GAP);
             panel.draw(&mut svg, top);
         }
+
         svg.push_str("</svg>\n");
         svg
     }
@@ -144,11 +149,15 @@ impl Panel {
             Axis::new(points().map(|point| point.0), self.x_log, LEFT_MARGIN, WIDTH - RIGHT_MARGIN);
         let x = x.with_ticks(points().map(|point| point.0).collect());
         let y = Axis::new(points().map(|point| point.1), self.y_log, top + PANEL_HEIGHT, top);
+
         let left = LEFT_MARGIN;
         let right = WIDTH - RIGHT_MARGIN;
         let bottom = top + PANEL_HEIGHT;
+
         let title = escaped(&self.title);
         let _ = writeln!(svg, "<text class=\"name\" x=\"20\" y=\"{}\">{title}</text>", top - 14.0);
+
+        // Horizontal grid lines, with the labels of the y axis.
         for tick in &y.ticks {
             let pixel = y.to_pixel(*tick);
             let text = format_tick(*tick);
@@ -160,6 +169,8 @@ impl Panel {
                 pixel + 4.5
             );
         }
+
+        // The x axis, with its ticks and its name.
         let _ = writeln!(svg, "<path class=\"axis\" d=\"M{left} {bottom}H{right}\"/>");
         for tick in &x.ticks {
             let pixel = x.to_pixel(*tick);
@@ -171,6 +182,7 @@ impl Panel {
                 bottom + 20.0
             );
         }
+
         let middle = f64::midpoint(left, right);
         let below = bottom + 38.0;
         let name = escaped(self.x);
@@ -178,6 +190,8 @@ impl Panel {
             svg,
             "<text x=\"{middle:.1}\" y=\"{below:.1}\" text-anchor=\"middle\">{name}</text>"
         );
+
+        // Each series, as a line with a dot at every point.
         for (colour, line) in
             self.lines.iter().enumerate().filter(|entry| !entry.1.points.is_empty())
         {
@@ -194,6 +208,7 @@ impl Panel {
                 );
             }
         }
+
         self.draw_labels(svg, &x, &y, bottom);
     }
 
@@ -205,6 +220,7 @@ impl Panel {
         });
         let mut ends: Vec<_> = ends.collect();
         ends.sort_by(|a, b| a.0.total_cmp(&b.0));
+
         let heights = spread_labels(ends.iter().map(|end| end.0).collect(), bottom);
         for ((_, end_x, colour, name), height) in ends.into_iter().zip(heights) {
             let _ = writeln!(
@@ -224,6 +240,7 @@ fn spread_labels(mut heights: Vec<f64>, bottom: f64) -> Vec<f64> {
     for index in 1..heights.len() {
         heights[index] = heights[index].max(heights[index - 1] + LINE_HEIGHT);
     }
+
     let mut below = bottom + LINE_HEIGHT;
     for height in heights.iter_mut().rev() {
         *height = height.min(below - LINE_HEIGHT);
@@ -256,6 +273,7 @@ impl Axis {
         } else {
             linear_ticks(max)
         };
+
         let from = ticks[0];
         let to = ticks[ticks.len() - 1];
         Self { log, from, to, from_pixel, to_pixel, ticks }
@@ -273,6 +291,7 @@ impl Axis {
             }
             fits
         });
+
         self.ticks = values;
         self
     }
@@ -304,7 +323,8 @@ fn log_ticks(min: f64, max: f64) -> Vec<f64> {
         let powers = (-9..18).map(|power| 10_f64.powi(power));
         let ticks: Vec<f64> =
             powers.flat_map(|power| factors.iter().map(move |factor| factor * power)).collect();
-        // A small tolerance, since powers of ten are not exact.
+
+        // Compare with a small tolerance, because floating-point powers of ten are not exact.
         let first = ticks.iter().rposition(|tick| *tick <= min * 1.000_001).unwrap_or(0);
         let last =
             ticks.iter().position(|tick| *tick >= max * 0.999_999).unwrap_or(ticks.len() - 1);
@@ -385,10 +405,11 @@ mod tests {
                 ],
             }],
         };
+
         let svg = plot.svg();
         assert!(svg.contains("Speed &amp; size"));
         assert_eq!(svg.matches("<circle").count(), 3);
-        // The first point is at the very left and top, the last at the right.
+        // The first point is in the panel's top left corner, and the last on its right edge.
         assert!(svg.contains("d=\"M76.0 100.0L333.0 215.0L590.0 272.5\""), "{svg}");
         assert!(!svg.contains("NaN"));
     }
@@ -398,9 +419,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         assert!(PlotFile::new(dir.path()).is_err());
         assert!(PlotFile::new(&dir.path().join("none/plot.svg")).is_err());
+
         let path = dir.path().join("plot.svg");
         let file = PlotFile::new(&path).unwrap();
         assert!(!path.exists());
+
         let plot = Plot { title: String::new(), subtitle: String::new(), panels: Vec::new() };
         file.write(&plot).unwrap();
         assert!(std::fs::read_to_string(&path).unwrap().starts_with("<svg "));

@@ -12,9 +12,11 @@ use tokio::time::Instant;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A thread that wakes periodically, and records its longest delay. Stops on drop.
+/// Detects stalls with a thread that wakes at a fixed interval, and records by how much it was late
+/// at most. The thread stops when this value is dropped.
 #[derive(Debug)]
 pub struct StallProbe {
+    /// Dropping this sender stops the thread.
     running: mpsc::Sender<()>,
     thread: JoinHandle<io::Result<Duration>>,
 }
@@ -40,6 +42,7 @@ impl StallProbe {
                 step()?;
                 let is_running =
                     stopped.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout);
+
                 let slept = std::mem::replace(&mut last, Instant::now()).elapsed();
                 longest = longest.max(slept.saturating_sub(PROBE_INTERVAL));
                 if !is_running {
@@ -47,6 +50,7 @@ impl StallProbe {
                 }
             }
         };
+
         let thread = Builder::new().name("probe".into()).spawn(watch);
         Ok(Self { running, thread: thread.context("can't start a thread")? })
     }

@@ -1,7 +1,8 @@
 //! `jeton bench regions`: measures calls from each region of a cluster whose nodes are far apart.
 //!
 //! Simulated users arrive at random times, and each makes one call of every kind at its region's
-//! node. The load is open-loop, so stalls show in full.
+//! node. Arrivals don't wait for earlier responses (open loop), so a stall shows in the latency of
+//! every call that it delays.
 
 mod outage;
 mod visit;
@@ -23,7 +24,8 @@ use jeton_cli_base::output::exit::{Exit, Usage};
 use jeton_cli_base::output::{Format, Json, Printout, print_stderr};
 use visit::{CALLS, Region};
 
-/// Time for the nodes to measure their round-trip times and open their streams.
+/// How long to wait before measuring, so that the nodes can determine their round-trip times and
+/// open their streams.
 pub(super) const WARMUP: Duration = Duration::from_secs(2);
 
 /// The arguments of `jeton bench regions`.
@@ -43,7 +45,7 @@ pub struct RegionsArgs {
     #[arg(long, value_name = "PER_SECOND", default_value_t = 20)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=2_000))]
     pub rate: u32,
-    /// How long new calls begin, in seconds.
+    /// How long new users keep arriving, in seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 15)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
     pub seconds: u64,
@@ -58,6 +60,7 @@ pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
     let trips = &args.round_trips;
     let count = usize::from(args.nodes.nodes);
     let leader = args.leader.map_or_else(|| centre(trips, count), |region| usize::from(region) - 1);
+
     let problem = if count < trips.regions() {
         Some(format!("--nodes must be at least {}: one for each region", trips.regions()))
     } else if leader >= trips.regions() {
@@ -72,35 +75,43 @@ pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
     if let Some(problem) = problem {
         return Err(Usage::error(&problem));
     }
+
     let mut cluster = args.nodes.start_with_latency(Some(trips.clone())).await?;
+    // This call only creates the tenant; each region has its own client.
     nodes::tenants(&cluster, 1, |config| config).await?;
     make_leader(&cluster, leader).await?;
+
     let regions = (0..trips.regions()).map(|node| Region::new(&cluster, node));
     let regions = regions.collect::<Result<Vec<Region>>>()?;
     let measure =
         |time| try_join_all(regions.iter().map(move |region| visits(region, args.rate, time)));
     measure(WARMUP).await?;
     let times = measure(Duration::from_secs(args.seconds)).await?;
+
     let mut printout = table(&times).json("leader_region", leader + 1);
     printout = printout
         .note(format!("\nMedians and 99th percentiles; the leader is in region {}.", leader + 1));
+
     if args.outages > 0 {
         print_stderr(&format!("the leader's region falls silent {} times", args.outages));
         printout =
             outage::measure(&mut cluster, trips, leader, args.outages).await?.add_to(printout);
     }
+
     nodes::stop(&mut cluster).await?;
     format.print(&printout)?;
     Ok(Exit::Ok)
 }
 
-/// Returns the leader that minimizes the total latency of calls at all nodes. Ties go to the first
-/// node.
+/// Returns the index of the node that, as leader, minimizes the total latency of calls at all
+/// nodes. The lowest index wins a tie.
 pub(super) fn centre(trips: &RoundTrips, nodes: usize) -> usize {
     let total_latency = |leader: &usize| {
         let mut round_trips: Vec<Duration> =
             (0..nodes).map(|node| trips.between(*leader, node)).collect();
         round_trips.sort_unstable();
+        // A call waits for the round trip to the leader or for the leader's majority, whichever
+        // takes longer.
         round_trips.iter().map(|trip| round_trips[nodes / 2].max(*trip)).sum::<Duration>()
     };
     (0..nodes).min_by_key(total_latency).unwrap_or_default()
@@ -117,6 +128,7 @@ pub(super) async fn make_leader(cluster: &Cluster, node: usize) -> Result<()> {
         if transferred.is_ok() && cluster.leader(STEP_TIMEOUT).await? == node {
             return Ok(());
         }
+
         ensure!(
             Instant::now() < deadline,
             "{} does not become the leader: {transferred:?}",
@@ -132,10 +144,12 @@ async fn visits(region: &Region, rate: u32, time: Duration) -> Result<Vec<Vec<Du
     let count = (time * rate).as_secs().div_ceil(CALLS.len() as u64);
     let visits = (0..count).map(async |_| {
         let number = random_seed()?;
+        // Start at a random point within the run.
         sleep_until(started_at + time / 10_000 * (number % 10_000) as u32).await;
         region.visit(&format!("{TENANT}-{number}-{}", random_seed()?)).await
     });
     let visits = try_join_all(visits).await?;
+
     let call_latencies = |call: usize| {
         let mut times: Vec<Duration> = visits.iter().map(|visit| visit[call]).collect();
         times.sort_unstable();
@@ -153,6 +167,7 @@ pub(super) fn percentile(times: &[Duration], percent: usize) -> Duration {
 fn table(regions: &[Vec<Vec<Duration>>]) -> Printout {
     let headings = (1..=regions.len()).map(|region| format!("REGION {region}"));
     let mut printout = Printout::default().cells(["CALL".to_owned()].into_iter().chain(headings));
+
     let mut calls = Vec::new();
     for (call, name) in CALLS.into_iter().enumerate() {
         let figures =
@@ -165,5 +180,6 @@ fn table(regions: &[Vec<Vec<Duration>>]) -> Printout {
             row.json("p50_us", micros(p50)).json("p99_us", micros(p99))
         }));
     }
+
     printout.json("calls", calls.into_iter().collect::<Json>())
 }

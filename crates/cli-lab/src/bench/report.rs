@@ -6,7 +6,7 @@ use super::load::Measurement;
 use jeton_cli_base::output::Printout;
 use jeton_cli_base::output::numbers::format_latency;
 
-/// The summary of a load on a cluster.
+/// The throughput, latencies and resource usage of one measurement.
 #[derive(Debug)]
 pub struct LoadSummary {
     /// Operations per second.
@@ -23,7 +23,7 @@ pub struct LoadSummary {
     pub stall_us: u64,
     /// The longest fsync stall on the nodes' disk, if the nodes are local.
     pub disk_stall_us: Option<u64>,
-    /// CPU seconds of all nodes for 1,000 operations.
+    /// The CPU seconds that all nodes together used per 1,000 operations.
     pub server_cpu_s_per_1k: f64,
     /// Number of log fsyncs on all nodes during the measurement.
     pub log_syncs: u64,
@@ -60,6 +60,7 @@ impl LoadSummary {
         let latency = |printout: Printout, name, label, us: u64| {
             printout.json(name, us).row(label, format_latency(us))
         };
+
         let printout = Printout::default()
             .json("ops_per_s", self.ops_per_s)
             .row(&format!("{operation_name}/s"), format!("{:.0}", self.ops_per_s));
@@ -104,7 +105,7 @@ pub fn rounded_ratio(amount: f64, divisor: f64) -> f64 {
     if divisor > 0.0 { rounded(amount / divisor) } else { 0.0 }
 }
 
-/// Returns a latency in microseconds, at least one.
+/// Converts a duration to microseconds, with a minimum of 1.
 pub fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).max(1)
 }
@@ -122,6 +123,7 @@ mod tests {
         for latency in 1..=1_000 {
             latencies.record(latency).unwrap();
         }
+
         let usage = ResourceUsage {
             time: Duration::from_millis(500),
             cpu: Duration::from_millis(60),
@@ -135,6 +137,7 @@ mod tests {
                 FileCounts { checkpoints: 3, bases: 1 },
             ],
         };
+
         let figures = LoadSummary::new(&Measurement { latencies, usage });
         assert_eq!(
             serde_json::to_string(&figures.printout("rotations")).unwrap(),

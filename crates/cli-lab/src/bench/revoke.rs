@@ -5,11 +5,16 @@
 //!   warm-up │ before │ RevokeWhere(10.0.0.0/8) … its sweep ends │ after │ all are checked
 //! ```
 //!
-//! Half of the families were last seen inside 10.0.0.0/8, half outside. Closed-loop callers rotate
-//! the outside families, and their throughput is measured. After the revocation, every fourth of
-//! these rotations comes from inside the range, which must not revoke the family. A few probe
-//! callers rotate the inside families, and move out of the range after the revocation, which must
-//! not rescue the family. Every response is verified.
+//! Half of the families were last used from inside 10.0.0.0/8, and half from outside. Only a
+//! family's address at the time of the revocation may matter:
+//!
+//! - Closed-loop callers rotate the outside families, and their throughput is measured. After the
+//!   revocation, every fourth of these rotations comes from inside the range. The families must
+//!   stay active.
+//! - A few unmeasured callers rotate the inside families. After the revocation, they use addresses
+//!   outside the range. The families must stay revoked.
+//!
+//! Every response is verified.
 
 mod load;
 mod report;
@@ -33,9 +38,9 @@ use jeton_cli_base::runtime::parallel;
 use load::{Family, RunState, Sample};
 use report::{Findings, Timeline, printout};
 
-/// The revoked addresses.
+/// The address range whose families the benchmark revokes.
 const REVOKED_RANGE: &str = "10.0.0.0/8";
-/// Concurrent calls while families are checked.
+/// The number of concurrent calls during the final verification of all families.
 const CONCURRENCY: usize = 256;
 /// The number of unmeasured callers that rotate families inside the revoked range.
 const PROBE_CALLERS: usize = 8;
@@ -77,21 +82,25 @@ struct RunResult {
     sweep: SweepProgress,
     /// Duration of the sweep, by the cluster's clock.
     sweep_duration: Duration,
+    /// The families inside the revoked range, which must be revoked.
     inside: Vec<Family>,
+    /// The families outside the revoked range, which must stay active.
     outside: Vec<Family>,
 }
 
 /// Runs the benchmark.
 pub async fn run(args: RevokeArgs, format: Format) -> Result<Exit> {
     if args.families / 2 < args.in_flight {
-        let problem = "--families must be at least twice --in-flight: two for each";
+        let problem = "--families must be at least twice --in-flight: two for each caller";
         return Err(Usage::error(problem));
     }
+
     let mut cluster = args.nodes.start().await?;
     let tenants = nodes::tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
     let tenant = tenants[0].clone();
     let filled = fill::fill(&tenants, args.families, parallel::BULK_CALLERS, None, family).await?;
     let (inside, outside) = split(filled);
+
     let result = measure(&args, &tenant, inside, outside).await?;
     let findings = check_families(&tenant, &result).await?;
     let durability = args.nodes.durability(&cluster);
@@ -104,7 +113,8 @@ pub async fn run(args: RevokeArgs, format: Format) -> Result<Exit> {
     Ok(if findings.is_ok() { Exit::Ok } else { Exit::Refused })
 }
 
-/// Returns whether a family's address is in the revoked range, as every second one is.
+/// Returns whether the family with this number starts inside the revoked range. Families with even
+/// numbers do.
 fn is_inside(number: u32) -> bool {
     number.is_multiple_of(2)
 }
@@ -124,7 +134,7 @@ fn split(filled: fill::FillResult) -> (Vec<Family>, Vec<Family>) {
     (to_families(inside), to_families(outside))
 }
 
-/// Distributes families among this many callers.
+/// Splits `families` round-robin into at most `callers` non-empty shares.
 fn distribute(families: Vec<Family>, callers: usize) -> Vec<Vec<Family>> {
     let mut shares: Vec<Vec<Family>> = (0..callers).map(|_| Vec::new()).collect();
     for (index, family) in families.into_iter().enumerate() {
@@ -150,6 +160,7 @@ async fn measure(
     sleep(Duration::from_secs(args.warmup)).await;
     let measurement_start = state.elapsed();
     sleep(Duration::from_secs(args.seconds)).await;
+
     let requested = state.elapsed();
     let cut = Cut::of_whole_tenant().ip(REVOKED_RANGE).reason("bench");
     let revocation = tenant.revoke_matching(cut, STEP_TIMEOUT).await?.revocation;
@@ -159,8 +170,10 @@ async fn measure(
         "revoked at {revocation} in {:.1} ms",
         (acknowledged - requested).as_secs_f64() * 1_000.0
     ));
+
     let (sweep, sweep_duration) = wait_for_sweep(tenant, revocation).await?;
     let swept = state.elapsed();
+
     sleep(Duration::from_secs(args.seconds)).await;
     let end = state.elapsed();
     state.stop();
@@ -176,6 +189,7 @@ async fn measure(
     for probe in probes {
         inside.extend(probe.await.context("a caller panicked")??);
     }
+
     let timeline = Timeline { measurement_start, requested, acknowledged, swept, end };
     Ok(RunResult { timeline, samples, revocation, sweep, sweep_duration, inside, outside })
 }
@@ -193,10 +207,12 @@ async fn wait_for_sweep(
         let RevocationProgress { at, sweep, .. } = progress.value;
         let sweep = sweep.context("a revocation by address has no sweep")?;
         let SweepProgress { looked, rows_estimate, families, .. } = sweep;
+
         if let Some(done_at) = sweep.done_at {
             print_stderr(&format!("swept: {families} families marked"));
             return Ok((sweep, Duration::from_millis(done_at.0.saturating_sub(at.0))));
         }
+
         ensure!(Instant::now() < deadline, "the sweep does not end: {sweep:?}");
         if Instant::now() >= print_at {
             print_at = Instant::now() + PROGRESS_INTERVAL;
@@ -217,17 +233,21 @@ async fn check_families(tenant: &Tenant, result: &RunResult) -> Result<Findings>
         let error = format!("the sweep has marked {marked} families, and {inside} matched");
         findings.record_error(error);
     }
+
     let checks =
         result.inside.iter().map(|family| load::verify_revoked(tenant, family, result.revocation));
     let mut checks = futures::stream::iter(checks).buffer_unordered(CONCURRENCY);
     while let Some(error) = checks.next().await {
         findings.record_inside(error?);
     }
+
     let checks = result.outside.iter().map(|family| load::verify_active(tenant, family));
     let mut checks = futures::stream::iter(checks).buffer_unordered(CONCURRENCY);
     while let Some(error) = checks.next().await {
         findings.record_outside(error?);
     }
+
+    // `verify_revoked` has caused one more refusal for each family.
     findings.refused = result.inside.iter().map(|family| family.refused + 1).sum();
     findings.moved_in = result.outside.iter().filter(|family| family.moved_in).count() as u64;
     Ok(findings)

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! All clusters run at the same time, so background load affects all sizes alike and their ratios
-//! stay valid. A measurement starts only when all clusters are idle. Otherwise a small cluster
-//! would pay for the checkpoint that a large one is still writing.
+//! stay valid. A measurement starts only when all clusters are idle. Otherwise a checkpoint that a
+//! large cluster is still writing would slow down a small cluster's measurement.
 
 mod recovery;
 mod report;
@@ -38,10 +38,10 @@ use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::parallel;
 use report::{SizeReport, SizesReport};
 
-/// Nodes count as idle if each uses less than a fifth of a core for this long.
-/// They always use some CPU time, since leaders send heartbeats.
+/// The interval over which the nodes' CPU usage is sampled. A node counts as idle below a fifth of
+/// a core; it never reaches zero, because leaders send heartbeats.
 const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// After this time, the next measurement begins even if nodes are busy.
+/// Timeout for waiting until all nodes are idle. The next measurement then starts anyway.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for verifying the families at the end.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -86,7 +86,7 @@ pub struct SizesArgs {
     pub plot: Option<PathBuf>,
 }
 
-/// A cluster of one size, and its results so far.
+/// A cluster that is filled with one of the requested numbers of families, and its results so far.
 struct SizedCluster {
     cluster: Cluster,
     tenants: Vec<Tenant>,
@@ -110,11 +110,14 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
         return Err(Usage::error("--families names a size twice: name each once, and add --turns"));
     }
     let plot = args.plot.as_deref().map(PlotFile::new).transpose()?;
+
     let mut clusters = Vec::new();
     for families in &args.families {
         wait_until_idle(&clusters).await;
         clusters.push(SizedCluster::start_and_fill(&args, *families).await?);
     }
+
+    // Measure the sizes in turn, so that background load affects them alike.
     for round in 1..=args.turns {
         for index in 0..clusters.len() {
             wait_until_idle(&clusters).await;
@@ -127,18 +130,21 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
                 "turn {round} of {rounds}: {families} families, {throughput:.0} rotations/s"
             ));
             sized.rounds.push(figures);
+
             if args.rate.is_some() {
                 let figures = sized.rotate(&args, args.rate).await?;
                 sized.steady_rounds.push(figures);
             }
         }
     }
+
     let durability = clusters.first().map(|sized| args.nodes.durability(&sized.cluster));
     let mut sizes = Vec::new();
     while !clusters.is_empty() {
         wait_until_idle(&clusters).await;
         sizes.push(clusters.remove(0).measure_recovery(args.rate).await?);
     }
+
     let report = SizesReport { sizes, durability: durability.unwrap_or_default() };
     // Print before writing the plot, so that a full disk can't lose the results of a long run.
     format.print(&report.printout())?;
@@ -153,9 +159,11 @@ async fn wait_until_idle(clusters: &[SizedCluster]) {
     if clusters.is_empty() {
         return;
     }
+
     let node_cpu_times = |cluster: &Cluster| cluster.cpu_times(&Vec::from_iter(0..cluster.len()));
     let cpu =
         || clusters.iter().flat_map(|sized| node_cpu_times(&sized.cluster)).collect::<Vec<_>>();
+
     let started_at = Instant::now();
     let mut before = cpu();
     while started_at.elapsed() < IDLE_TIMEOUT {
@@ -175,6 +183,7 @@ impl SizedCluster {
         nodes.dir = nodes.dir.map(|dir| dir.join(format!("families-{families}")));
         let cluster = nodes.start().await?;
         let tenants = nodes::tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
+
         let mut footprint = Footprint::empty(&cluster);
         let deadline = Instant::now() + Duration::from_secs(args.fill_seconds);
         let meter = UsageMeter::start(&cluster).await?;
@@ -188,11 +197,13 @@ impl SizedCluster {
         .await?;
         let usage = meter.stop(&cluster).await?;
         footprint.record_filled(&cluster);
+
         let count = filled.families.len();
-        ensure!(count > 0, "no family was made within {} s", args.fill_seconds);
+        ensure!(count > 0, "no family was created within {} s", args.fill_seconds);
         let (_, last_tenth_per_s) = filled.first_and_last_tenth_per_s();
         let created = LoadSummary::new(&Measurement { latencies: filled.latencies()?, usage });
         let callers = args.in_flight.min(u32::try_from(count)?);
+
         Ok(Self {
             callers: Caller::distribute(&tenants, Family::from_fill(filled), callers),
             cluster,
@@ -219,9 +230,11 @@ impl SizedCluster {
     async fn measure_recovery(mut self, rate: Option<u32>) -> Result<SizeReport> {
         self.footprint.record_end(&self.cluster, self.families)?;
         let restart = recovery::restart(&mut self.cluster).await?;
+
         let mut load = Load::start(self.callers, rate);
         let join = load.run_during(recovery::join(&mut self.cluster)).await?;
         let (callers, _) = load.stop().await?;
+
         rotate::check(
             &self.tenants,
             Caller::gather(callers),
@@ -229,6 +242,7 @@ impl SizedCluster {
         )
         .await?;
         nodes::stop(&mut self.cluster).await?;
+
         Ok(SizeReport {
             families: self.families as u64,
             created: self.created,

@@ -24,9 +24,9 @@ use super::nodes::{self, STEP_TIMEOUT, TENANT};
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Printout, print_stderr};
 
-/// Concurrent calls.
+/// The number of concurrent calls while tokens are added to the status list.
 const CONCURRENCY: usize = 1_024;
-/// Tokens in one request.
+/// The number of tokens in one `CheckAccess` request.
 const CHECK_BATCH_SIZE: usize = 256;
 /// Number of clients that the tokens are issued to.
 const CLIENTS: usize = 10;
@@ -47,7 +47,7 @@ pub struct StatusListArgs {
     pub dir: Option<PathBuf>,
 }
 
-/// The names in a token, derived from its number.
+/// The `jti`, subject and client of a token, all derived from the token's number.
 struct TokenNames {
     jti: String,
     user: String,
@@ -77,7 +77,7 @@ impl TokenNames {
 /// Runs the benchmark.
 pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
     let (mut cluster, client) = nodes::start_single(args.dir.clone()).await?;
-    let endpoint = cluster.endpoints().first().cloned().context("the cluster has a node")?;
+    let endpoint = cluster.endpoints().first().cloned().context("the cluster has no node")?;
     let address = endpoint.trim_start_matches("http://").to_owned();
     let change = IssuerChange::new().url(&format!("http://{address}"));
     client.admin().set_issuer(TENANT, &change, STEP_TIMEOUT).await?;
@@ -93,6 +93,8 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
     let started = Instant::now();
     let (bytes, _) = list.fetch().await?;
     let first_s = started.elapsed().as_secs_f64();
+
+    // Measure how long each kind of revocation takes to appear in the list.
     let mut delays = Vec::new();
     for (scope, token) in
         [("one token", tracked_tokens[tokens / 2]), ("one user", tracked_tokens[tokens / 3])]
@@ -109,6 +111,8 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
         }
         delays.push((scope, list.wait_for(token, started).await?));
     }
+
+    // Each OAuth client has a tenth of the tokens. Revoke one client, and suspend another.
     let token_for_client = |client: usize| {
         let token = tracked_tokens.iter().find(|token| token.number % CLIENTS == client);
         token.copied().context("each client has tokens")
@@ -116,8 +120,9 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
     let started = Instant::now();
     tenant.revoke_where(Cut::of_client("client-3"), STEP_TIMEOUT).await?;
     delays.push(("a tenth of all", list.wait_for(token_for_client(3)?, started).await?));
+
     let started = Instant::now();
-    let client = jeton_client::ClientId::new("client-4").context("a good name")?;
+    let client = jeton_client::ClientId::new("client-4").context("invalid client id")?;
     tenant.suspend(Suspendable::Client(client), None, STEP_TIMEOUT).await?;
     delays.push(("another tenth suspended", list.wait_for(token_for_client(4)?, started).await?));
 
@@ -126,6 +131,7 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
     let revoked = tracked_tokens.iter().filter(|token| is_set(&bits, token)).count();
     let resident = cluster.memory().first().copied().flatten().map(|memory| memory.now_bytes);
     cluster.stop_all(Duration::from_secs(20)).await?;
+
     let tracked_per_s = (tokens as f64 / tracked_s).round();
     let delays = delays.iter().map(|(scope, delay_s)| {
         let delay_s = rounded(*delay_s);
@@ -134,12 +140,13 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
             .json("what", *scope)
             .json("s", delay_s)
     });
+
     let printout = Printout::default()
         .field("tokens", tokens)
         .field("revoked", revoked)
         .labelled("wrong", "bits that are wrong", mismatches)
         .json("tracked_per_s", tracked_per_s)
-        .row("places given", format!("{tracked_per_s}/s"))
+        .row("indexes assigned", format!("{tracked_per_s}/s"))
         .json("first_s", rounded(first_s))
         .row("first list", format!("{:.2} s", rounded(first_s)))
         .row("list, nothing revoked", format!("{bytes} B"))
@@ -150,6 +157,7 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
         .json("bytes", last_bytes)
         .json_if("resident_bytes", resident);
     format.print(&printout)?;
+
     ensure!(
         mismatches == 0,
         "{mismatches} bits of {tokens} differ from the answers of CheckAccess"
@@ -186,7 +194,9 @@ async fn compare(tenant: &Tenant, tracked_tokens: &[TrackedToken], bits: &[u8]) 
         let claims: Vec<_> =
             names.iter().map(|(names, position)| names.claims(*position)).collect();
         let results = tenant.check_access(&claims, Consistency::Linearizable, STEP_TIMEOUT).await?;
+
         let results = results.value.into_iter().zip(tokens);
+        // A set bit means revoked, so it contradicts an active result.
         let mismatches =
             results.filter(|(access, token)| (*access == Access::Active) == is_set(bits, token));
         Ok::<_, anyhow::Error>(mismatches.count())
@@ -198,7 +208,7 @@ fn is_set(bits: &[u8], token: &TrackedToken) -> bool {
     bits[token.index as usize / 8] & (1 << (token.index % 8)) != 0
 }
 
-/// The address of the list.
+/// The HTTP endpoint at which the node serves the status list.
 struct ListEndpoint {
     address: String,
     path: String,
@@ -227,13 +237,16 @@ impl ListEndpoint {
              Jeton-Deadline-Ms: 60000\r\n\r\n"
         );
         stream.write_all(request.as_bytes()).await?;
+
         let mut response = String::new();
         stream.read_to_string(&mut response).await?;
-        let (head, token) = response.split_once("\r\n\r\n").context("an answer has a body")?;
+        let (head, token) = response.split_once("\r\n\r\n").context("the response has no body")?;
         ensure!(head.starts_with("HTTP/1.1 200"), "the list was not served: {response}");
-        let claims = token.split('.').nth(1).context("a signed token has three parts")?;
+
+        // The body is a JWT. Its claim `status_list.lst` holds the compressed bits.
+        let claims = token.split('.').nth(1).context("the status list is not a JWT")?;
         let claims: serde_json::Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims)?)?;
-        let compressed = claims["status_list"]["lst"].as_str().context("the token holds a list")?;
+        let compressed = claims["status_list"]["lst"].as_str().context("the JWT has no list")?;
         let mut bits = Vec::new();
         ZlibDecoder::new(&URL_SAFE_NO_PAD.decode(compressed)?[..]).read_to_end(&mut bits)?;
         Ok((token.len(), bits))

@@ -20,6 +20,7 @@ pub fn printout(drill: &Drill) -> Printout {
     let unavailable = millis(drill.unavailable);
     let slowest = millis(totals.slowest_denial);
     let kills = drill.leader_kills;
+
     Printout::default()
         .field("rotated", totals.rotated)
         .labelled("replayed", "replayed, identical successor", totals.replayed)
@@ -29,21 +30,21 @@ pub fn printout(drill: &Drill) -> Printout {
         .field("lost", verdict.count(Rule::Lost))
         // Tokens with two successors.
         .field("double_successors", verdict.count(Rule::DoubleSuccessor))
-        // Families that were revoked although nobody requested it.
+        // Families that were revoked without a request or a theft that justifies it.
         .field("false_revocations", verdict.count(Rule::FalseRevocation))
         .json("leader_kills", kills)
         .row("leader killed", format!("{kills} ×"))
         .json("unavailable_ms", unavailable)
         .row("longest time without a write", format!("{unavailable} ms"))
         .labelled("codes", "codes redeemed", totals.codes)
-        // Includes codes that were redeemed by the wrong client.
+        // This count also includes codes that were redeemed by the wrong client.
         .labelled(
             "double_redemptions",
             "codes redeemed twice",
             verdict.count(Rule::DoubleRedemption),
         )
         .labelled("lock_grants", "locks granted", totals.grants)
-        // Includes fences that did not increase.
+        // This count also includes locks whose fence did not increase.
         .labelled("lock_overlaps", "locks held by two", verdict.count(Rule::LockOverlap))
         .labelled("stale_writes_refused", "writes with old fences refused", totals.stale_refused)
         .labelled("stale_writes", "such writes taken", verdict.count(Rule::StaleWrite))
@@ -126,9 +127,11 @@ mod tests {
         let mut drill = passing_drill();
         drill.leader_kills = 0;
         assert!(!is_ok(&drill));
+
         let mut drill = passing_drill();
         drill.totals.reused = 0;
         assert!(!is_ok(&drill));
+
         let unset: [fn(&mut Totals); 4] =
             [|t| t.codes = 0, |t| t.grants = 0, |t| t.stale_refused = 0, |t| t.denied = 0];
         for unset in unset {
@@ -136,6 +139,7 @@ mod tests {
             unset(&mut drill.totals);
             assert!(!is_ok(&drill));
         }
+
         let mut drill = passing_drill();
         drill.digests_equal = false;
         assert!(!is_ok(&drill));

@@ -15,7 +15,7 @@ pub const TERMINAL_UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between progress lines when standard error is not a terminal.
 pub const PLAIN_UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The visible state of one node.
+/// One node's line in the demo's progress display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeLine {
     /// The node's name.
@@ -65,6 +65,7 @@ impl View {
         let (before, old) = self.last;
         let rate = rate(totals.rotated - old.rotated, now - before);
         self.last = (now, totals);
+
         let text = if self.is_terminal {
             let lines = format_live(self.started.elapsed(), totals, rate, nodes);
             let erase = self.erase();
@@ -76,16 +77,18 @@ impl View {
         emit(&text);
     }
 
-    /// Removes the updating lines.
+    /// Erases the lines of the last update from the terminal.
     pub fn finish(&mut self) {
         let erase = self.erase();
         emit(&erase);
     }
 
-    /// Returns the escape sequence that erases the last update.
+    /// Returns the escape sequence that erases the last update, and resets the count of drawn
+    /// lines.
     fn erase(&mut self) -> String {
         match std::mem::take(&mut self.drawn_lines) {
             0 => String::new(),
+            // Move the cursor up, and clear the rest of the screen.
             lines => format!("\x1b[{lines}A\x1b[J"),
         }
     }
@@ -98,7 +101,9 @@ fn format_live(elapsed: Duration, totals: Totals, rate: u64, nodes: &[NodeLine])
         // Writing to a String can't fail.
         let _ = writeln!(text, "   {:<8} {:<10} {applied}", node.name, node.role);
     }
-    // Split the counts over two lines, because a wrapped line could not be erased.
+
+    // Split the counts over two lines. If the terminal wrapped a long line, the line count for
+    // erasing it would be wrong.
     let [refreshes, others] = format_counts(totals, rate);
     format!("{text}{} {refreshes},\n{:9} {others}\n", format_elapsed(elapsed), "")
 }
@@ -141,6 +146,7 @@ mod tests {
     fn last_update_is_erased_exactly_once() {
         let mut view = View { is_terminal: true, ..View::new() };
         assert_eq!(view.erase(), "");
+
         let nodes = [NodeLine { name: "node-1".into(), role: "leader", applied: Some(9) }];
         view.update(Totals::default(), &nodes);
         assert_eq!(view.drawn_lines, 3);
@@ -159,6 +165,7 @@ mod tests {
         let grants = 99_999;
         let totals = Totals { rotated, replayed, reused, revoked, ..Totals::default() };
         let totals = Totals { refused_revoked, codes, grants, ..totals };
+
         let lines = format_live(Duration::from_secs(600), totals, 99_999, &[]);
         assert!(lines.lines().all(|line| line.len() <= 80), "{lines}");
     }

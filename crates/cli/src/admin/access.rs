@@ -135,10 +135,12 @@ pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::
                     identity.certificates.push(certificate);
                 }
             }
+
             let (updated, streams) =
                 admin.set_identity_with_streams(&identity, None, timeout).await?;
             let can_authenticate = !updated.certificates.is_empty() || !updated.keys.is_empty();
             format.print(&printout(updated).and(released_streams::printout(streams)))?;
+
             if !can_authenticate {
                 print_stderr(&format!(
                     "{name} can't authenticate yet: set its --certificate, or create a key with \
@@ -155,6 +157,7 @@ pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::
                     "{name} has no such role; it has: {current_roles}"
                 )));
             }
+
             identity.grants.retain(|known| *known != grant);
             let (updated, streams) =
                 admin.set_identity_with_streams(&identity, None, timeout).await?;
@@ -184,16 +187,20 @@ async fn run_key_command(
             let mut identity = get_or_new(admin, &name, timeout).await?;
             let is_new = identity.version == 0;
             let ends_at = options.apply_expiry(&mut identity.keys);
+
             let key = ApiKey::random(&OsEntropy)?;
             let request =
                 admin.set_identity_with_streams(&identity, Some((&key, ends_at)), timeout);
             let (updated, streams) =
                 store_then_register(options.to.as_deref(), key.reveal(), request).await?;
+
             let owner = Printout::default().field("name", &*name);
             let file = options.to.as_deref();
+            // Print the key only if it wasn't written to a file.
             let revealed = file.is_none().then(|| key.reveal());
             let added = key_options::add_new_key(owner, &updated.keys, "key", revealed, file);
             format.print(&added.and(released_streams::printout(streams)))?;
+
             if is_new {
                 print_stderr(&format!(
                     "{name} is a new identity: without a role, it can only read the cluster's \
@@ -207,6 +214,7 @@ async fn run_key_command(
             if identity.keys.iter().all(|key| key.number != number) {
                 return Err(Usage::error(format!("{name} has no key {number}")));
             }
+
             identity.keys.retain(|key| key.number != number);
             format.print(&printout(admin.set_identity(&identity, None, timeout).await?))?;
         }
@@ -219,7 +227,8 @@ fn parse_tenant(tenant: Option<String>) -> anyhow::Result<Option<TenantId>> {
     tenant.transpose().map_err(|error| Usage::error(error.to_string()))
 }
 
-/// Returns the identity with this name, or a new one.
+/// Fetches the identity with this name. If there is none, returns a new, unsaved identity with
+/// version 0.
 async fn get_or_new(admin: &Admin, name: &str, timeout: Duration) -> anyhow::Result<Identity> {
     let identities = admin.identities(timeout).await?;
     Ok(identities

@@ -21,9 +21,10 @@ use jeton_cli_base::output::{Format, Printout, escape, print_stderr, time, write
 use source::{LogSource, ParsedLine};
 use tampering::{Fault, LogLine, find_faults};
 
-/// Timeout for the cluster to learn of a new log. Nodes report their logs once a second.
+/// Timeout for the cluster to record the chain of a new audit log. Nodes report their logs to the
+/// cluster once a second.
 const LOG_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval for polling the cluster until it knows a new log.
+/// Interval for polling the cluster until it has recorded the chain of a new audit log.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const AFTER_HELP: &str = "\
@@ -86,6 +87,7 @@ pub async fn run(args: ClusterScoped<AuditCommand>, format: Format) -> anyhow::R
             } else {
                 files.into_iter().map(LogSource::File).collect()
             };
+
             let filters = [
                 ("user.name", who),
                 ("event.action", action),
@@ -104,6 +106,7 @@ pub async fn run(args: ClusterScoped<AuditCommand>, format: Format) -> anyhow::R
                     until.is_some_and(|until| timestamp.is_none_or(|timestamp| timestamp >= until));
                 filters.iter().all(field_matches) && is_after_start && !is_past_end
             };
+
             let mut has_reader = true;
             let mut exit = Exit::Ok;
             for source in sources {
@@ -116,6 +119,8 @@ pub async fn run(args: ClusterScoped<AuditCommand>, format: Format) -> anyhow::R
                     }
                     Ok(())
                 });
+
+                // Continue after an unreachable member, but fail on an unreadable file.
                 match (read.await, &source) {
                     (Err(error), LogSource::Member(..)) => {
                         print_stderr(&format!("not checked: {source}: {error:#}"));
@@ -129,11 +134,12 @@ pub async fn run(args: ClusterScoped<AuditCommand>, format: Format) -> anyhow::R
     }
 }
 
-/// Prints a line. Returns whether the output still has a reader.
+/// Prints an audit line. Returns `false` if the reader has closed standard output.
 fn print_line(value: &Value, line: &[u8], format: Format) -> anyhow::Result<bool> {
     if format == Format::Json {
         return write(&format!("{}\n", escape::json(&String::from_utf8_lossy(line))));
     }
+
     let text = |name: &str| value[name].as_str().unwrap_or("–").to_owned();
     let mut cells: Vec<String> =
         ["@timestamp", "user.name", "source.ip", "event.action", "event.outcome"].map(text).into();
@@ -143,11 +149,12 @@ fn print_line(value: &Value, line: &[u8], format: Format) -> anyhow::Result<bool
     if !value["jeton.request"].is_null() {
         cells.push(value["jeton.request"].to_string());
     }
+
     format.print_next(&Printout::default().cells(cells))
 }
 
-/// Checks logs against the cluster's records: those in `files`, or without files those of all
-/// members.
+/// Verifies audit logs against the chains that the cluster has recorded. Reads the logs from
+/// `files`, or from all members if `files` is empty.
 async fn verify(
     connection: &Connection,
     files: Vec<PathBuf>,
@@ -155,13 +162,17 @@ async fn verify(
 ) -> anyhow::Result<(Printout, Exit)> {
     let admin = connect::client(connection).await?.admin();
     let sources = source::resolve(connection, &admin, files).await?;
-    // Fetch the chains first, so that lines written during the read don't count as missing.
+
+    // Fetch the recorded length of each chain before reading the logs. Otherwise a line that is
+    // written in between would seem to be missing from its log.
     let mut chains = admin.check_audit_lines(&[], connection.timeout).await?.1;
+
     let mut names = Vec::new();
     let mut lines = Vec::new();
     let mut parsed_lines = Vec::new();
     let mut unchecked = Vec::new();
     let mut members = Vec::new();
+
     for source in sources {
         let file = names.len();
         let first_index = lines.len();
@@ -181,9 +192,11 @@ async fn verify(
             parsed_lines.extend(found.map(|parsed| (lines.len() - 1, parsed.line)));
             Ok(())
         });
+
         match (read.await, source) {
             (Ok(()), LogSource::Member(node, _)) => members.push(node),
             (Err(error), LogSource::Member(..)) => {
+                // Discard the partly read log, so that its end is not reported as removed.
                 lines.truncate(first_index);
                 parsed_lines.retain(|(index, _)| *index < first_index);
                 unchecked.push(format!("{}: {error:#}", names[file]));
@@ -191,24 +204,30 @@ async fn verify(
             (read, LogSource::File(_)) => read?,
         }
     }
+
+    // Let the cluster verify each line's MAC.
     wait_for_chains(&parsed_lines, &mut chains, &admin, connection).await?;
     for batch in parsed_lines.chunks(Admin::AUDIT_LINES_MAX) {
         let request: Vec<AuditLine> = batch.iter().map(|(_, line)| *line).collect();
         let genuine = admin.check_audit_lines(&request, connection.timeout).await?.0;
         batch.iter().zip(genuine).for_each(|((index, _), genuine)| lines[*index].genuine = genuine);
     }
-    // Logs of unreachable members may be given as files. If a node replaced another one, its log
-    // file begins with the log of that node.
+
+    // Check a chain if its member's log was read, or if any line belongs to it. The latter covers
+    // logs given as files, and the lines of a replaced node at the start of its successor's log
+    // file.
     let was_read = |chain: &AuditChain| {
         members.contains(&chain.node) || lines.iter().any(|line| line.chain == Some(chain.chain))
     };
     let checked_chains: Vec<AuditChain> = chains.into_iter().filter(was_read).collect();
+
     let faults = find_faults(&lines, &checked_chains, older_are_gone);
     let (result, exit) = match (faults.is_empty(), unchecked.is_empty()) {
         (false, _) => ("BROKEN", Exit::Refused),
         (true, false) => ("INCOMPLETE", Exit::Failed),
         (true, true) => ("INTACT", Exit::Ok),
     };
+
     let log = |log: &AuditChain| {
         let known = format!("the cluster has recorded {} lines", log.sequence);
         Printout::default()
@@ -217,6 +236,7 @@ async fn verify(
             .json("node_id", log.node)
             .json("known_lines", log.sequence)
     };
+
     let printout = Printout::result(result)
         .field("lines", lines.len())
         .parts("logs", checked_chains.iter().map(log))
@@ -232,6 +252,7 @@ fn fault_printout(fault: &Fault, names: &[String]) -> Printout {
     let numbers = fault.numbers();
     let prefix =
         location.map(|(file, line)| format!("{}:{line}: ", names[file])).unwrap_or_default();
+
     Printout::default()
         .note(format!("{prefix}{fault}"))
         .json("fault", fault.name())
@@ -242,8 +263,9 @@ fn fault_printout(fault: &Fault, names: &[String]) -> Printout {
         .json("what", fault.to_string())
 }
 
-/// Waits until the cluster knows the chains of all these lines: a node reports its log only after
-/// writing the first lines. Gives up after [`LOG_DISCOVERY_TIMEOUT`].
+/// Waits until the cluster has recorded every chain that occurs in `parsed_lines`, and adds the new
+/// ones to `chains`. This is needed because a node reports its chain only after writing the first
+/// lines. Gives up after [`LOG_DISCOVERY_TIMEOUT`].
 async fn wait_for_chains(
     parsed_lines: &[(usize, AuditLine)],
     chains: &mut Vec<AuditChain>,
@@ -258,8 +280,8 @@ async fn wait_for_chains(
         sleep(POLL_INTERVAL).await;
         for chain in admin.check_audit_lines(&[], connection.timeout).await?.1 {
             if chains.iter().all(|known| known.chain != chain.chain) {
-                // The cluster knew none of its lines when the log was read, so none can be missing
-                // at its end.
+                // The cluster recorded this chain only after the verification began, and may count
+                // lines that were not read. Use length 0, so that none is reported as missing.
                 chains.push(AuditChain { sequence: 0, ..chain });
             }
         }

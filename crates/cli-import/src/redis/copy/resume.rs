@@ -1,7 +1,8 @@
 //! Resumes an import from the journal of earlier runs.
 //!
-//! Redis may have lost data in between, so a missing key doesn't prove a logout. A restart may also
-//! have rolled Redis back, so a different value doesn't prove an update.
+//! Redis may have lost data between two runs, so a missing key doesn't prove a logout. A restart
+//! may also have restored older data, so a value that differs from the copy is not necessarily
+//! newer.
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -14,7 +15,8 @@ use super::super::scan::Page;
 use super::{Change, Copier, CopyState, KnownKey, SHORTEN_TOLERANCE, user_hash, value_hash};
 
 impl Copier<'_> {
-    /// Journals the keys that are about to be copied for the first time.
+    /// Saves a journal entry for each key that is about to be copied for the first time, so that a
+    /// crash can't leave a copy that the journal doesn't list.
     pub(super) async fn record_intents(&mut self, changes: &[Change<'_>]) -> Result<()> {
         let is_new =
             |change: &&Change<'_>| change.old.state == CopyState::Missing && change.old.pass == 0;
@@ -23,9 +25,11 @@ impl Copier<'_> {
             let copy = KnownKey { value: *value, subject, copy_expiry: key.expiry, ..*old };
             self.journal.record(&key.name, self.copy_record(&copy, Stage::Intended));
         }
+
         if changes.iter().any(|change| is_new(&change)) { self.save().await } else { Ok(()) }
     }
 
+    /// Updates the journal with the result of copying each key of the page.
     pub(super) fn record_copies(&mut self, page: &Page) {
         for Key { name, .. } in &page.keys {
             match self.known.get(name) {
@@ -63,6 +67,8 @@ impl Copier<'_> {
         self.journal.last_incarnation().is_some_and(|last| incarnations.all(|id| id != Some(last)))
     }
 
+    /// Returns a hash that changes when the shard restarts or fails over, or `None` if `INFO` is
+    /// not permitted.
     fn incarnation(&self, shard: usize) -> Option<u64> {
         self.source.shards[shard].identity.as_ref().map(|id| hash(b"", &[id]))
     }
@@ -77,6 +83,7 @@ impl Copier<'_> {
         let mut journaled: Vec<_> =
             new.filter_map(|key| Some((key, self.journal.mark_seen(&key.name)?))).collect();
         self.adopt_copies(&mut journaled).await?;
+
         let names: Vec<_> = journaled.iter().map(|(key, _)| &key.name).collect();
         let copies = self.target.has_keys(&names).await?;
         for ((key, old), has_copy) in journaled.into_iter().zip(copies) {
@@ -87,7 +94,8 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Assigns owners to copies that predate the session rules, without changing their values.
+    /// Assigns an owner to each copy that was written before a `redis_subjects` rule matched it.
+    /// Uses `JETON.ADOPT`, which leaves the value unchanged.
     async fn adopt_copies(&mut self, journaled: &mut [(&Key, CopyRecord)]) -> Result<()> {
         let adopt = format!("JETON.ADOPT {}", self.previous_pass.1.0);
         let mut commands = Vec::new();
@@ -98,11 +106,13 @@ impl Copier<'_> {
                 && let Some(subject) = self.owners.subject(&key.name, value)
             {
                 commands.push(command(&adopt, &key.name));
-                // The copy of an earlier value may have named no user.
+                // Record the user only if the value is unchanged. Otherwise the copy holds an older
+                // value, which may name no user.
                 let is_same = value_hash(key, value) == old.value;
                 updates.push((old, is_same.then(|| user_hash(&key.name, subject.as_str()))));
             }
         }
+
         for ((old, subject), reply) in
             updates.into_iter().zip(self.target.pipeline(&commands).await?)
         {
@@ -113,7 +123,8 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Reconciles a key with its journal entry. Returns `None` if the key counts as new.
+    /// Derives a key's state from `old`, the journal entry of an earlier run. Returns `None` if the
+    /// key should be copied like a new one.
     fn resume(
         &self,
         key: &Key,
@@ -128,14 +139,18 @@ impl Copier<'_> {
         });
         let clock = self.journal.clock;
         let is_same = value == old.value;
+
+        // Trust changes in Redis only if it hasn't restarted since the copy, or with `--again`.
         let is_trusted = self.recreates_copies
             || old.incarnation.is_some() && old.incarnation == self.incarnation(shard);
-        // Two runs never measure exactly the same expiry.
+
+        // Two runs never measure exactly the same expiry, so treat a small difference as no change.
         let expiry = old.expiry.map(|time| clock.to_instant(time)).map(|old| {
             key.expiry
                 .filter(|new| old.max(*new) - old.min(*new) < SHORTEN_TOLERANCE)
                 .unwrap_or(old)
         });
+
         let restored = KnownKey {
             state: if has_copy { CopyState::Copied } else { CopyState::Foreign },
             value: old.value,
@@ -145,7 +160,9 @@ impl Copier<'_> {
             existed_in_cluster: true,
             ..self.initial_state(key, shard)
         };
-        // The rules have changed, and the copy wasn't adopted. Only a write can set its owner.
+
+        // The `redis_subjects` rules now yield another user, and the copy wasn't adopted. Only
+        // rewriting the copy can set its owner; with `--again`, a value hash of 0 forces that.
         if has_copy && is_same && subject.is_some() && subject != old.subject {
             counts.uncertain += u64::from(!self.recreates_copies);
             return Some(KnownKey {
@@ -153,37 +170,48 @@ impl Copier<'_> {
                 ..restored
             });
         }
+
         if has_copy && (is_same || is_trusted) {
             counts.existing += u64::from(is_same);
             return Some(restored);
         }
+
+        // The value differs, but Redis may have been rolled back. Apply the difference only if it
+        // removes the user, as a logout does.
         if has_copy {
             counts.uncertain += 1;
             let may_be_logout = old.subject.is_some() && subject.is_none();
             let unchanged = KnownKey { value, subject, existed_in_cluster: false, ..restored };
             return Some(if may_be_logout { restored } else { unchanged });
         }
+
+        // From here on, the copy no longer exists in the cluster.
         if self.recreates_copies || old.stage == Stage::Deleted && is_trusted {
             return None;
         }
+
+        // The copy vanished before its expiry, so it was deleted or revoked in the cluster.
         if old.stage == Stage::Copied && is_same && !old.has_expired(clock.now()) {
             counts.ended += 1;
             return Some(restored);
         }
+
+        // It is unknown why the copy is gone. Copy the key again only if it can't be a session.
         self.may_be_session(subject.or(old.subject)).then(|| {
             counts.uncertain += 1;
             KnownKey { existed_in_cluster: false, ..restored }
         })
     }
 
-    /// Counts or deletes the copies of keys that vanished from Redis between runs. Requires a
-    /// complete pass first.
+    /// Finds the copies of keys that vanished from Redis between two runs. Deletes them if
+    /// `should_delete` is set, and counts them otherwise. Call this only after a complete pass.
     pub async fn find_vanished(&mut self, deletes: bool, counts: &mut PassCounts) -> Result<()> {
         counts.vanished = 0;
         let mut cursor = self.journal.has_unseen_keys().then(|| Bytes::from("0"));
         while let Some(current) = cursor {
             let (next, mut deletions) = self.target.scan(&current).await?;
             cursor = next;
+
             deletions
                 .retain(|name| self.selection.contains(name) && self.journal.has_vanished(name));
             if deletes {
@@ -192,6 +220,7 @@ impl Copier<'_> {
                 counts.vanished += deletions.len() as u64;
             }
         }
+
         self.save().await
     }
 }

@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep_until};
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 use crate::demo::random_seed;
 
-/// The user whose token and session are checked.
+/// The subject whose access token and session are checked. It also serves as session id and `jti`.
 const USER: &str = "checked";
-/// The number of users who log in and out at each node per round.
+/// The minimum number of logins, and the exact number of logouts, at each node per round.
 const LOGINS_PER_ROUND: usize = 4;
-/// Logins continue for at least this long, because fast calls need more samples.
+/// The minimum duration of a round's login phase, so that fast logins yield more samples.
 const LOGIN_PHASE_MIN: Duration = Duration::from_millis(400);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,11 +45,13 @@ impl Call {
 /// A call, and how long it took.
 type Sample = (Call, Duration);
 
+/// Creates the session that [`check`] reads.
 pub async fn log_in(tenant: &Tenant) -> Result<()> {
     Ok(tenant.create_session(NewSession::new(USER, USER), STEP_TIMEOUT).await.map(drop)?)
 }
 
-/// Checks the token if `nth` is even, and the session otherwise.
+/// Times one check: of the access token if `nth` is even, and of the session otherwise. Fails
+/// unless the result is "active".
 pub async fn check(tenant: &Tenant, nth: u32, timeout: Duration) -> Result<Sample> {
     let started_at = Instant::now();
     let consistency = Consistency::default();
@@ -68,7 +70,8 @@ pub async fn check(tenant: &Tenant, nth: u32, timeout: Duration) -> Result<Sampl
             tenant.get_session(USER, consistency, timeout).await?.value.dead.is_none(),
         )
     };
-    ensure!(is_active, "a login has ended that nobody has revoked");
+
+    ensure!(is_active, "a login that was never revoked is reported as inactive");
     Ok((call, started_at.elapsed()))
 }
 
@@ -80,7 +83,10 @@ pub async fn time_checks(
 ) -> Result<Vec<Vec<Sample>>> {
     let started_at = Instant::now();
     let count = nodes.len() as u32;
+
     let Some(rate) = rate else {
+        // Without a rate, check in a closed loop at one node after another. Take at least two
+        // samples, one for each kind of check.
         let mut per_node = vec![Vec::new(); nodes.len()];
         for ((index, node), samples) in (1..).zip(nodes).zip(&mut per_node) {
             while samples.len() < 2 || started_at.elapsed() < duration * index / count {
@@ -89,6 +95,8 @@ pub async fn time_checks(
         }
         return Ok(per_node);
     };
+
+    // With a rate, check at all nodes concurrently, and stagger their calls evenly.
     let paced = (0..).zip(nodes).map(|(index, node)| {
         let calls = (0..duration.as_secs() as u32 * rate).map(move |nth| async move {
             sleep_until(
@@ -124,10 +132,12 @@ async fn log_in_and_rotate(tenant: &Tenant) -> Result<(Vec<String>, Vec<Sample>)
     let mut last = started_at;
     let mut lap =
         |call| samples.push((call, std::mem::replace(&mut last, Instant::now()).elapsed()));
+
     while users.len() < LOGINS_PER_ROUND || started_at.elapsed() < LOGIN_PHASE_MIN {
         let user = format!("user-{}", random_seed()?);
         let first = tenant.create_family(NewFamily::new(&*user, CLIENT), STEP_TIMEOUT).await?.token;
         lap(Call::LogIn);
+
         let rotated = tenant.rotate(&first, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
         ensure!(matches!(rotated, Rotation::Rotated(_)), "a rotation returned {rotated:?}");
         lap(Call::Rotate);

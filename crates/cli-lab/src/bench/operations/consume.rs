@@ -1,4 +1,5 @@
-//! Consumes one-time records, such as codes. Each is consumed once, and its caller gets the value.
+//! `jeton bench consume`: consumes one-time records, such as authorization codes, and verifies the
+//! returned values.
 
 use std::time::Duration;
 
@@ -16,7 +17,8 @@ use jeton_cli_base::runtime::progress::UNLIMITED_PARTS;
 
 const RECORD_KIND: &str = "code";
 const RECORD_LIFETIME: Duration = Duration::from_secs(3_600);
-/// Records are created for this multiple of the run's duration, so that they don't run out.
+/// The setup creates records for this many times as long as the benchmark will consume them, so
+/// that they don't run out.
 const SURPLUS_FACTOR: f64 = 1.5;
 
 /// Runs `jeton bench consume`.
@@ -25,6 +27,7 @@ pub async fn run(load: LoadArgs, format: Format) -> Result<Exit> {
     let steps = u32::try_from(load.steps()?.len())?;
     let mut cluster = load.nodes.start().await?;
     let tenants = load.tenants(&cluster).await?;
+
     let time = Duration::from_secs(load.warmup + load.seconds).mul_f64(SURPLUS_FACTOR) * steps;
     let records = create_records(&tenants, Some(Instant::now() + time)).await?;
     let count = u32::try_from(records.len())?;
@@ -32,6 +35,7 @@ pub async fn run(load: LoadArgs, format: Format) -> Result<Exit> {
     let (_, steps) = load.measure(&cluster, &tenants, records).await?;
     let durability = load.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
+
     let operation_name = "consumptions";
     let item_count = ("records", count);
     LoadReport { operation_name, steps, durability, item_count, footprint: None }
@@ -51,7 +55,7 @@ async fn create_records(tenants: &[Tenant], deadline: Option<Instant>) -> Result
         .await
 }
 
-/// Puts a record that can be consumed once. Its value is its name.
+/// Creates a one-time record under the digest of `name`, with `name` as its value.
 pub async fn put(tenant: &Tenant, name: String) -> Result<()> {
     let record =
         NewRecord::new(RECORD_KIND, digest(&name)).create_only().value(name).client(CLIENT);
@@ -63,7 +67,7 @@ pub async fn put(tenant: &Tenant, name: String) -> Result<()> {
 pub async fn consume(tenant: &Tenant, name: &str) -> Result<()> {
     match tenant.consume(Consumption::new(RECORD_KIND, digest(name)), STEP_TIMEOUT).await? {
         Consumed::First { record, .. } => {
-            ensure!(record.value == name.as_bytes(), "a record had another one's value");
+            ensure!(record.value == name.as_bytes(), "a consumed record has an unexpected value");
             Ok(())
         }
         refused @ Consumed::Refused(_) => bail!("consuming a record returned {refused:?}"),
@@ -80,7 +84,7 @@ impl Item for Record {
     type CallerState = ();
 
     async fn execute(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
-        ensure!(!self.is_consumed, "the records ran out: they are consumed faster than made");
+        ensure!(!self.is_consumed, "the records ran out: they are consumed faster than created");
         self.is_consumed = true;
         consume(tenant, &self.number.to_string()).await
     }

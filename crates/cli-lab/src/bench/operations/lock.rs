@@ -27,10 +27,12 @@ pub async fn run(LockArgs { load, locks }: LockArgs, format: Format) -> Result<E
     let plot = load.check(locks, "locks")?;
     let mut cluster = load.nodes.start().await?;
     let tenants = load.tenants(&cluster).await?;
+
     let items = (0..locks).map(|number| Lock { name: format!("lock-{number}") }).collect();
     let (_, steps) = load.measure(&cluster, &tenants, items).await?;
     let durability = load.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
+
     let operation_name = "locks and unlocks";
     let item_count = ("locks", locks);
     LoadReport { operation_name, steps, durability, item_count, footprint: None }

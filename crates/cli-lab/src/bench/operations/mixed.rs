@@ -41,8 +41,8 @@ enum Operation {
     Revoke,
 }
 
-/// Returns the operation for a sequence number. Codes and families are created some operations
-/// before they are consumed or revoked.
+/// Returns the operation for a sequence number. The pattern repeats every 100 operations, and
+/// creates each code or family before the operation that consumes or revokes it.
 fn operation_at(sequence: usize) -> Operation {
     match sequence % 100 {
         slot if slot % 10 == 3 => Operation::Create,
@@ -89,7 +89,7 @@ impl Item for MixedItem {
                 Ok(())
             }
             Operation::ConsumeCode => match created.codes.pop() {
-                Some(name) => consume::consume(tenant, &name).await.context("a code of the mix"),
+                Some(name) => consume::consume(tenant, &name).await.context("can't consume a code"),
                 None => self.0.rotate(tenant).await,
             },
         }

@@ -24,7 +24,7 @@ impl Item for ReadItem {
         let Family { token, rotations } = &self.0;
         let read =
             tenant.get_family(token.family(), Consistency::Linearizable, STEP_TIMEOUT).await?;
-        ensure!(read.value.generation.0 == *rotations, "a read has another generation");
+        ensure!(read.value.generation.0 == *rotations, "a read returned an unexpected generation");
         Ok(())
     }
 }

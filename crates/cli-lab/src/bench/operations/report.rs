@@ -1,4 +1,5 @@
-//! The results of a load with one operation: a single step, or several that form a curve.
+//! Reports the results of a load benchmark. Several steps form a curve of latency against
+//! throughput.
 
 use anyhow::Result;
 
@@ -8,11 +9,13 @@ use crate::bench::report::{LoadSummary, as_f64};
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Json, Printout, or_dash};
 
-/// A step with a fixed number of callers, or a fixed number of operations per second.
+/// The result of one step of a benchmark, during which the number of callers and the rate are
+/// fixed.
 #[derive(Debug)]
 pub struct Step {
     pub in_flight: u32,
-    /// The requested rate. `figures` has the achieved rate.
+    /// The requested operations per second, or `None` for a closed loop. `figures` has the achieved
+    /// rate.
     pub rate: Option<u32>,
     pub figures: LoadSummary,
 }
@@ -31,9 +34,9 @@ pub struct LoadReport {
     pub operation_name: &'static str,
     /// The results of each step; at least one.
     pub steps: Vec<Step>,
-    /// How durable an acknowledged write was.
+    /// A description of the durability of acknowledged writes, for the report.
     pub durability: String,
-    /// The name and number of the items that the callers shared.
+    /// The kind and the number of items that the benchmark used, such as `("families", 10_000)`.
     pub item_count: (&'static str, u32),
     pub footprint: Option<Footprint>,
 }
@@ -52,6 +55,7 @@ impl LoadReport {
             }
             _ => self.steps_printout().and(metadata).and(footprint.json_only()),
         };
+
         format.print(&printout)?;
         if let Some(file) = plot {
             file.write(&self.plot())?;
@@ -74,6 +78,7 @@ impl LoadReport {
                 format!("{:.4} s", figures.server_cpu_s_per_1k),
             ])
         });
+
         let steps: Json =
             self.steps.iter().map(|step| step.printout(self.operation_name)).collect();
         table
@@ -86,6 +91,7 @@ impl LoadReport {
             self.steps.iter().map(|step| step.figures.ops_per_s).fold(1.0, f64::max);
         // Round to three significant digits: more would only show noise.
         let unit = 10_f64.powf(max_throughput.log10().floor() - 2.0);
+
         let line = |name, latency: fn(&LoadSummary) -> u64| {
             let point = |Step { figures, .. }: &Step| {
                 let throughput = (figures.ops_per_s / unit).round() * unit;
@@ -93,6 +99,7 @@ impl LoadReport {
             };
             Series { name, points: self.steps.iter().map(point).collect() }
         };
+
         let lines = vec![
             line("99.9 %", |figures| figures.p999_us),
             line("99 %", |figures| figures.p99_us),
@@ -105,6 +112,7 @@ impl LoadReport {
             y_log: true,
             lines,
         };
+
         Plot {
             title: format!("jeton bench: latency and throughput of {}", self.operation_name),
             subtitle: self.durability.clone(),

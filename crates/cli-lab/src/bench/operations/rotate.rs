@@ -42,14 +42,16 @@ impl Family {
         let generation = self.token.generation();
         let rotation = tenant.rotate(&self.token, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
         let Rotation::Rotated(issued) = rotation else {
-            bail!("a rotation without competitors returned {rotation:?}");
+            bail!("an uncontended rotation returned {rotation:?}");
         };
+
         ensure!(
             issued.generation == generation.next(),
             "generation {} was rotated into {}",
             generation.0,
             issued.generation.0
         );
+
         self.token = issued.token;
         self.rotations += 1;
         Ok(())
@@ -74,6 +76,7 @@ pub async fn check(
     let count = u32::try_from(families.len())?;
     let families = Arc::new(families);
     let tenants = tenants.to_vec();
+
     let verify = move |number: u32| {
         let families = Arc::clone(&families);
         let number = number as usize;
@@ -83,6 +86,7 @@ pub async fn check(
             let id = token.family();
             let read = tenant.get_family(id, Consistency::Linearizable, STEP_TIMEOUT).await?;
             let generation = read.value.generation.0;
+
             ensure!(read.value.dead.is_none(), "family {id} is revoked or expired");
             ensure!(
                 generation == *rotations,
@@ -91,15 +95,17 @@ pub async fn check(
             Ok(())
         }
     };
+
     let verified =
         parallel::run_all("checking families", count, parallel::BULK_CALLERS, deadline, verify)
             .await;
     let verified = verified.context("the benchmark's own results are wrong")?.len();
+
     let scope = if verified == count as usize {
         "every family".to_owned()
     } else {
         format!(
-            "each of {} families, as many as there was time for,",
+            "each of the {} families checked before the deadline",
             format_number(verified as u64)
         )
     };

@@ -32,7 +32,7 @@ pub async fn validate(family: &Family, tenant: &Tenant) -> Result<()> {
         Validation::Active(read) => {
             ensure!(
                 read.value.generation == family.token.generation(),
-                "it has another generation"
+                "a validation returned an unexpected generation"
             );
             Ok(())
         }

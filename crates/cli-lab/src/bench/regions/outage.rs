@@ -35,8 +35,8 @@ pub fn leader_region_nodes(trips: &RoundTrips, nodes: usize, leader: usize) -> V
     (leader..nodes).step_by(trips.regions()).collect()
 }
 
-/// Simulates `times` outages. In each, all other regions read and write, through a client library
-/// and through Redis commands.
+/// Freezes the leader's region `times` times. During each outage, times one read and one write from
+/// every other region, both through the client library and through the Redis protocol.
 pub async fn measure(
     cluster: &mut Cluster,
     trips: &RoundTrips,
@@ -46,9 +46,12 @@ pub async fn measure(
     let others = (0..trips.regions()).filter(|node| *node != leader);
     let others = others.map(|node| Region::new(cluster, node)).collect::<Result<Vec<_>>>()?;
     let frozen = leader_region_nodes(trips, cluster.len(), leader);
+
     let mut outages = OutageResults::default();
     for _ in 0..times {
         make_leader(cluster, leader).await?;
+
+        // Prepare the calls. They don't start until they are awaited below.
         let mut calls: Vec<BoxFuture<'_, bool>> = Vec::new();
         for region in &others {
             let login = region.tenant.create_family(NewFamily::new("waits", CLIENT), CALL_TIMEOUT);
@@ -61,19 +64,24 @@ pub async fn measure(
                 calls.push(request.map(move |result| result.is_ok_and(succeeded)).boxed());
             }
         }
+
         // Start the outage at a random point between two heartbeats.
         sleep(WARMUP + Duration::from_millis(random_seed()? % 1_000)).await;
         frozen.iter().try_for_each(|node| cluster.process(*node).freeze())?;
+
         let started_at = Instant::now();
         let results =
             join_all(calls.into_iter().map(async |call| call.await.then(|| started_at.elapsed())))
                 .await;
         outages.failed += results.iter().filter(|result| result.is_none()).count();
         outages.latencies.extend(results.into_iter().flatten());
+
+        // Let the cluster recover before the next outage.
         frozen.iter().try_for_each(|node| cluster.process(*node).thaw())?;
         sleep(WARMUP).await;
         cluster.wait_ready(STEP_TIMEOUT).await?;
     }
+
     outages.latencies.sort_unstable();
     Ok(outages)
 }
@@ -85,6 +93,7 @@ impl OutageResults {
         let longest = self.latencies.last().copied().unwrap_or_default();
         let failed = self.failed;
         let calls = self.failed + self.latencies.len();
+
         printout
             .json("outage_calls", calls)
             .json("outage_calls_failed", failed)

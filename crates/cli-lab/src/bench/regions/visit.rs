@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT, TENANT};
 use crate::bench::operations::consume;
 
-/// The calls of a visit, in order.
+/// The names of the calls that each simulated user makes, in order.
 pub const CALLS: [&str; 13] = [
     "create a family",
     "rotate",
@@ -47,7 +47,7 @@ impl Region {
         Ok(Self { tenant: cluster.client(node)?.tenant(TENANT)?, config })
     }
 
-    /// Opens a connection of the Redis protocol.
+    /// Opens a Redis-protocol connection to this region's node.
     pub async fn redis(&self) -> Result<RedisConnection> {
         Ok(RedisConnection::log_in(&self.config, &TenantId::new(TENANT)?).await?)
     }
@@ -62,19 +62,24 @@ impl Region {
 
         let first = tenant.create_family(NewFamily::new(name, CLIENT), STEP_TIMEOUT).await?.token;
         lap();
+
         let rotated = tenant.rotate(&first, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
         let Rotation::Rotated(second) = rotated else { bail!("a rotation returned {rotated:?}") };
         lap();
+
         let replayed = tenant.rotate(&first, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
         ensure!(matches!(replayed, Rotation::Replayed(_)), "a replay returned {replayed:?}");
         lap();
+
         let validation = tenant.validate(&second.token, Check::default(), STEP_TIMEOUT).await?;
         ensure!(matches!(validation, Validation::Active(_)), "a current token is {validation:?}");
         lap();
+
         consume::put(tenant, name.to_owned()).await?;
         lap();
         consume::consume(tenant, name).await?;
         lap();
+
         let Acquisition::Granted(lease) = tenant.acquire(NewLease::new(name), STEP_TIMEOUT).await?
         else {
             bail!("a free lock was not granted")
@@ -82,8 +87,10 @@ impl Region {
         lap();
         ensure!(lease.release(STEP_TIMEOUT).await?, "a lease was lost while it was held");
         lap();
+
         tenant.log_out(name, None, STEP_TIMEOUT).await?;
         lap();
+
         let commands = [
             vec!["SET", name, "1", "EX", "600"],
             vec!["GET", name],

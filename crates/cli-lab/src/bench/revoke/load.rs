@@ -17,18 +17,19 @@ use tokio::time::{Instant, sleep};
 
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 
-/// After the revocation, one in this many rotations comes from the revoked range.
+/// After the revocation, one in this many rotations of the outside families uses an address inside
+/// the revoked range.
 const ROTATIONS_PER_MOVE: usize = 4;
-/// Delay between two rotations of a probe caller.
+/// Delay between two requests of a caller that rotates families inside the revoked range.
 const PROBE_DELAY: Duration = Duration::from_millis(10);
 
-/// Returns an address that is revoked.
+/// Returns an IP address inside the revoked range, derived from `number`.
 pub fn inside_ip(number: u32) -> String {
     let [_, b, c, d] = number.to_be_bytes();
     format!("10.{b}.{c}.{d}")
 }
 
-/// Returns an address that is not revoked.
+/// Returns an IP address outside the revoked range, derived from `number`.
 pub fn outside_ip(number: u32) -> String {
     let [.., c, d] = number.to_be_bytes();
     format!("192.168.{c}.{d}")
@@ -44,7 +45,7 @@ pub struct RunState {
 }
 
 impl RunState {
-    /// Begins the run.
+    /// Creates the state, and starts the run's clock.
     pub fn new() -> Self {
         let revocation = AtomicU64::new(0);
         let is_stopped = AtomicBool::new(false);
@@ -56,7 +57,7 @@ impl RunState {
         self.started_at.elapsed()
     }
 
-    /// Sets the revocation's position for the callers.
+    /// Informs the callers that the revocation was acknowledged at `position`.
     pub fn set_revoked(&self, position: Position) {
         self.revocation.store(position.0, Ordering::Release);
     }
@@ -80,18 +81,20 @@ impl RunState {
 pub struct Family {
     token: RefreshToken,
     rotations: u64,
-    /// Position of the newest token.
+    /// The position at which the family's newest token was issued.
     position: Position,
-    /// The revocation's position as reported by refusals, which must all agree.
+    /// The revocation's position, as reported when a rotation was refused. Every refusal must
+    /// report the same position.
     revoked: Option<Position>,
     /// The number of refused rotations.
     pub refused: u64,
-    /// Whether the family moved into the revoked range after the revocation.
+    /// Whether the family was rotated from an address inside the revoked range after the
+    /// revocation.
     pub moved_in: bool,
 }
 
 impl Family {
-    /// Starts with a newly issued token.
+    /// Creates the record of a family whose first token has just been issued.
     pub fn new(issued: Issued) -> Self {
         Self {
             token: issued.token,
@@ -116,6 +119,7 @@ impl Family {
                     previous.0,
                     current.0
                 );
+
                 self.position = issued.position;
                 self.token = issued.token;
                 self.rotations += 1;
@@ -167,10 +171,12 @@ pub async fn rotate(
         if state.is_stopped() {
             break;
         }
+
         let family = &mut families[number];
         let moves_in = state.is_revoked() && sequence.is_multiple_of(ROTATIONS_PER_MOVE);
         let address = u32::try_from(number)?;
         let ip = if moves_in { inside_ip(address) } else { outside_ip(address) };
+
         let started_at = state.elapsed();
         if family.rotate(&tenant, &ip).await? {
             let completed_at = state.elapsed();
@@ -191,6 +197,7 @@ pub async fn probe(
         if state.is_stopped() {
             break;
         }
+
         let address = u32::try_from(number)?;
         let ip = if state.is_revoked() { outside_ip(address) } else { inside_ip(address) };
         families[number].rotate(&tenant, &ip).await?;
@@ -199,8 +206,9 @@ pub async fn probe(
     Ok(families)
 }
 
-/// Verifies that a matching family is refused, even from outside the revoked range. Returns an
-/// error message if it ever escaped the revocation.
+/// Verifies that a family from inside the revoked range is refused, even at another address.
+/// Returns a description of the violation if the family was rotated after the revocation, or is not
+/// refused because of it.
 pub async fn verify_revoked(
     tenant: &Tenant,
     family: &Family,
@@ -213,6 +221,7 @@ pub async fn verify_revoked(
     if family.revoked.is_some_and(|position| position != revocation) {
         return Ok(Some(format!("{id} was revoked at {:?}", family.revoked)));
     }
+
     let context = RotateContext::new(CLIENT).ip(&outside_ip(0));
     Ok(match tenant.rotate(&family.token, context, STEP_TIMEOUT).await? {
         Rotation::Refused(Refusal::Revoked(by)) if predicate_position(&by)? == revocation => None,
@@ -220,18 +229,20 @@ pub async fn verify_revoked(
     })
 }
 
-/// Verifies that a family outside the revoked range is active. Returns an error message if it was
-/// ever revoked or rolled back.
+/// Verifies that a family from outside the revoked range is active. Returns a description of the
+/// violation if the family was ever refused as revoked, or has lost a rotation.
 pub async fn verify_active(tenant: &Tenant, family: &Family) -> Result<Option<String>> {
     let id = family.token.family();
     if let Some(position) = family.revoked {
         return Ok(Some(format!("{id} was refused as revoked at {position}")));
     }
+
     let read = tenant.get_family(id, Consistency::Linearizable, STEP_TIMEOUT).await?;
     let FamilyView { generation, dead, .. } = read.value;
     if let Some(dead) = dead {
         return Ok(Some(format!("{id} is not active: {dead:?}")));
     }
+
     let rotations = family.rotations;
     let is_consistent = generation.0 == rotations;
     Ok((!is_consistent).then(|| format!("{id} is at {generation:?} after {rotations} rotations")))

@@ -14,7 +14,7 @@ use jeton_cli_base::output::numbers::format_latency;
 /// The maximum number of errors to print.
 const PRINTED_ERRORS_MAX: usize = 10;
 
-/// When each step happened, since the run began.
+/// The times of the benchmark's steps, relative to the start of the run.
 #[derive(Debug, Clone, Copy)]
 pub struct Timeline {
     /// The measurement began.
@@ -23,20 +23,21 @@ pub struct Timeline {
     pub requested: Duration,
     /// The revocation was acknowledged.
     pub acknowledged: Duration,
-    /// The sweep had ended.
+    /// The benchmark saw that the sweep had finished.
     pub swept: Duration,
     /// The measurement ended.
     pub end: Duration,
 }
 
-/// The errors that the benchmark found.
+/// The results of verifying all families after the run.
 #[derive(Debug, Default)]
 pub struct Findings {
     /// Number of responses that reported a family as revoked.
     pub refused: u64,
-    /// Families that moved into the revoked range after the revocation.
+    /// The number of families that were rotated from inside the revoked range only after the
+    /// revocation, and must stay active.
     pub moved_in: u64,
-    /// Matching families that were rotated or validated after the revocation.
+    /// The number of families inside the revoked range that escaped the revocation.
     wrongly_active: u64,
     /// Families outside the revoked range that were refused or revoked.
     wrongly_revoked: u64,
@@ -58,7 +59,7 @@ impl Findings {
         self.push_error(error);
     }
 
-    /// Records any other error.
+    /// Records an error that concerns no single family.
     pub fn record_error(&mut self, error: String) {
         self.other_errors += 1;
         self.push_error(Some(error));
@@ -93,6 +94,7 @@ impl Window {
         let first = samples.partition_point(|sample| sample.completed_at < from);
         let last = samples.partition_point(|sample| sample.completed_at < to);
         let samples = &samples[first..last];
+
         let mut latencies = Histogram::<u64>::new(3)?;
         let mut gap = Duration::ZERO;
         let mut before = from;
@@ -101,6 +103,7 @@ impl Window {
             gap = gap.max(sample.completed_at - before);
             before = sample.completed_at;
         }
+
         let seconds = (to - from).as_secs_f64();
         Ok(Self {
             seconds: rounded(seconds),
@@ -136,21 +139,24 @@ impl Window {
 pub fn printout(result: &RunResult, findings: &Findings, durability: String) -> Result<Printout> {
     let mut samples = result.samples.clone();
     samples.sort_unstable_by_key(|sample| sample.completed_at);
+
     let Timeline { measurement_start, requested, acknowledged, swept, end } = result.timeline;
     let before = Window::new(&samples, measurement_start, requested)?;
-    // From the request for the revocation until its sweep ended.
+    // "During" lasts from the revocation request until the end of its sweep.
     let during = Window::new(&samples, requested, swept)?;
     let after = Window::new(&samples, swept, end)?;
     let during_per_before = rounded_ratio(during.rotations_per_s, before.rotations_per_s);
     let after_per_before = rounded_ratio(after.rotations_per_s, before.rotations_per_s);
+
     let revoked = result.inside.len();
     let families = result.inside.len() + result.outside.len();
-    // Duration of the call itself.
+    // The latency of the revocation request, without the sweep.
     let revoke_ms = rounded((acknowledged - requested).as_secs_f64() * 1_000.0);
     // The sweep is timed by the cluster's clock.
     let sweep_s = rounded(result.sweep_duration.as_secs_f64());
     let swept_per_s =
         rounded_ratio(as_f64(result.sweep.families), result.sweep_duration.as_secs_f64());
+
     let Findings { refused, moved_in, wrongly_active, wrongly_revoked, .. } = findings;
     let headings = ["", "SECONDS", "ROTATIONS/S", "P50", "P99", "LONGEST", "GAP"];
     Ok(Printout::with_headings(headings)
@@ -196,6 +202,7 @@ mod tests {
             Sample { completed_at, latency }
         };
         let samples = [sample(5, 9), sample(10, 1), sample(20, 3), sample(60, 2), sample(100, 9)];
+
         let window =
             Window::new(&samples, Duration::from_millis(10), Duration::from_millis(100)).unwrap();
         assert_eq!(
@@ -203,6 +210,7 @@ mod tests {
             "{\"seconds\":0.09,\"rotations_per_s\":33.3333,\"p50_us\":2,\"p99_us\":3,\
              \"max_us\":3,\"longest_gap_ms\":40.0}"
         );
+
         // A gap at the start or the end of the window counts too.
         let from = Duration::from_millis(61);
         let to = Duration::from_millis(200);
@@ -216,6 +224,7 @@ mod tests {
         let mut findings = Findings::default();
         findings.record_inside(None);
         assert!(findings.is_ok());
+
         for number in 0..20 {
             findings.record_outside(Some(format!("{number}")));
         }

@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep};
 use crate::bench::nodes::STEP_TIMEOUT;
 use jeton_cli_base::output::print_stderr;
 
-/// Timeout for a restart or a join. A step that times out has no result.
+/// Timeout for a restarted or new node to become ready. After it, the benchmark reports no time for
+/// that step, and continues.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Delay between attempts to add a node that may not be listening yet.
 const JOIN_RETRY_DELAY: Duration = Duration::from_millis(25);
@@ -34,8 +35,8 @@ pub async fn restart(cluster: &mut Cluster) -> Result<Option<Duration>> {
     Ok(has_recovered.then(|| started_at.elapsed()))
 }
 
-/// Adds a new, empty node: in place of a follower, if the cluster can lose one. Measures how long
-/// it takes until the node has caught up and serves.
+/// Adds an empty node, and measures how long it takes until the node has caught up and serves. In a
+/// cluster of three or more nodes, the new node replaces a follower.
 pub async fn join(cluster: &mut Cluster) -> Result<Option<JoinReport>> {
     let leader = cluster.leader(STEP_TIMEOUT).await?;
     let node = if cluster.len() < 3 {
@@ -48,9 +49,12 @@ pub async fn join(cluster: &mut Cluster) -> Result<Option<JoinReport>> {
         cluster.restart(lost)?;
         lost
     };
+
     let started_at = Instant::now();
     let address = cluster.peer_address(node);
     let admin = cluster.client(leader)?.admin();
+
+    // Add the node as a learner. Retry, because it may not be listening yet.
     loop {
         match admin.add_member(&address, false, STEP_TIMEOUT).await {
             Ok(_) => break,
@@ -58,6 +62,7 @@ pub async fn join(cluster: &mut Cluster) -> Result<Option<JoinReport>> {
             Err(_) => sleep(JOIN_RETRY_DELAY).await,
         }
     }
+
     let joined = wait_until_ready(cluster, node, started_at + RECOVERY_TIMEOUT).await?;
     let peak_bytes = cluster.memory()[node].map(|memory| memory.peak_bytes);
     Ok(joined.then(|| JoinReport { duration: started_at.elapsed(), peak_bytes }))
@@ -68,7 +73,7 @@ async fn wait_until_ready(cluster: &mut Cluster, node: usize, deadline: Instant)
     match cluster.wait_node_ready(node, deadline).await {
         Ok(()) => Ok(true),
         Err(error) if cluster.process(node).is_running() => {
-            print_stderr(&format!("no answer within {} s: {error:#}", RECOVERY_TIMEOUT.as_secs()));
+            print_stderr(&format!("not ready after {} s: {error:#}", RECOVERY_TIMEOUT.as_secs()));
             Ok(false)
         }
         Err(error) => bail!(error),

@@ -13,11 +13,12 @@ use jeton_cli_base::output::{Json, Printout, or_dash};
 pub struct SizesReport {
     /// One result for each size, in the requested order.
     pub sizes: Vec<SizeReport>,
-    /// How durable an acknowledged write was.
+    /// A description of the durability of acknowledged writes, for the report.
     pub durability: String,
 }
 
-/// The results for one size. Figures of rotations are medians over all measurements.
+/// The results for one number of families. The report prints the medians of the rotation
+/// measurements.
 #[derive(Debug)]
 pub struct SizeReport {
     /// How many families were created.
@@ -32,7 +33,7 @@ pub struct SizeReport {
     pub steady_rounds: Vec<LoadSummary>,
     /// The nodes' memory and disk.
     pub footprint: Footprint,
-    /// Time from SIGKILL to a node until it served again; `None` if it took too long.
+    /// Seconds from killing a node until it served again, or `None` after a timeout.
     pub restart_s: Option<f64>,
     /// Time from the start of a new node until it had caught up under load.
     pub join_s: Option<f64>,
@@ -69,7 +70,8 @@ impl SizeReport {
         ))
     }
 
-    /// Sums each node's file count over all rounds, and returns the smallest sum.
+    /// Returns the fewest files that any node wrote over all rounds. `counts` selects checkpoints
+    /// or base files.
     fn min_file_count(&self, counts: fn(&LoadSummary) -> &Vec<u32>) -> u32 {
         let nodes = self.rounds.first().map_or(0, |round| counts(round).len());
         let node_total = |node: usize| self.rounds.iter().map(|round| counts(round)[node]).sum();
@@ -120,9 +122,11 @@ impl SizesReport {
             "NEW, CAUGHT UP",
             "ITS MEMORY",
         ];
+
         let format_mib =
             |bytes: Option<u64>| or_dash(bytes.map(|bytes| format!("{:.0} MiB", mebibytes(bytes))));
         let seconds = |time: Option<f64>| or_dash(time.map(|time| format!("{time:.1} s")));
+
         let table = self.sizes.iter().fold(Printout::with_headings(headings), |table, size| {
             let memory = size.footprint.memory_bytes_per_family;
             table.cells([
@@ -139,6 +143,7 @@ impl SizesReport {
                 format_mib(size.join_peak_bytes),
             ])
         });
+
         let comparison = match &self.sizes[..] {
             [first, .., last] => Some(format!(
                 "Rotations with {} families: {:.2} of the speed with {}.",
@@ -148,6 +153,7 @@ impl SizesReport {
             )),
             _ => None,
         };
+
         table
             .notes(comparison)
             .notes(self.sizes.iter().filter_map(SizeReport::steady_note))
@@ -165,6 +171,7 @@ impl SizesReport {
             points.sort_by(|a, b| a.0.total_cmp(&b.0));
             Series { name, points }
         };
+
         let panel = |title: &str, y_log, lines| Panel {
             title: title.to_owned(),
             x: "families",
@@ -172,6 +179,7 @@ impl SizesReport {
             y_log,
             lines,
         };
+
         Plot {
             title: "Speed and size against the number of families".to_owned(),
             subtitle: format!("Nodes and callers on one machine; {}", self.durability),

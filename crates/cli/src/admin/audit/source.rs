@@ -22,12 +22,12 @@ use jeton_cli_base::output::exit::Usage;
 const MAC_PREFIX: &[u8] = b",\"jeton.code\":\"";
 /// The beginning of an encrypted line.
 const SEALED_PREFIX: &[u8] = b"{\"jeton.sealed\":";
-/// The first bytes of compressed files: gzip, zstd.
+/// The magic numbers at the start of gzip and zstd files.
 const COMPRESSION_MAGICS: [&[u8]; 2] = [&[0x1f, 0x8b], &[0x28, 0xb5, 0x2f, 0xfd]];
 /// The byte-order mark that some editors write.
 const UTF8_BOM: &[u8] = &[0xef, 0xbb, 0xbf];
 
-/// An audit log, or a part of one.
+/// A place from which to read audit lines: a local file, or a running member.
 pub enum LogSource {
     File(PathBuf),
     /// The log of a member, with its node id and client address.
@@ -52,6 +52,7 @@ pub async fn resolve(
     if !files.is_empty() {
         return Ok(files.into_iter().map(LogSource::File).collect());
     }
+
     let members = admin.status(connection.timeout).await?.members;
     anyhow::ensure!(!members.is_empty(), "the node has just started, and knows no members yet");
     Ok(members
@@ -73,6 +74,7 @@ impl LogSource {
             number += 1;
             let line = line.strip_suffix(b"\r").unwrap_or(line);
             let line = if number == 1 { line.strip_prefix(UTF8_BOM).unwrap_or(line) } else { line };
+
             if number == 1 && COMPRESSION_MAGICS.iter().any(|magic| line.starts_with(magic)) {
                 let message = format!("{self} is compressed: unpack it first");
                 return Err(Usage::error(message));
@@ -81,8 +83,10 @@ impl LogSource {
                 let message = format!("{self} is encrypted: leave it out to ask its node");
                 return Err(Usage::error(message));
             }
+
             if line.is_empty() { Ok(()) } else { on_line(number, line) }
         };
+
         match self {
             Self::File(file) => {
                 let opened = OpenOptions::new().read(true).open(file);
@@ -103,6 +107,8 @@ impl LogSource {
                     }
                     parts => parts?,
                 };
+
+                // A chunk may end in the middle of a line, so buffer the incomplete rest.
                 let mut buffer: Vec<u8> = Vec::new();
                 while let Some(part) = parts.next().await? {
                     buffer.extend_from_slice(&part);
@@ -115,6 +121,7 @@ impl LogSource {
                     }
                     buffer.drain(..complete_len);
                 }
+
                 if !buffer.is_empty() {
                     handle_line(&buffer)?;
                 }
@@ -130,7 +137,8 @@ pub struct ParsedLine {
     pub sequence: Option<u64>,
     /// The MAC of the previous line.
     pub previous_mac: Option<Mac>,
-    /// The last sequence number that retention has removed, if this line records a removal.
+    /// If this line records that retention has deleted old lines, the sequence number of the last
+    /// deleted line.
     pub removed_through: Option<u64>,
 }
 
@@ -153,15 +161,19 @@ struct ChainFields {
 impl ParsedLine {
     /// Parses an audit line. Returns `None` if it is malformed.
     pub fn parse(line: &[u8]) -> Option<Self> {
+        // The MAC is the line's last member, and covers all bytes before it.
         let offset = line.windows(MAC_PREFIX.len()).rposition(|part| part == MAC_PREFIX)?;
         let code = line[offset + MAC_PREFIX.len()..].strip_suffix(b"\"}")?;
         let code = hex::decode_array(std::str::from_utf8(code).ok()?).map(Mac)?;
+
         let fields: ChainFields = serde_json::from_slice(line).ok()?;
         let chain = hex::decode_array(&fields.chain).map(ChainId)?;
         let line = AuditLine { chain, sha256: Sha256::digest(&line[..offset]).into(), code };
         let previous_mac =
             fields.after.and_then(|previous_mac| hex::decode_array(&previous_mac)).map(Mac);
-        // Callers can't forge this line, because nodes refuse calls with this method name.
+
+        // A caller can't fake a removal by calling a method of this name: nodes refuse such a call,
+        // so its outcome is never "success".
         let is_removal = fields.action.as_deref() == Some("RemoveAuditLines")
             && fields.outcome.as_deref() == Some("success");
         let removed_through =
