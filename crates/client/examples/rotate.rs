@@ -21,17 +21,18 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // Create the tenant unless it already exists.
     match client.admin().create_tenant("example", SettingsChange::new(), CALL_TIMEOUT).await {
-        Ok(tenant) => println!("made the tenant {}", tenant.tenant),
-        Err(Error::Failed { code: "ALREADY_EXISTS", .. }) => println!("the tenant is there"),
+        Ok(tenant) => println!("created the tenant {}", tenant.tenant),
+        Err(Error::Failed { code: "ALREADY_EXISTS", .. }) => println!("the tenant already exists"),
         Err(error) => return Err(error.into()),
     }
     let tenant = client.tenant("example")?.strict();
 
     let new = NewFamily::new("alice", "web").device("laptop").attribute("region", "eu");
     let first = tenant.create_family(new, CALL_TIMEOUT).await?;
-    println!("family {} lives, at position {}", first.family, first.position);
+    println!("family {} was created at position {}", first.family, first.position);
 
-    // Three callers present the same token at once: one rotation, one identical successor.
+    // Three callers present the same token concurrently. Only one of them rotates it, and all three
+    // receive the same successor.
     let rotate = || tenant.rotate(&first.token, RotateContext::new("web"), CALL_TIMEOUT);
     let (one, two, three) = tokio::try_join!(rotate(), rotate(), rotate())?;
     let mut successors = Vec::new();
@@ -48,6 +49,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             other => return Err(format!("not expected: {other:?}").into()),
         }
     }
+
     if successors.iter().any(|successor| *successor != successors[0]) {
         return Err("the callers hold different successors".into());
     }
@@ -62,13 +64,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("revoked at position {}", revoked.position);
     match tenant.rotate(head, RotateContext::new("web"), CALL_TIMEOUT).await? {
         Rotation::Refused(Refusal::Revoked(by)) if by.cause == RevocationCause::Token => {
-            println!("and from there on it buys nothing");
+            println!("the revoked token is refused");
         }
         other => return Err(format!("not expected: {other:?}").into()),
     }
+
     let family = tenant.get_family(first.family, Consistency::Linearizable, CALL_TIMEOUT).await?;
     if family.value.dead.is_none() {
-        return Err("the family is still alive".into());
+        return Err("the family is still active".into());
     }
     Ok(())
 }

@@ -40,6 +40,7 @@ impl Upstream {
     }
 }
 
+/// Connects one client for each simulated process, and returns their tenant handles.
 async fn tenants() -> Result<Vec<Tenant>, Box<dyn std::error::Error>> {
     let endpoints = std::env::var("JETON_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:7401".into());
     let mut tenants = Vec::new();
@@ -63,11 +64,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // The session's refresh token is the secret that all requests share. It has at least 128 bits.
     let refresh_token = "8f1c7d0e5b2a49c6a3d8e7f60192b4c5";
 
+    // Without coordination, every request refreshes, and all but the first fail.
     let upstream = Upstream::default();
     let uncoordinated = join_all((0..REQUESTS).map(|_| upstream.refresh(refresh_token))).await;
     let failed = uncoordinated.iter().filter(|refreshed| refreshed.is_err()).count();
-    println!("without help: {REQUESTS} refreshes upstream, {failed} users are signed out");
+    println!("uncoordinated: {REQUESTS} refreshes upstream, {failed} users are signed out");
 
+    // With a single flight, one request refreshes, and the other requests receive its result.
     let tenants = tenants().await?;
     let upstream = Arc::new(Upstream::default());
     let session = format!("refresh/session-{}", std::process::id());
@@ -82,14 +85,16 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             tenant.single_flight(&flight, CALL_TIMEOUT, work).await
         })
     });
+
     let mut own = 0;
     let mut shared = 0;
     for request in join_all(requests).await {
         let landed = request??;
         let expected = format!("the access token after {refresh_token}");
-        assert_eq!(&landed.result[..], expected.as_bytes(), "all get the one result");
+        assert_eq!(&landed.result[..], expected.as_bytes(), "all requests get one result");
         if landed.shared { shared += 1 } else { own += 1 }
     }
+
     let refreshes = upstream.refreshes.load(Ordering::SeqCst);
     println!("single flight: {refreshes} refresh upstream, {own} did it, {shared} got its result");
     assert_eq!((refreshes, own, shared), (1, 1, REQUESTS - 1));

@@ -68,7 +68,7 @@ pub struct Admin {
     client: Client,
 }
 
-/// A checkpoint that was written.
+/// The result of [`Admin::checkpoint`]: the log indexes that the written files cover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checkpoint {
     /// Index of the last log entry in the checkpoint.
@@ -96,7 +96,8 @@ pub struct Diagnostics {
 pub struct Initialised {
     /// The cluster's id, which never changes.
     pub cluster: ClusterId,
-    /// Whether this call formed the cluster. If not, it existed before and nothing changed.
+    /// Whether this call formed the cluster. If `false`, the cluster already existed, and the call
+    /// changed nothing.
     pub created: bool,
 }
 
@@ -129,21 +130,23 @@ impl Admin {
         Ok(Diagnostics { settings, metrics, log, machine })
     }
 
-    /// Returns whether the responding node serves requests. Load balancers use the same check. It
-    /// needs no authentication.
+    /// Returns whether the responding node is ready to serve requests. This is the gRPC health
+    /// check that load balancers use, and it needs no authentication.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
     pub async fn serves(&self, deadline: impl Into<Deadline>) -> Result<bool, Error> {
         let target = Target::Any;
         let deadline = deadline.into();
-        // An empty request asks about the whole node. In the response, field 1 has the value 1
-        // (SERVING).
+
+        // An empty request checks the whole node rather than one service.
         let request = Box::new(|_| Bytes::new());
         let response = self
             .client
             .call_unary(HEALTH_CHECK_PATH, target, RetryPolicy::Read, deadline, request)
             .await?;
+
+        // These bytes are the protobuf encoding of field 1 (`status`) with the value 1 (SERVING).
         Ok(*response == [8, 1])
     }
 
@@ -167,8 +170,8 @@ impl Admin {
         Ok(Initialised { cluster, created: response.created })
     }
 
-    /// Adds a running, empty node as a learner, by its peer address. With `voter`, the leader
-    /// promotes it when it has caught up. Returns its node id.
+    /// Adds the running, empty node at `peer_address` as a learner, and returns its node id. If
+    /// `voter` is true, the leader promotes the node once it has caught up with the log.
     ///
     /// # Errors
     /// [`Error::Failed`] if the cluster's current state doesn't allow the operation, and the
@@ -211,8 +214,8 @@ impl Admin {
         self.call_leader(deadline, request).await.map(|_| ())
     }
 
-    /// Transfers leadership to a voter, or to the most advanced one if `node_id` is `None`. Returns
-    /// the id of the new leader.
+    /// Transfers leadership to the voter `node_id`. With `None`, it chooses the voter whose log is
+    /// most up to date. Returns the id of the new leader.
     ///
     /// # Errors
     /// [`Error::Failed`] if the cluster's current state doesn't allow the operation, and the
@@ -226,8 +229,9 @@ impl Admin {
         Ok(self.call_leader(deadline, request).await?.leader_id)
     }
 
-    /// Reverts the last jump of the cluster's clock. Use it if the hosts' clocks were wrong when
-    /// the cluster started after a stop. Returns by how much the clock was set back.
+    /// Reverts the last forward jump of the cluster's clock. Use this call if the cluster was
+    /// restarted while its hosts' clocks were wrong. Returns the amount by which the clock was set
+    /// back.
     ///
     /// # Errors
     /// [`Error::Failed`] if the cluster's current state doesn't allow the operation, and the
@@ -237,8 +241,9 @@ impl Admin {
         Ok(DurationMs(self.call_leader(deadline, request).await?.by_ms))
     }
 
-    /// Writes a checkpoint on the responding node. With `base`, the node also writes a base file
-    /// and purges the log up to it.
+    /// Writes a checkpoint on the responding node, and returns the log index that it covers. If
+    /// `base` is true, the node also writes a base file, and purges the log entries that the base
+    /// file covers.
     ///
     /// # Errors
     /// [`Error::Failed`] if the cluster's current state doesn't allow the operation, and the
@@ -282,8 +287,8 @@ impl Admin {
         self.send::<M>(Target::Leader, RetryPolicy::Never, deadline.into(), encode_once(&request))
     }
 
-    /// Sends a request that is rebuilt for each attempt, because it contains its age or remaining
-    /// time.
+    /// Sends a request to any node, and calls `build` to create it anew for each attempt. This is
+    /// for requests that contain the time since the first attempt or until the deadline.
     fn call_with_timing<'a, M: UnaryRequest>(
         &'a self,
         policy: RetryPolicy,
@@ -318,25 +323,29 @@ impl Admin {
         let config = self.client.config();
         let mut reason = "no endpoint was given".to_owned();
         let mut denied = None;
+
         for uri in &config.endpoints {
             let attempt = async {
                 let channel = timeout(config.connect_timeout, node::channel(uri, config)).await;
-                let channel = channel.map_err(|_| "it did not answer in time".to_owned())??;
+                let channel = channel.map_err(|_| "it did not respond in time".to_owned())??;
                 Ok::<_, String>(call(channel).await.map_err(|status| Failure::from(&status)))
             };
+
             let uri = config.with_actual_scheme(uri);
+            // From the outside in, the results are of the timeout, the connection and the call.
             match timeout(start_timeout, attempt).await {
                 Ok(Ok(Ok(response))) => return Ok(response.into_inner()),
-                // While identities are being changed, nodes may know different ones: try the next
-                // node.
+                // This node may not have applied a recent change of the caller's identity yet, so
+                // try the next node.
                 Ok(Ok(Err(failure))) if is_denied(&failure) => {
                     denied = Some(Error::Denied { message: format!("{uri}: {}", failure.message) });
                 }
                 Ok(Ok(Err(failure))) => reason = format!("{uri}: {}", failure.message),
                 Ok(Err(message)) => reason = format!("{uri}: {message}"),
-                Err(_) => reason = format!("{uri}: it did not answer in time"),
+                Err(_) => reason = format!("{uri}: it did not respond in time"),
             }
         }
+
         Err(denied.unwrap_or(Error::Unavailable { why: reason }))
     }
 }
@@ -347,7 +356,8 @@ fn encode_once(request: &impl UnaryRequest) -> RequestEncoder<'static> {
     Box::new(move |_| bytes.clone())
 }
 
-/// Waits for the next part of a node's stream. Returns `None` at its end.
+/// Waits up to `silence_max` for the next message of a stream. Returns `None` when the stream has
+/// ended.
 async fn next_part<T>(parts: &mut Streaming<T>, silence_max: Duration) -> Result<Option<T>, Error> {
     let unavailable = |reason: &str| Error::Unavailable { why: reason.to_owned() };
     let part = timeout(silence_max, parts.message()).await;

@@ -14,12 +14,14 @@ use crate::token::Issued;
 /// The result of [`Tenant::rotate`](crate::Tenant::rotate).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rotation {
-    /// This call rotated the token. Its successor is now the head of the family.
+    /// This call rotated the token. Contains the successor, which is now the family's newest token.
     Rotated(Issued),
-    /// Another call with the same token rotated first. This is the identical successor.
+    /// Another call has already rotated the token. Contains the same successor that the other call
+    /// received.
     Replayed(Issued),
-    /// A sibling already holds a newer token: use that one. The family stays active, and this
-    /// doesn't count as reuse.
+    /// The token's successor has already been rotated, too, so no token is returned. Use the newer
+    /// token that the concurrent caller received. The family stays active, and this doesn't count
+    /// as reuse.
     Superseded {
         /// Generation of the newest token.
         head: Generation,
@@ -30,7 +32,7 @@ pub enum Rotation {
     Refused(Refusal),
 }
 
-/// Whether a presented token is the current head of an active family.
+/// The result of a validation: whether the presented token is the newest token of an active family.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Validation {
     /// The token is valid. Contains its family.
@@ -44,9 +46,9 @@ pub enum Validation {
 pub struct Read<T> {
     /// The result.
     pub value: T,
-    /// The result reflects everything up to this position.
+    /// The position up to which the result reflects all writes.
     pub position: Position,
-    /// How old the result may be, by monotonic clocks; `None` if that is unknown.
+    /// The maximum staleness of the result, measured by monotonic clocks. `None` if it is unknown.
     pub age: Option<Duration>,
 }
 
@@ -66,7 +68,7 @@ impl<T> Read<T> {
 pub struct Updated {
     /// Position of the change.
     pub position: Position,
-    /// The family's version, for the next change.
+    /// The new version of the family or record. Pass it to the next conditional update.
     pub version: u64,
 }
 

@@ -14,8 +14,8 @@ use crate::entropy::{Entropy, EntropyError};
 /// The prefix of every key.
 const PREFIX: &str = "jkey_";
 
-/// A key that identifies a client. It can't be printed by mistake: [`ApiKey::reveal`] returns its
-/// text.
+/// An API key that authenticates a client. Its `Debug` output hides the key. Call
+/// [`ApiKey::reveal`] to get the text.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ApiKey(Zeroizing<String>);
 
@@ -32,9 +32,11 @@ impl ApiKey {
     /// # Errors
     /// [`NoApiKey`] if the text is not an API key.
     pub fn new(text: &str) -> Result<Self, NoApiKey> {
+        // U+FEFF is the byte order mark that some editors put at the start of a file.
         let text = text.trim_start_matches('\u{feff}').trim().trim_matches(['"', '\'', '`']);
         let bearer = text.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("bearer "));
         let text = if bearer { text[7..].trim() } else { text };
+
         let is_valid_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
         let rest = text.strip_prefix(PREFIX).ok_or(NoApiKey)?;
         if !rest.is_empty() && rest.len() <= 240 && rest.chars().all(is_valid_char) {
@@ -58,7 +60,7 @@ impl ApiKey {
         &self.0
     }
 
-    /// Returns the hash that the cluster stores.
+    /// Returns the key's SHA-256 hash, which the cluster stores instead of the key.
     #[must_use]
     pub fn hash(&self) -> KeyHash {
         hash(&self.0)
@@ -75,7 +77,7 @@ pub(crate) fn generate_secret(
     Ok(Zeroizing::new(format!("{prefix}{}", URL_SAFE_NO_PAD.encode(*bytes))))
 }
 
-/// Returns the hash that the cluster stores.
+/// Returns the SHA-256 hash of a secret, which the cluster stores instead of the secret.
 pub(crate) fn hash(text: &str) -> KeyHash {
     KeyHash(Sha256::digest(text.as_bytes()).into())
 }
@@ -99,6 +101,7 @@ impl KeySource {
             Self::None => None,
             Self::Text(key) => Some(key.clone()),
             Self::File(path) => {
+                // This guard makes the process log the file's name if reading it blocks.
                 let _wait = jeton_tls::waiting::Wait::for_file(path);
                 let text = std::fs::read_to_string(path).map(Zeroizing::new);
                 let text = text.map_err(|error| format!("{}: {error}", path.display()))?;
@@ -111,7 +114,7 @@ impl KeySource {
     pub(crate) fn authorization_header(&self) -> Result<Option<MetadataValue<Ascii>>, String> {
         let Some(key) = self.key()? else { return Ok(None) };
         let text = Zeroizing::new(format!("Bearer {}", key.reveal()));
-        // Letters and digits are valid in a header.
+        // The conversion should never fail, because all characters of a key are valid in a header.
         let mut value = MetadataValue::try_from(text.as_str()).map_err(|e| e.to_string())?;
         value.set_sensitive(true);
         Ok(Some(value))
@@ -127,7 +130,9 @@ mod tests {
     fn pasted_keys_are_parsed_and_malformed_keys_are_rejected() {
         let key = ApiKey::random(&SeededEntropy::new(1)).unwrap();
         let text = key.reveal();
+        // 256 bits take 43 characters in base64url.
         assert_eq!(text.len(), PREFIX.len() + 43);
+
         for pasted in [
             text.to_owned(),
             format!("{text}\n"),
@@ -137,6 +142,7 @@ mod tests {
         ] {
             assert_eq!(ApiKey::new(&pasted).unwrap(), key, "{pasted}");
         }
+
         for other in ["", "jkey_", "jrt_abc", "jkey_a b", "jkey_é"] {
             assert_eq!(ApiKey::new(other), Err(NoApiKey), "{other}");
         }

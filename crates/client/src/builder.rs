@@ -8,11 +8,13 @@ use jeton_wire::Violation;
 use crate::error::Error;
 use crate::id::IntoId;
 
-/// Collects the errors in a builder's fields until the call is made.
+/// Collects a builder's validation errors. Setters can't fail, so the errors are reported when the
+/// builder is used in a call.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Validator(pub(crate) Vec<Violation>);
 
 impl Validator {
+    /// Returns the validated id. If the id is invalid, records a violation and returns `None`.
     pub(crate) fn id<T>(&mut self, field: &str, id: impl IntoId<T>) -> Option<T> {
         id.into_id().map_err(|error| self.0.push(Violation::new(field, error.to_string()))).ok()
     }
@@ -23,7 +25,7 @@ impl Validator {
     where
         &'static str: IntoId<T>,
     {
-        self.id(field, id).unwrap_or_else(|| "invalid".into_id().expect("a good name"))
+        self.id(field, id).unwrap_or_else(|| "invalid".into_id().expect("a valid placeholder"))
     }
 
     /// Returns the collected violations as an error, if there are any.
@@ -40,7 +42,8 @@ pub(crate) fn millis(duration: Duration) -> DurationMs {
     DurationMs(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Defines methods that change a builder and return it, one line each.
+/// Defines chainable builder methods. Each entry is a signature, and the expression that modifies
+/// the builder.
 macro_rules! setters {
     ($self:ident: $builder:ty {
         $($(#[$doc:meta])* pub fn $name:ident($($given:ident: $type:ty),*) => $change:expr;)*
@@ -58,7 +61,7 @@ macro_rules! setters {
     };
 }
 
-/// Defines the setter of a mutation's request id, in `request`.
+/// Defines the `request_id` setter, which stores the id in the builder's `request` field.
 macro_rules! request_id_setter {
     ($builder:ty, $what:literal) => {
         $crate::builder::setters!(self: $builder {

@@ -31,8 +31,9 @@ pub(crate) type CallFuture<'a, T> = BoxFuture<'a, Result<T, Error>>;
 /// Encodes the request for each attempt.
 pub(crate) type RequestEncoder<'a> = Box<dyn Fn(AttemptTiming) -> Bytes + Send + Sync + 'a>;
 
-/// The time by which a call must end. Every call has one. Pass a `Duration` from now, or an
-/// [`Instant`] that several calls share.
+/// The time by which a call must finish, including its retries. Every call takes a deadline. Pass
+/// either a `Duration`, which is counted from now, or an [`Instant`], which several calls can
+/// share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deadline(Instant);
 
@@ -67,8 +68,9 @@ impl From<Instant> for Deadline {
 
 /// A client of one cluster. Clones share its connections, which close when the last clone is
 /// dropped.
-/// All operations that are outstanding at the same time share one stream. So use one client for the
-/// whole process, and call it from as many tasks as you like.
+///
+/// Concurrent operations are multiplexed on one gRPC stream. Use one client for the whole process,
+/// and call it from as many tasks as you like.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) router: Arc<Router>,
@@ -86,7 +88,7 @@ impl Client {
     /// Connects to any of the configured endpoints. Needs a tokio runtime.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the configuration is wrong, [`Error::Unavailable`] if no
+    /// [`Error::InvalidArgument`] if the configuration is invalid, [`Error::Unavailable`] if no
     /// endpoint responds in time.
     pub fn connect(config: Config) -> CallFuture<'static, Self> {
         Box::pin(async move {
@@ -121,7 +123,8 @@ impl Client {
         self.random().map(RequestId)
     }
 
-    /// Generates non-secret random bytes. Secrets use [`Self::fill_random`], which leaves no copy.
+    /// Returns random bytes for values that are not secret. For secrets, use [`Self::fill_random`],
+    /// which leaves no copy of the bytes in memory.
     pub(crate) fn random<const N: usize>(&self) -> Result<[u8; N], Error> {
         let mut bytes = [0; N];
         self.fill_random(&mut bytes)?;
@@ -146,6 +149,7 @@ impl Client {
                     unary::call_raw(&node.channel, path, message, stamp.remaining, attempt).await
                 }
             };
+
             // A call that is never retried may use its whole deadline for one attempt.
             let attempt_timeout = if policy == RetryPolicy::Never {
                 Duration::MAX
@@ -174,12 +178,14 @@ impl Client {
         let started_at = Instant::now();
         let mut now = started_at;
         let mut redirect = self.router.initial_endpoint(target);
+
         loop {
             let times = Attempt { started_at, deadline: retry.start_attempt(now) };
             let connected = match redirect.take() {
                 Some(leader) => self.router.node_at(&leader, times.deadline).await,
                 None => self.router.node(times.deadline).await,
             };
+
             let (node, result) = match connected {
                 Ok(node) => {
                     let result = attempt(Arc::clone(&node), times).await;
@@ -187,11 +193,13 @@ impl Client {
                 }
                 Err(reason) => (None, Err(CallError::NotSent(reason.into()))),
             };
+
             let error = match result {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            tracing::debug!(?error, "an attempt gave no answer");
+
+            tracing::debug!(?error, "an attempt failed");
             let (leader, delay) =
                 self.prepare_retry(&mut retry, error, node.as_ref(), deadline).await?;
             redirect = leader;
@@ -211,6 +219,8 @@ impl Client {
     ) -> Result<(Option<Arc<str>>, Duration), Error> {
         let reason = error.to_string();
         let decision = retry.decide_retry(error, Instant::now());
+
+        // If the node has reported the leader's address, and the client may use it, retry there.
         if let (Some(hop), Some(node)) = (decision.redirect, node)
             && let Some(leader) = self.router.follow_hint(&hop.address, node, deadline.0).await
         {
@@ -220,6 +230,7 @@ impl Client {
             }
             return Ok((Some(leader), hop.delay));
         }
+
         if let Some(node) = node.filter(|_| decision.fail_over) {
             self.router.fail_over(node, &reason);
         }

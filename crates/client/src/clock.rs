@@ -6,10 +6,11 @@ use std::time::Duration;
 #[cfg(target_os = "linux")]
 pub(crate) fn now() -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    Duration::try_from(now).expect("the time since the start is not negative")
+    Duration::try_from(now).expect("the time since boot is not negative")
 }
 
-/// Returns monotonic time. Whether it includes a suspension depends on the system.
+/// Returns the monotonic time since the first call. Whether this includes time during which the
+/// machine was suspended depends on the operating system.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn now() -> Duration {
     static START: std::sync::OnceLock<tokio::time::Instant> = std::sync::OnceLock::new();

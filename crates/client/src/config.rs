@@ -15,21 +15,21 @@ use crate::entropy::{Entropy, OsEntropy};
 use crate::error::{Error, Violation};
 use crate::tls::Tls;
 
-/// The id of the cluster that a configured endpoint has last reported.
+/// The cluster id that was last received from a configured endpoint, shared by all connections.
 pub(crate) type KnownCluster = Arc<RwLock<Option<AsciiMetadataValue>>>;
 
 /// The maximum number of configured endpoints, and also of discovered endpoints.
 pub(crate) const ENDPOINTS_MAX: usize = 64;
 
-/// Which addresses a client may connect to.
+/// The set of addresses to which a client may connect.
 ///
-/// A node that can't execute a request names the leader, and the client goes there. The client
-/// doesn't trust that address alone: an attacker between client and node could forge a failure and
-/// so direct the client, with the digests of its tokens, elsewhere.
+/// A node that can't execute a request redirects the client to the leader. The client follows the
+/// redirect only if the address is in this set. Otherwise, an attacker on the network could forge a
+/// redirect, and receive the digests of the client's tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// The configured addresses, and the members' client addresses in the status of a node to which
-    /// the client is connected.
+    /// The configured addresses, plus the client addresses of all members, as listed in the cluster
+    /// status of a connected node.
     Members,
     /// Only the configured addresses, exactly as they are written.
     Configured,
@@ -75,8 +75,9 @@ impl Config {
         self.endpoints.iter().any(|endpoint| endpoint == uri)
     }
 
-    /// Corrects the scheme of the URI with which a message begins. URIs always have `http` here,
-    /// because the connector adds TLS below the channel.
+    /// Replaces a leading `http://` in `message` with `https://` if TLS is on. Internally all URIs
+    /// use `http`, because the client's own connector adds TLS, but messages should show the real
+    /// scheme.
     pub(crate) fn with_actual_scheme(&self, message: &str) -> String {
         match message.strip_prefix("http://") {
             Some(rest) if self.client_tls.is_some() => format!("https://{rest}"),
@@ -93,6 +94,7 @@ impl Config {
     {
         let split =
             |text: String| Vec::from_iter(text.split(',').map(|address| address.trim().to_owned()));
+
         Self {
             endpoints: endpoints.into_iter().map(Into::into).flat_map(split).collect(),
             connect_timeout: Duration::from_secs(1),
@@ -117,6 +119,8 @@ impl Config {
     /// Checks the configuration, and turns every endpoint into a URI.
     pub(crate) fn validate(mut self) -> Result<Self, Error> {
         let mut violations = Vec::new();
+
+        // An `https://` endpoint turns on TLS with the default settings.
         let secure = |endpoint: &String| endpoint.starts_with("https://");
         if self.tls.is_none() && self.endpoints.iter().any(secure) {
             self.tls = Some(Tls::new());
@@ -127,9 +131,11 @@ impl Config {
                 Err(problem) => violations.push(Violation::new("tls", problem)),
             }
         }
+
         if let Err(problem) = self.key.authorization_header() {
             violations.push(Violation::new("api_key", problem));
         }
+
         if self.endpoints.is_empty() || self.endpoints.len() > ENDPOINTS_MAX {
             let len = self.endpoints.len();
             let problem = format!("has {len} addresses: give 1 to {ENDPOINTS_MAX}");
@@ -147,6 +153,7 @@ impl Config {
                 Err(problem) => violations.push(Violation::new(&field, problem)),
             }
         }
+
         let durations = [
             ("connect_timeout", self.connect_timeout),
             ("attempt_timeout", self.attempt_timeout),
@@ -158,6 +165,7 @@ impl Config {
                 violations.push(Violation::new(field, problem));
             }
         }
+
         if violations.is_empty() { Ok(self) } else { Err(Error::InvalidArgument { violations }) }
     }
 }
@@ -172,17 +180,21 @@ setters!(self: Config {
     /// This limits the delay that a partitioned node can cause; the deadline limits the whole call.
     pub fn attempt_timeout(timeout: Duration) => self.attempt_timeout = timeout;
 
-    /// Sets how often a connection in use is probed (HTTP/2 PING), and how long the response may
-    /// take before the connection counts as broken. Default 1 s, at least 1 ms.
+    /// Sets the interval of HTTP/2 PINGs on a connection in use. The same duration is the PING
+    /// timeout, after which the connection counts as broken. Default 1 s, at least 1 ms.
     pub fn keep_alive(interval: Duration) => self.keep_alive = interval;
 
-    /// Sends every operation as a separate call instead of sharing one stream. This needs 10 to 20
-    /// times the CPU. For comparisons, and for proxies that break streams. Default off.
+    /// Sets whether every operation is a separate gRPC call, instead of sharing one stream.
+    /// Separate calls need 10 to 20 times the CPU time, so use them only for benchmarks, or behind
+    /// proxies that break streams. Default off.
     pub fn unary(unary: bool) => self.unary = unary;
 
-    /// Connects to the leader while it can be reached, which saves the hop from another node. The
-    /// client asks for the leader once a second, and also uses failures that name it. Default off:
-    /// the client uses its nearest endpoint, or any of those that are equally near.
+    /// Sets whether the client connects to the leader whenever the leader is reachable, which saves
+    /// forwarding by another node. The client looks up the leader once a second, and also learns it
+    /// from redirects.
+    ///
+    /// Default off. The client then uses the endpoint with the lowest latency, or any endpoint with
+    /// a similar latency.
     pub fn prefer_leader(prefer: bool) => self.prefer_leader = prefer;
 
     /// Sets which addresses the client may connect to. Default [`Reach::Members`]. Set
@@ -190,9 +202,10 @@ setters!(self: Config {
     /// translation, a tunnel, or a firewall that lets only some nodes through.
     pub fn reach(reach: Reach) => self.reach = reach;
 
-    /// Sets how long the client remembers the leader that a node named. During that time, changes
-    /// of members go directly to the leader, and with [`Config::prefer_leader`] everything does.
-    /// Default 5 s. With zero, only the next attempt at the same operation uses the address.
+    /// Sets how long the client caches the leader's address from a redirect. During that time,
+    /// membership changes go directly to the leader. With [`Config::prefer_leader`], all operations
+    /// do. Default 5 s. With zero, only the next attempt of the redirected operation uses the
+    /// address.
     pub fn hint_lifetime(lifetime: Duration) => self.hint_lifetime = lifetime;
 
     /// Sets the source of secrets, ids, nonces and jitter. Default [`OsEntropy`].
@@ -204,12 +217,12 @@ setters!(self: Config {
     /// Connects through a simulated network instead of TCP, without TLS. For tests only.
     pub fn network(network: Arc<dyn Network>) => self.network = Some(network);
 
-    /// Uses TLS with all nodes. Default: only if an address begins with `https://`, and then with
-    /// the certificate authorities that this system trusts.
+    /// Enables TLS for all nodes, with these settings. By default, the client uses TLS only if an
+    /// address begins with `https://`, and then trusts the system's certificate authorities.
     pub fn tls(tls: Tls) => self.tls = Some(tls);
 
-    /// Sends this API key with each call, for clusters with access control. Only over TLS, or
-    /// within one machine.
+    /// Sets the API key to send with each call, for clusters with access control. The key is sent
+    /// only over TLS, or to a node on the same machine.
     pub fn api_key(key: ApiKey) => self.key = KeySource::Text(key);
 
     /// Sends the API key in this file. The client reads the file for each connection, so a new key
@@ -229,8 +242,8 @@ crate::debug::redacted_debug!(Config:
     unary, prefer_leader, reach, hint_lifetime, tls, key
 );
 
-/// Turns `host:port`, `http://host:port` or `https://host:port` into a URI with one scheme: the
-/// configuration decides whether the channel uses TLS.
+/// Normalizes `host:port`, `http://host:port` or `https://host:port` to an `http://` URI. The
+/// configuration, not this scheme, determines whether the channel uses TLS.
 pub(crate) fn uri(endpoint: &str) -> Result<String, String> {
     let authority = match endpoint.split_once("://") {
         Some(("http" | "https", authority)) => authority.trim_end_matches('/'),
@@ -239,9 +252,11 @@ pub(crate) fn uri(endpoint: &str) -> Result<String, String> {
         }
         None => endpoint,
     };
+
     if let Some(suggestion) = with_brackets(authority) {
         return Err(format!("is an IPv6 address without brackets: write {suggestion}"));
     }
+
     let uri = format!("http://{authority}");
     match uri.parse::<tonic::transport::Uri>() {
         Ok(parsed) if parsed.port_u16().is_some() && parsed.path() == "/" => Ok(uri),
@@ -271,8 +286,9 @@ mod tests {
     fn every_invalid_field_is_reported() {
         let config = Config::new(["ftp://a:1", "a", "a:1/x", ""]).connect_timeout(Duration::ZERO);
         let Err(Error::InvalidArgument { violations }) = config.validate() else {
-            panic!("nothing of it is right");
+            panic!("the invalid configuration was accepted");
         };
+
         let fields: Vec<_> = violations.iter().map(|v| v.field.as_str()).collect();
         assert_eq!(
             fields,

@@ -1,6 +1,7 @@
 //! Keeps secrets out of `Debug`.
 
-/// Implements `Debug` with only the named fields, or with none.
+/// Implements `Debug` so that it prints only the listed fields. With `nothing`, it prints only the
+/// type's name.
 macro_rules! redacted_debug {
     ($type:ident: nothing) => {
         impl std::fmt::Debug for $type {

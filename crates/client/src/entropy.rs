@@ -5,16 +5,16 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 
-/// A source of random bytes that are fit for secrets.
+/// A source of cryptographically secure random bytes.
 pub trait Entropy: Send + Sync + 'static {
     /// Fills `bytes` with random bytes.
     ///
     /// # Errors
-    /// [`EntropyError`] if there is no randomness. The client then mints nothing.
+    /// [`EntropyError`] if no random bytes are available. The client then generates no token.
     fn fill(&self, bytes: &mut [u8]) -> Result<(), EntropyError>;
 }
 
-/// The source provided no randomness.
+/// The error of an [`Entropy`] source that could not provide random bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the operating system returned no random bytes: {why}")]
 pub struct EntropyError {
@@ -53,11 +53,12 @@ impl Entropy for SeededEntropy {
     }
 }
 
-/// Returns a random integer below `bound`, or 0 without randomness: jitter is optional.
+/// Returns a random integer below `bound`, for jitter. Returns 0 if the entropy source fails,
+/// because the client also works without jitter.
 pub(crate) fn random_below(entropy: &dyn Entropy, bound: u64) -> u64 {
     let mut bytes = [0; 8];
     match entropy.fill(&mut bytes) {
-        // The bias of the remainder doesn't matter for jitter.
+        // Modulo bias doesn't matter for jitter.
         Ok(()) if bound > 0 => u64::from_le_bytes(bytes) % bound,
         _ => 0,
     }

@@ -1,7 +1,8 @@
 //! Errors of calls, grouped by what the caller can do about them.
 //!
-//! A *refusal* that callers must handle every day (a spent token, an expired family) is part of the
-//! response of `rotate` and `validate`, not an error. For other calls it is [`Error::Refused`].
+//! `rotate` and `validate` return a *refusal*, such as a spent token or an expired family, as part
+//! of their result, because callers must handle it routinely. Other calls return a refusal as
+//! [`Error::Refused`].
 
 use std::time::Duration;
 
@@ -78,7 +79,7 @@ pub enum Error {
         "{max} operations are outstanding on this client: wait for some, or use another client"
     )]
     TooManyOutstanding {
-        /// The limit.
+        /// The maximum number of outstanding operations.
         max: usize,
     },
     /// The client lacks the permission for this request.
@@ -87,8 +88,8 @@ pub enum Error {
         /// The cluster's message.
         message: String,
     },
-    /// The cluster processed the request, and it failed or was rejected for another reason.
-    /// Retrying alone won't help.
+    /// The cluster rejected or failed the request, for a reason that no other variant covers. A
+    /// retry won't help unless the cause is fixed.
     #[error("{message} ({code}{})", if reason.is_empty() || reason == code {
         String::new()
     } else {
@@ -104,16 +105,17 @@ pub enum Error {
         /// Whether the operation may have taken effect despite the error.
         outcome_unknown: bool,
     },
-    /// The response violates the protocol: a bug in the client or the server, or different
-    /// versions.
-    #[error("the node's answer violates the protocol: {what}")]
+    /// The response violates the protocol. The cause is a bug in the client or the server, or
+    /// incompatible versions.
+    #[error("the node's response violates the protocol: {what}")]
     Protocol {
         /// A description of the protocol violation.
         what: String,
     },
-    /// A successor or single-flight result that another caller sealed can't be decrypted. After a
-    /// rotation the presented token is spent, and only the other caller has its successor.
-    #[error("what another caller stored can't be opened")]
+    /// The client can't decrypt a successor or a single-flight result that another caller has
+    /// sealed. If this happens in a rotation, the presented token is spent, and only the other
+    /// caller has its successor.
+    #[error("the value that another caller stored can't be opened")]
     Seal(#[from] SealError),
     /// The system provided no randomness, so the client could not mint secrets.
     #[error("no token could be generated")]
@@ -122,7 +124,8 @@ pub enum Error {
 
 impl Error {
     /// Returns whether the operation may have taken effect despite the error. If so, retry it with
-    /// the same request id. A read can't decide this, because the operation may take effect later.
+    /// the same request id. Reading the state can't prove that the operation failed, because it may
+    /// still take effect after the read.
     #[must_use]
     pub fn outcome_unknown(&self) -> bool {
         match self {
@@ -134,7 +137,7 @@ impl Error {
         }
     }
 
-    /// Returns the refusal, if the error is one.
+    /// Returns the refusal if this error is [`Error::Refused`], and `None` otherwise.
     #[must_use]
     pub fn refusal(&self) -> Option<&Refusal> {
         match self {
@@ -149,6 +152,7 @@ impl Error {
 
     /// Creates the error for a refusal that is the calling server's fault, not the user's.
     pub(crate) fn caller_fault(reason: &str, message: String) -> Self {
+        // The cluster has forgotten a stale request, but an earlier attempt may have succeeded.
         let outcome_unknown = reason == "STALE_REQUEST";
         let reason = reason.to_owned();
         Self::Failed { code: "FAILED_PRECONDITION", reason, message, outcome_unknown }

@@ -22,7 +22,7 @@ pub(crate) fn validate_id<T>(field: &str, id: impl IntoId<T>) -> Result<T, Error
 }
 
 mod sealed {
-    /// Keeps the set of implementations closed.
+    /// Prevents other crates from implementing `IntoId`.
     pub trait Sealed {}
     impl Sealed for &str {}
     impl Sealed for String {}

@@ -12,11 +12,11 @@
 //! let new = NewFamily::new("alice", "web").device("laptop");
 //! let issued = acme.create_family(new, deadline).await?;
 //! match acme.rotate(&issued.token, RotateContext::new("web"), deadline).await? {
-//!     // The identical successor for every concurrent caller.
+//!     // All concurrent callers receive the same successor.
 //!     Rotation::Rotated(issued) | Rotation::Replayed(issued) => {
 //!         respond_with(issued.token.expose().expose());
 //!     }
-//!     Rotation::Superseded { .. } => { /* a sibling holds a newer token: use that */ }
+//!     Rotation::Superseded { .. } => { /* use the newer token that a concurrent call received */ }
 //!     Rotation::Refused(why) => println!("sign in again: {why:?}"),
 //! }
 //! # Ok(())
@@ -26,13 +26,13 @@
 //!
 //! * The client mints and seals the secrets. The cluster receives digests and seals, never a usable
 //!   token.
-//! * All outstanding operations share one stream. `transport` describes how, and what a broken
-//!   connection leaves behind.
+//! * All outstanding operations share one gRPC stream. The `transport` module describes this
+//!   stream, and what happens to its operations when the connection breaks.
 //! * After a failure, the client retries a mutation with the same request id and the same minted
 //!   secret, so that it takes effect only once. If the deadline passes first, the error reports
 //!   whether the outcome is unknown.
 //! * With the feature `opentelemetry`, the nodes' spans become children of the caller's current
-//!   span, that of `opentelemetry::Context::current()`.
+//!   span, which is taken from `opentelemetry::Context::current()`.
 
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
@@ -114,7 +114,7 @@ pub use operations::records::types::{
     Collected, Consumed, Consumption, NewRecord, Pepper, RecordPage, RecordUpdate, Seen, digest,
 };
 pub use operations::revocation::{Cut, MatchCount, RevokedMatching};
-#[expect(deprecated, reason = "programs that name it go on working")]
+#[expect(deprecated, reason = "exported for backward compatibility")]
 pub use operations::session::SessionOver;
 pub use operations::session::{
     NewSession, SessionChange, SessionEnded, SessionMade, SessionUsed, Sessions,

@@ -9,8 +9,8 @@ use crate::entropy::{Entropy, EntropyError};
 /// The prefix of new secrets, which lets secret scanners detect leaks.
 const PREFIX: &str = "jsec_";
 
-/// The secret that an OAuth client presents at `/oauth2/*`. It can't be printed by mistake:
-/// [`OauthSecret::reveal`] returns its text.
+/// The secret that an OAuth client presents at `/oauth2/*`. Its `Debug` output hides the secret.
+/// Call [`OauthSecret::reveal`] to get the text.
 #[derive(Clone, PartialEq, Eq)]
 pub struct OauthSecret(Zeroizing<String>);
 
@@ -29,7 +29,7 @@ impl OauthSecret {
         &self.0
     }
 
-    /// Returns the hash that the cluster stores.
+    /// Returns the secret's SHA-256 hash, which the cluster stores instead of the secret.
     #[must_use]
     pub fn hash(&self) -> KeyHash {
         hash(&self.0)

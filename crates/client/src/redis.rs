@@ -52,13 +52,15 @@ impl RedisConnection {
         Self::open(dial, address.map_err(invalid)?).await
     }
 
-    /// Connects to the first node that responds, and authenticates for the keys of `tenant`.
+    /// Connects to the first node that responds, and authenticates to access the Redis keys of
+    /// `tenant`.
     ///
     /// # Errors
     /// Fails if no node responds, or authentication is refused.
     pub async fn log_in(config: &Config, tenant: &TenantId) -> io::Result<Self> {
         let config = config.clone().validate().map_err(io::Error::other)?;
         let key = config.key.key().map_err(invalid)?;
+
         let mut last_error = invalid("no endpoint was given");
         for endpoint in &config.endpoints {
             let address = endpoint.parse::<Uri>().map_err(invalid)?;
@@ -71,7 +73,9 @@ impl RedisConnection {
                     continue;
                 }
             };
-            // A node without access control would report any other password as unchecked.
+
+            // Without an API key, send an empty password. A node without access control would
+            // report a non-empty password, because it can't verify it.
             let password = key.as_ref().map_or("", |key| key.reveal());
             let replies = connection.ask(&[vec!["AUTH", tenant.as_str(), password]]).await?;
             match replies.into_iter().next() {
@@ -81,6 +85,7 @@ impl RedisConnection {
                 _ => return Ok(connection),
             }
         }
+
         Err(last_error)
     }
 
@@ -104,6 +109,7 @@ impl RedisConnection {
             let args = RedisAnswer::List(args.map(RedisAnswer::Text).collect());
             Version::Two.write(&args, &mut bytes);
         }
+
         let Self { reader, writer } = self;
         let sending = async {
             writer.write_all(&bytes).await?;
@@ -116,6 +122,7 @@ impl RedisConnection {
             }
             Ok(replies)
         };
+
         // Read and write concurrently, or full socket buffers could cause a deadlock.
         tokio::try_join!(sending, receiving).map(|((), replies)| replies)
     }
@@ -125,15 +132,19 @@ fn invalid(message: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, message.to_string())
 }
 
+/// Reads one RESP2 reply. `depth` is the number of arrays that enclose it.
 fn read_reply(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<RedisAnswer>> {
     Box::pin(async move {
         let protocol_error =
             || io::Error::new(io::ErrorKind::InvalidData, "this is not the Redis protocol");
+
         let mut line = Vec::new();
         (&mut *reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await?;
         if line.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
+        // The first character is the reply's type. A negative length means nil.
         let line = String::from_utf8_lossy(&line);
         let (kind, rest) = line.trim_end().split_at_checked(1).ok_or_else(protocol_error)?;
         let number = || rest.parse::<i64>().map_err(|_| protocol_error());
@@ -145,6 +156,7 @@ fn read_reply(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<Red
             "$" => match usize::try_from(number()?) {
                 Err(_) => RedisAnswer::Nil,
                 Ok(bytes) if bytes <= TEXT_BYTES_MAX => {
+                    // Also read the CRLF that follows the string.
                     let mut text = vec![0; bytes + 2];
                     reader.read_exact(&mut text).await?;
                     text.truncate(bytes);

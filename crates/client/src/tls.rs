@@ -25,7 +25,8 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Uses the system's trusted authorities and no client certificate.
+    /// Creates settings that trust the system's certificate authorities, and present no client
+    /// certificate.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -38,6 +39,7 @@ impl Tls {
         if is_set(certificate) != is_set(key) {
             return Err("has a certificate or a key, and needs both".to_owned());
         }
+
         let tls = ClientTls::new(self.files, self.server_name).oldest(self.oldest);
         tls.check().map_err(|error| error_chain(&error))?;
         Ok(Arc::new(tls))
@@ -54,8 +56,8 @@ setters!(self: Tls {
         self.files.key = key.into();
     };
 
-    /// Sets the name that nodes' certificates must have, instead of the host in the address. For
-    /// addresses that no certificate contains.
+    /// Sets the name that the nodes' certificates must contain. The default is the host in each
+    /// address. Use this if you connect through an address that is not in the certificates.
     pub fn server_name(name: impl Into<String>) => self.server_name = Some(name.into());
 
     /// Allows TLS 1.2 for nodes that support no later version.

@@ -24,14 +24,15 @@ use crate::error::Error;
 /// ```compile_fail
 /// # use jeton_client::RefreshToken;
 /// fn print(token: &RefreshToken) {
-///     println!("{token}"); // it has no text of its own
+///     println!("{token}"); // `Display` is not implemented
 /// }
 /// ```
 #[derive(Clone, PartialEq, Eq)]
 pub struct RefreshToken(Arc<NativeToken>);
 
 impl RefreshToken {
-    /// Parses a token. This checks only the form: the cluster decides whether the token is valid.
+    /// Parses a token. This checks only the syntax. Only the cluster can tell whether the token is
+    /// valid.
     ///
     /// # Errors
     /// [`TokenError`] if the text is not a native token (`jrt_…`). The error never contains any
@@ -77,14 +78,14 @@ crate::debug::redacted_debug!(RefreshToken: nothing);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Issued<T = RefreshToken> {
-    /// The token. Nobody else has it: if you lose it, it can't be restored.
+    /// The new token. The cluster can't read or recreate it, so it can't restore a lost token.
     pub token: T,
     /// The token's family.
     pub family: FamilyId,
     /// The token's generation within its family. The first token has generation 0.
     pub generation: Generation,
-    /// Position at which the token was issued. Use it for `AtLeast` reads, and for the claim `jpos`
-    /// of access tokens that are made from this token.
+    /// The position at which the token was issued. Pass it to `Consistency::AtLeast` reads, and put
+    /// it into the `jpos` claim of the access tokens that you issue along with this token.
     pub position: Position,
     /// The family's absolute expiry.
     pub expires_at: UnixMs,
@@ -97,8 +98,8 @@ pub struct Issued<T = RefreshToken> {
 }
 
 impl Issued {
-    /// Builds a native token from its secret and the cluster's response. The response must have a
-    /// MAC.
+    /// Builds a native token from its secret and the cluster's response. Fails with a protocol
+    /// error if the response lacks the token's MAC.
     pub(crate) fn new(
         tenant: &TenantId,
         secret: Secret,
@@ -119,7 +120,8 @@ impl Issued {
 }
 
 impl<T> Issued<T> {
-    /// Decodes the response to a creation, and checks that it contains the first token of `family`.
+    /// Decodes the response to a family's creation, and calls `issue` to build the token. Fails
+    /// unless the response describes the first token of `family`.
     pub(crate) fn from_creation(
         family: FamilyId,
         response: WriteOutcome<CreatedFamily>,
@@ -191,7 +193,9 @@ mod tests {
         let output = format!("{issued:?} {:?} {:?}", issued.token, issued.token.expose());
         let text = issued.token.expose();
         assert!(!output.contains("jrt_"));
-        // No part of the secret's text may appear, wherever it begins.
+
+        // These characters encode part of the secret. No six consecutive ones may appear in the
+        // output.
         let secret = &text.expose()[45..80];
         assert!(secret.as_bytes().windows(6).all(|w| !output.contains(str::from_utf8(w).unwrap())));
     }

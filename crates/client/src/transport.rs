@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! call ─▶ retry ─▶ router ─▶ node ─▶ pipe ═══ one stream ═══▶ node's server
-//!   name, deadline   which    unary  tags, queue
+//!       deadline  failover  unary  tags, queue
 //! ```
 //!
-//! * [`pipe`] multiplexes operations on one stream.
+//! * [`pipe`] multiplexes operations on one gRPC stream, called the pipe.
 //! * [`node`] connects to one endpoint, with a pipe or with unary calls.
 //! * [`router`] chooses the endpoint, and fails over.
 //! * [`latency`] finds the nearest endpoint.

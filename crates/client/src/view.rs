@@ -1,10 +1,11 @@
 //! A resource server's local view of revocations. `check` works in memory: it sends no request and
 //! never waits.
 //!
-//! A task updates the view through a [`crate::Watcher`]: first a snapshot, then every event. The
-//! view's age is the age of the newest probe that a node has echoed, by a clock that goes on while
-//! the machine is suspended. If it is older than [`ViewOptions::max_staleness`], the view reports
-//! no token as active, unless it is configured to.
+//! A background task updates the view through a [`crate::Watcher`], which delivers a snapshot and
+//! then every event. The view's age is the time since the latest acknowledged heartbeat was sent.
+//! It is measured on a clock that keeps running while the machine is suspended. A view that is
+//! older than [`ViewOptions::max_staleness`] reports no token as active, unless [`OnStale::Allow`]
+//! is set.
 
 mod marks;
 mod table;
@@ -30,13 +31,14 @@ use crate::error::Error;
 use crate::operations::watch::{Begin, Notice};
 use marks::Marks;
 
-/// The interval at which the view prunes expired marks.
+/// The interval at which the view removes expired revocations from its index.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The behaviour of a view that is older than [`ViewOptions::max_staleness`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnStale {
-    /// Reports no token as active. [`RevocationView::check_or_ask`] asks the cluster.
+    /// Returns [`Verdict::Stale`] instead of [`Verdict::Active`]. [`RevocationView::check_or_ask`]
+    /// then queries the cluster.
     #[default]
     Deny,
     /// Reports no token as active. This is an alias of [`OnStale::Deny`].
@@ -53,9 +55,9 @@ pub struct ViewOptions {
     pub max_staleness: Duration,
     /// The behaviour when the view is older than `max_staleness`. Default [`OnStale::Deny`].
     pub on_stale: OnStale,
-    /// How often the client sends a probe. Default 200 ms.
+    /// The interval of the heartbeats that confirm that the view is up to date. Default 200 ms.
     pub probe_every: Duration,
-    /// How long a node may send nothing before the client switches to another. Default 1 s.
+    /// The read timeout, after which the view switches to another node. Default 1 s.
     pub silence_max: Duration,
 }
 
@@ -78,9 +80,9 @@ pub enum Verdict {
     Active,
     /// The token must not be used.
     Denied(Denied),
-    /// The view can't decide: it is too old, the token is older than the revocations that it
-    /// retains, or a claim is not a valid id. Don't accept the token without querying the cluster.
-    /// Contains the view's age, or `None` if it has never been fresh.
+    /// The view can't decide, so don't accept the token without querying the cluster. Either the
+    /// view is out of date, or the token is older than the retained revocation history, or a claim
+    /// is not a valid id. Contains the view's age, or `None` if the view has never been up to date.
     Stale(Option<Duration>),
 }
 
@@ -92,7 +94,8 @@ impl Verdict {
     }
 }
 
-/// A tenant's revocations in memory. Dropping it ends the watch. See [`Tenant::view`].
+/// An in-memory copy of a tenant's revocations, for checking access tokens without a request. A
+/// background task updates the view until it is dropped. See [`Tenant::view`].
 pub struct RevocationView {
     shared: Arc<Shared>,
     tenant: Tenant,
@@ -103,11 +106,12 @@ pub struct RevocationView {
 struct Shared {
     marks: ArcSwap<Marks>,
     clock: fn() -> Duration,
-    /// The send time of the latest acknowledged probe, in nanoseconds on `clock` plus one. 0 means
-    /// none.
+    /// The send time of the latest acknowledged heartbeat, in nanoseconds on `clock`. One is added
+    /// to the time, so that 0 can mean that no heartbeat has been acknowledged.
     confirmed_at_ns: AtomicU64,
     received: watch::Sender<Position>,
-    /// The watch's errors before the first load.
+    /// Passes the watcher's errors to [`RevocationView::fresh`], until the view has loaded for the
+    /// first time.
     errors: broadcast::Sender<Error>,
 }
 
@@ -118,8 +122,8 @@ impl Shared {
         }
     }
 
-    /// Returns when the newest echoed probe was sent. The marks contain everything that was
-    /// acknowledged before.
+    /// Returns the send time of the latest acknowledged heartbeat. The view contains every
+    /// revocation that was committed before that time.
     fn confirmed_at(&self) -> Option<Duration> {
         self.confirmed_at_ns.load(Ordering::Acquire).checked_sub(1).map(Duration::from_nanos)
     }
@@ -140,6 +144,7 @@ impl Tenant {
             received: watch::Sender::new(Position(0)),
             errors: broadcast::Sender::new(16),
         });
+
         let updates = run_updates(self.clone(), Arc::clone(&shared), options, seed);
         let task = tokio::spawn(updates).abort_handle();
         Ok(RevocationView { shared, tenant: self.strict(), options, task })
@@ -152,6 +157,7 @@ impl Drop for RevocationView {
     }
 }
 
+/// Applies the watcher's notices to the view, until the task is aborted.
 async fn run_updates(tenant: Tenant, shared: Arc<Shared>, options: ViewOptions, seed: u64) {
     let mut watcher = tenant.watch(Begin::Snapshot, options.probe_every, options.silence_max);
     let mut prune_at = Instant::now() + PRUNE_INTERVAL;
@@ -168,11 +174,14 @@ async fn run_updates(tenant: Tenant, shared: Arc<Shared>, options: ViewOptions, 
             }
             Ok(Notice::Fresh { place, .. }) => {
                 shared.marks.load().set_horizon(watcher.horizon, watcher.formed_at);
+                // While a sweep still has events to write, the view lacks revocations and is not
+                // fresh.
                 if !watcher.is_incomplete {
                     shared
                         .confirmed_at_ns
                         .store(watcher.confirmed_at.as_nanos() as u64 + 1, Ordering::Release);
                 }
+
                 if Instant::now() >= prune_at {
                     prune_at = Instant::now() + PRUNE_INTERVAL;
                     let pruned = shared.marks.load().prune(place.at);
@@ -189,29 +198,35 @@ async fn run_updates(tenant: Tenant, shared: Arc<Shared>, options: ViewOptions, 
                 continue;
             }
         };
+
         // Notify even if the position is unchanged: tasks that wait for freshness must check again.
         shared.received.send_replace(position);
     }
 }
 
 impl RevocationView {
-    /// Checks in memory whether an access token may be used: no I/O, no blocking lock, no
-    /// allocation. A token that is known to be revoked is denied, however old the view is.
+    /// Checks in memory whether an access token may be used. The check does no I/O, and never
+    /// blocks or allocates. A token that is known to be revoked is denied even if the view is
+    /// stale.
     pub fn check(&self, claims: &Claims<'_>) -> Verdict {
-        // The age is read before the marks, and compared with a clock that is read after them. So a
-        // task that was paused in between finds the view stale, even if the view has caught up
-        // meanwhile: the task used the old marks.
+        // The order matters: read the confirmation time, then the revocations, then the clock. If
+        // this task is paused in between, it has used outdated revocations. It then computes a high
+        // age and returns `Stale`, even if the view has caught up in the meantime.
         let confirmed_at = self.shared.confirmed_at();
         let marks = self.shared.marks.load();
         let Ok(access) = access::check_claims(&**marks, claims);
         if let Access::Denied(denied) = access {
             return Verdict::Denied(denied);
         }
+
+        // The absence of a revocation proves nothing if the token predates the retained history, an
+        // id is invalid, or a `jti` lacks the client that is needed to look it up.
         let names = [claims.jti, claims.subject, claims.client, claims.device, claims.session];
         let lacks_client = claims.jti.is_some() && claims.client.is_none();
         if lacks_client || !marks.covers(claims) || !names.into_iter().flatten().all(is_valid_id) {
             return Verdict::Stale(self.staleness());
         }
+
         if self.options.on_stale == OnStale::Allow {
             return Verdict::Active;
         }
@@ -235,6 +250,7 @@ impl RevocationView {
         if !matches!(verdict, Verdict::Stale(_)) {
             return Ok(verdict);
         }
+
         let tokens = [*claims];
         let read = self.tenant.check_access(&tokens, Consistency::Linearizable, deadline).await?;
         Ok(match read.value.first() {
@@ -244,8 +260,8 @@ impl RevocationView {
         })
     }
 
-    /// Returns how long ago the view was certainly complete; `None` before the first snapshot was
-    /// confirmed.
+    /// Returns the view's age: the time since it was last known to contain all revocations. Returns
+    /// `None` until a heartbeat has confirmed the first snapshot.
     #[must_use]
     pub fn staleness(&self) -> Option<Duration> {
         self.shared.confirmed_at().map(|at| (self.shared.clock)().saturating_sub(at))
@@ -278,8 +294,8 @@ impl RevocationView {
     /// Waits until the view is fresh and contains everything up to `position`.
     ///
     /// # Errors
-    /// [`Error::DeadlineExceeded`]. Before the first load, also the errors of
-    /// [`crate::Watcher::try_next`].
+    /// [`Error::DeadlineExceeded`] if the view doesn't become fresh in time. Until the view has
+    /// loaded for the first time, also fails with the errors of [`crate::Watcher::try_next`].
     pub async fn fresh(
         &self,
         position: Position,
@@ -287,12 +303,15 @@ impl RevocationView {
     ) -> Result<(), Error> {
         let mut received = self.shared.received.subscribe();
         let mut errors = self.shared.errors.subscribe();
+
         let is_fresh = |received: &Position| {
-            // After a new snapshot, the view needs another echo.
+            // After a new snapshot, the view can't accept tokens until a heartbeat response has
+            // reported the start of the retained history.
             let has_horizon = self.shared.marks.load().covers(&Claims::default());
             let age = self.staleness().filter(|_| has_horizon);
             *received >= position && age.is_some_and(|age| age <= self.options.max_staleness)
         };
+
         tokio::select! {
             biased;
             // The sender lives in `self.shared`, so it can't be closed here.

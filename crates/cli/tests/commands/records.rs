@@ -7,12 +7,14 @@ async fn a_code_is_consumed_once_on_the_command_line() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
+
     let put = "record put code c --value grant --lifetime 1m --create-only --if client=web";
     let (created, exit) = json(put, &endpoints).await;
     assert_eq!((created["version"].as_u64(), exit), (Some(1), 0));
     assert!(created["position"].is_string(), "positions are strings: {created}");
-    assert_eq!(code(&jeton(put, &endpoints).await), 1, "there is one");
+    assert_eq!(code(&jeton(put, &endpoints).await), 1, "the record already exists");
 
+    // A failed precondition doesn't consume the code. The right client can consume it once.
     let (refused, exit) = json("record consume code c --if client=evil", &endpoints).await;
     assert_eq!((refused["reason"].as_str(), exit), (Some("PRECONDITION_FAILED"), 1));
     let (first, exit) = json("record consume code c --if client=web", &endpoints).await;
@@ -22,6 +24,7 @@ async fn a_code_is_consumed_once_on_the_command_line() {
     let (record, _) = json("record get code c", &endpoints).await;
     assert!(record["consumed_at_unix_ms"].is_u64(), "{record}");
 
+    // Records that share an index key can be listed in pages, and deleted together.
     for key in ["a", "b", "c"] {
         json(&format!("record put consent {key} --value {key} --index alice"), &endpoints).await;
     }
@@ -30,6 +33,7 @@ async fn a_code_is_consumed_once_on_the_command_line() {
     let next = page["next_page"].as_str().unwrap();
     let (rest, _) = json(&format!("record find consent alice --page {next}"), &endpoints).await;
     assert_eq!(rest["records"].as_array().unwrap().len(), 1, "{rest}");
+
     json("record delete --all-of alice consent", &endpoints).await;
     let (none, _) = json("record find consent alice", &endpoints).await;
     assert!(none["records"].as_array().unwrap().is_empty(), "{none}");
@@ -40,14 +44,19 @@ async fn guess_limits_and_proof_expiry_are_enforced() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
+
     let set = "record kind set device --misses 1 --misses-per-tenant 9 --window 1m";
     let (kinds, exit) = json(set, &endpoints).await;
     assert_eq!((kinds["kinds"][0]["misses_per_guesser"].as_u64(), exit), (Some(1), 0));
     json("record put device d --value grant --lifetime 1m --index WDJB", &endpoints).await;
+
+    // A kind with a guess limit can only be read by a look-up that names the guesser.
     let without_guesser = jeton("record get device d", &endpoints).await;
     assert_eq!(code(&without_guesser), 2, "{}", stderr_text(&without_guesser));
     let (found, exit) = json("record look-up device WDJB --index --guesser ip", &endpoints).await;
     assert_eq!((found["value"].as_str(), exit), (Some("grant"), 0));
+
+    // After too many misses, even the correct code is refused.
     for _ in 0..2 {
         let missed = jeton("record look-up device AAAA --index --guesser ip", &endpoints).await;
         assert_eq!(code(&missed), 1, "{}", stderr_text(&missed));
@@ -56,10 +65,11 @@ async fn guess_limits_and_proof_expiry_are_enforced() {
     assert!(stderr_text(&rate_limited).contains("too many"), "{}", stderr_text(&rate_limited));
 
     let seen = "record seen-once dpop --issuer web --id j --expires-at 9999999999999";
-    assert_eq!(code(&jeton(seen, &endpoints).await), 2, "too far away");
+    assert_eq!(code(&jeton(seen, &endpoints).await), 2, "the expiry is too far in the future");
     let seen = "record seen-once dpop --issuer web --id j --expires-at 1";
     let (past, exit) = json(seen, &endpoints).await;
     assert_eq!((past["result"].as_str(), exit), (Some("EXPIRED"), 1));
+
     let (none, _) = json("record collect-expired device", &endpoints).await;
     assert_eq!(none["count"].as_u64(), Some(0));
 }
@@ -69,15 +79,19 @@ async fn record_made_from_a_code_is_revoked_with_its_grant() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
+
     json("record put code c --grant consent-17 --lifetime 1m", &endpoints).await;
     json("record consume code c", &endpoints).await;
     let created = jeton("record put token t --made-from code c --lifetime 1m", &endpoints).await;
     assert_eq!(code(&created), 0, "{}", stderr_text(&created));
+
     let (before, _) = json("record get token t", &endpoints).await;
     let expires_at = before["expires_at_unix_ms"].as_u64().unwrap() + 60_000;
     json(&format!("record update token t --expires-at {expires_at}"), &endpoints).await;
     let (after, _) = json("record get token t", &endpoints).await;
     assert_eq!(after["expires_at_unix_ms"].as_u64(), Some(expires_at));
+
+    // The token has inherited the code's grant, and keeps it after the update.
     json("revoke --grant consent-17", &endpoints).await;
     let gone = jeton("record get token t", &endpoints).await;
     assert_eq!(code(&gone), 1, "{}", stderr_text(&gone));
@@ -90,6 +104,8 @@ async fn record_is_revoked_with_its_root_family() {
     json("tenant create default", &endpoints).await;
     let (created, _) = json("token create --subject alice --client web", &endpoints).await;
     let family = created["family"].as_str().expect("an id");
+
+    // Write one record with each flag. Only `--family-root` makes a record end with the family.
     for flag in ["family", "family-root"] {
         json(
             &format!("record put token {flag} --value v --lifetime 1h --{flag} {family}"),
@@ -97,6 +113,7 @@ async fn record_is_revoked_with_its_root_family() {
         )
         .await;
     }
+
     json(&format!("revoke --family {family}"), &endpoints).await;
     assert_eq!(code(&jeton("record get token family", &endpoints).await), 0);
     assert_eq!(code(&jeton("record get token family-root", &endpoints).await), 1);

@@ -11,6 +11,7 @@ async fn revocation_by_region_reports_matches_and_sweep_progress() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme", &endpoints).await;
+
     let create = "token create --tenant acme --subject alice --client web";
     let (eu, _) =
         json(&format!("{create} --attribute region=eu --attribute ip=10.1.2.3"), &endpoints).await;
@@ -29,14 +30,16 @@ async fn revocation_by_region_reports_matches_and_sweep_progress() {
     assert_eq!((revoked["result"].as_str(), exit), (Some("REVOKED"), 0));
     assert_eq!((&revoked["matched"]["families"], &revoked["predicate"]), (&1.into(), &true.into()));
     assert_eq!(revoked["kept_families"][0], name(&exempt));
-    assert_eq!(revoked["kept_sessions"].as_array().map(Vec::len), Some(0), "nobody is alive");
+    assert_eq!(revoked["kept_sessions"].as_array().map(Vec::len), Some(0), "unknown session");
     assert_eq!(revoked["everywhere"]["all"], true);
+
     for (created, state) in [(&eu, "DEAD"), (&us, "ACTIVE"), (&exempt, "ACTIVE")] {
         let (family, _) =
             json(&format!("family get --tenant acme {}", name(created)), &endpoints).await;
         assert_eq!(family["state"], state, "{family}");
     }
 
+    // Poll the revocation until its sweep has finished.
     let position = revoked["position"].as_str().unwrap();
     let show = format!("revocation show --tenant acme {position}");
     let deadline = Instant::now() + TEST_TIMEOUT;
@@ -47,13 +50,14 @@ async fn revocation_by_region_reports_matches_and_sweep_progress() {
             break revocation;
         }
         assert_eq!(revocation["state"], "SWEEPING");
-        assert!(Instant::now() < deadline, "the sweep doesn't end: {revocation}");
+        assert!(Instant::now() < deadline, "the sweep did not finish: {revocation}");
     };
     assert_eq!(
         (&done["sweep"]["families_marked"], &done["criteria"][0]),
         (&1.into(), &"region=eu".into())
     );
 
+    // A revocation of a subject is a cutoff, which needs no sweep.
     let (cutoff, _) = json("revoke --tenant acme --subject alice", &endpoints).await;
     let show = format!("revocation show --tenant acme {}", cutoff["position"].as_str().unwrap());
     assert_eq!(json(&show, &endpoints).await.0["state"], "CUTOFF");
@@ -64,11 +68,16 @@ async fn revocation_by_region_reports_matches_and_sweep_progress() {
         "{}",
         stderr_text(&future)
     );
+
+    // The range has host bits set, so the error suggests the network address.
     let ambiguous = jeton("revoke --tenant acme --ip 10.1.0.0/8", &endpoints).await;
     assert!(stderr_text(&ambiguous).contains("10.0.0.0/8"), "{}", stderr_text(&ambiguous));
+
     let nothing = jeton("revocation show --tenant acme 12", &endpoints).await;
     assert_eq!(code(&nothing), 1, "{}", stderr_text(&nothing));
     assert!(stderr_text(&nothing).contains("no revocation is kept"), "{}", stderr_text(&nothing));
+
+    // `revocation show` also describes the end of a session.
     json("session create s --subject yan --tenant acme", &endpoints).await;
     let (ended, _) = json("session end s --tenant acme", &endpoints).await;
     let show = format!("revocation show --tenant acme {}", ended["position"].as_str().unwrap());
@@ -85,6 +94,7 @@ async fn revoke_and_suspend_warn_of_likely_mistakes() {
         json("token create --tenant acme --subject zoe --client web --session z1", &endpoints)
             .await;
     let family = created["family"].as_str().unwrap();
+
     for (line, message, is_printed) in [
         ("revoke --dry-run --subject zoe --except-session z9", "no active session z9", true),
         ("revoke --dry-run --subject bob --except-session z1", "belongs to zoe, not to bob", true),
@@ -108,6 +118,7 @@ async fn revocations_match_the_ip_and_region_of_logins() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme --rotations-per-s 0", &endpoints).await;
+
     let create = "token create --tenant acme --subject alice --client web";
     let (office, _) = json(&format!("{create} --ip 10.1.2.3 --region eu"), &endpoints).await;
     let (home, _) = json(&format!("{create} --ip 192.168.0.1 --region us"), &endpoints).await;
@@ -124,7 +135,8 @@ async fn revocations_match_the_ip_and_region_of_logins() {
     assert_eq!(matches("--region eu").await, (Some(1), Some(1)));
     assert_eq!(matches("--region us --ip 10.0.0.0/8").await, (Some(0), Some(1)));
 
-    // The address last seen counts: one family moves into the range, then one out of it.
+    // A revocation matches the address from which a family was last used. One family moves into the
+    // address range, and then another moves out of it.
     let rotate = async |created: &serde_json::Value, ip: &str| {
         let rotate = format!("token rotate --tenant acme --client web --ip {ip} -o json -");
         parse_json_output(

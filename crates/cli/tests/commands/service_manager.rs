@@ -16,15 +16,15 @@ struct Manager(UnixDatagram);
 
 impl Manager {
     fn new(socket: std::io::Result<UnixDatagram>) -> Self {
-        let socket = socket.expect("a socket");
-        socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("a time");
+        let socket = socket.expect("the socket can be bound");
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("the read timeout can be set");
         Self(socket)
     }
 
     /// Receives the next notification.
     fn next_message(&self) -> String {
         let mut message = [0; 4_096];
-        let length = self.0.recv(&mut message).expect("a message in time");
+        let length = self.0.recv(&mut message).expect("a notification arrives in time");
         String::from_utf8(message[..length].to_vec()).expect("UTF-8")
     }
 
@@ -39,6 +39,7 @@ impl Manager {
     }
 }
 
+/// Starts a server that sends its notifications to `socket`.
 fn spawn_server(socket: &str, dir: &tempfile::TempDir, extra_args: &[&str]) -> Child {
     let data = dir.path().join("data").display().to_string();
     let addresses =
@@ -50,8 +51,8 @@ fn spawn_server(socket: &str, dir: &tempfile::TempDir, extra_args: &[&str]) -> C
 }
 
 fn signal(server: &Child, signal: Signal) {
-    let pid = server.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it runs");
-    kill_process(pid, signal).expect("it can be signalled");
+    let pid = server.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("still running");
+    kill_process(pid, signal).expect("the server can be signalled");
 }
 
 #[tokio::test]
@@ -61,11 +62,13 @@ async fn manager_is_notified_of_start_reload_and_stop() {
     let manager = Manager::new(UnixDatagram::bind(&path));
     let mut server = spawn_server(path.to_str().unwrap(), &dir, &[]);
     assert_eq!(manager.next_change(), "READY=1\nSTATUS=");
+
     signal(&server, Signal::HUP);
     let reloading = manager.next_message();
     let since_boot = reloading.strip_prefix("RELOADING=1\nMONOTONIC_USEC=");
     assert!(since_boot.is_some_and(|us| us.parse::<u64>().is_ok()), "{reloading}");
     assert_eq!(manager.next_message(), "READY=1");
+
     signal(&server, Signal::TERM);
     assert_eq!(manager.next_message(), "STOPPING=1");
     assert!(server.wait().await.unwrap().success());
@@ -77,11 +80,16 @@ async fn waiting_server_reports_its_status_and_stays_unready_after_reload() {
     let name = format!("jeton-test-{}", std::process::id());
     let address = SocketAddr::from_abstract_name(&name).unwrap();
     let manager = Manager::new(UnixDatagram::bind_addr(&address));
+
+    // With `--bootstrap-expect 0`, the server waits for `cluster init` and is not ready.
     let mut server = spawn_server(&format!("@{name}"), &dir, &["--bootstrap-expect", "0"]);
     while !manager.next_message().contains("cluster init") {}
+
     signal(&server, Signal::HUP);
     let mut log = BufReader::new(server.stderr.take().unwrap()).lines();
-    while !log.next_line().await.unwrap().expect("it runs").contains("was reloaded") {}
+    while !log.next_line().await.unwrap().expect("the server is running").contains("was reloaded") {}
+
+    // The reload must not have sent `READY=1`, so the next state change is the shutdown.
     signal(&server, Signal::TERM);
     assert_eq!(manager.next_change(), "STOPPING=1");
     assert!(server.wait().await.unwrap().success());

@@ -7,6 +7,7 @@ async fn session_can_be_created_touched_and_ended() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme --rotations-per-s 0", &endpoints).await;
+
     let create = "session create --tenant acme --subject alice --device laptop --idle 1h sid-1";
     let (created, exit) = json(create, &endpoints).await;
     assert_eq!((created["session"].as_str(), exit), (Some("sid-1"), 0));
@@ -27,7 +28,7 @@ async fn session_can_be_created_touched_and_ended() {
     let touch = "session touch --tenant acme sid-1 --at-version 1 --attribute acr=2";
     let (touched, exit) = json(touch, &endpoints).await;
     assert_eq!((touched["version"].as_u64(), exit), (Some(2), 0));
-    assert_eq!(code(&jeton(touch, &endpoints).await), 1, "the version has moved on");
+    assert_eq!(code(&jeton(touch, &endpoints).await), 1, "version 1 is outdated");
     let (session, _) = json("session get --tenant acme sid-1", &endpoints).await;
     assert_eq!((session["state"].as_str(), session["clients"].as_u64()), (Some("ACTIVE"), Some(1)));
     assert_eq!(session["attributes"]["acr"], "2");
@@ -35,6 +36,8 @@ async fn session_can_be_created_touched_and_ended() {
     let (ended, exit) = json("session end --tenant acme sid-1 --reason logout", &endpoints).await;
     assert_eq!((ended["result"].as_str(), exit), (Some("ENDED"), 0));
     assert_eq!(ended["notify"], serde_json::json!(["web"]));
+
+    // The session's family is revoked, and no new family can be bound to the session.
     let rotate = "token rotate --tenant acme --client web -o json -";
     let refused = jeton_with_stdin(rotate, &endpoints, token["token"].as_str().unwrap()).await;
     assert_eq!(
@@ -43,6 +46,8 @@ async fn session_can_be_created_touched_and_ended() {
     );
     let late = jeton(bound, &endpoints).await;
     assert_eq!(code(&late), 1, "{}", stderr_text(&late));
+
+    // Ending a session that has already ended, or that doesn't exist, is not an error.
     let (again, exit) = json("session end --tenant acme sid-1", &endpoints).await;
     assert_eq!((again["result"].as_str(), exit), (Some("ALREADY"), 0));
     let (unknown, exit) = json("session end --tenant acme nobody", &endpoints).await;
@@ -64,6 +69,7 @@ async fn suspended_token_is_valid_again_after_resume() {
         json("token create --tenant acme --subject alice --client web", &endpoints).await;
     let family = token["family"].as_str().unwrap();
     let token = token["token"].as_str().unwrap();
+
     let validate = "token validate --tenant acme -o json -";
     let roots = ["--subject alice".into(), "--client web".into(), "--tenant-wide".into()];
     for root in roots.into_iter().chain([format!("--family {family}")]) {
@@ -76,10 +82,12 @@ async fn suspended_token_is_valid_again_after_resume() {
             (code(&refused), parse_json_output(&refused)["cause"].as_str()),
             (1, Some("SUSPENSION"))
         );
+
         let (response, exit) = json(&format!("resume --tenant acme {root}"), &endpoints).await;
         assert_eq!((response["result"].as_str(), exit), (Some("RESUMED"), 0), "{root}");
         assert_eq!(code(&jeton_with_stdin(validate, &endpoints, token).await), 0);
     }
+
     let (required, exit) = json("reauthenticate --tenant acme alice", &endpoints).await;
     assert_eq!((required["result"].as_str(), exit), (Some("REQUIRED"), 0));
     // The family has no time of authentication, so it stays active.

@@ -20,8 +20,8 @@ use super::{TEST_TIMEOUT, cluster, code, jeton, stderr_text};
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(86_400);
 
 fn signal(child: &Child, signal: Signal) {
-    let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it runs");
-    kill_process(pid, signal).expect("it can be signalled");
+    let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("still running");
+    kill_process(pid, signal).expect("the process can be signalled");
 }
 
 /// Waits for a line that contains `expected`, and returns the line.
@@ -34,9 +34,9 @@ pub async fn wait_for_line(lines: &mut Lines<BufReader<ChildStderr>>, expected: 
             }
             all += &format!("{line}\n");
         }
-        panic!("it ended without {expected:?}:\n{all}")
+        panic!("the process exited without printing {expected:?}:\n{all}")
     };
-    timeout(TEST_TIMEOUT, found).await.unwrap_or_else(|_| panic!("{expected:?} in time"))
+    timeout(TEST_TIMEOUT, found).await.unwrap_or_else(|_| panic!("timed out on {expected:?}"))
 }
 
 async fn wait_until(description: &str, condition: impl Fn() -> bool) {
@@ -59,6 +59,7 @@ async fn sighup_reloads_certificates() {
         std::fs::write(file("cert.pem"), issued.certificate).unwrap();
     };
     certify("old.test");
+
     let data = file("data");
     let certificate = file("cert.pem");
     let key = file("key.pem");
@@ -70,14 +71,17 @@ async fn sighup_reloads_certificates() {
     let mut server = server.stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(server.stderr.take().unwrap()).lines();
     wait_for_line(&mut lines, "started").await;
+
     certify("new.test");
     signal(&server, Signal::HUP);
-    // Without a signal, a server rereads its files every 30 s.
+    // A server also rereads its files every 30 s. The timeout is shorter, so the test passes only
+    // if the signal causes the reload.
     let logged = timeout(
         Duration::from_secs(20),
         wait_for_line(&mut lines, "the new certificate is in use"),
     );
-    assert!(logged.await.expect("at once").contains("new.test"));
+    assert!(logged.await.expect("the signal causes a reload").contains("new.test"));
+
     signal(&server, Signal::TERM);
     wait_for_line(&mut lines, "stopped").await;
     assert!(server.wait().await.unwrap().success());
@@ -89,6 +93,7 @@ async fn sighup_reloads_the_log_filter_and_limits() {
     let file = dir.path().join("jeton.toml");
     let configure = |text: &str| std::fs::write(&file, text).unwrap();
     configure("log_filter = \"warn\"");
+
     let data = dir.path().join("data").display().to_string();
     let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
     let [client, peer] = &addresses;
@@ -97,6 +102,8 @@ async fn sighup_reloads_the_log_filter_and_limits() {
     let mut server =
         command(&[&args[..], &listen].concat(), &[]).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(server.stderr.take().unwrap()).lines();
+
+    // Retry until the server is ready.
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let created = jeton("tenant create default --timeout 60s", client).await;
@@ -106,12 +113,15 @@ async fn sighup_reloads_the_log_filter_and_limits() {
         assert!(Instant::now() < deadline, "{}", stderr_text(&created));
     }
 
+    // `warning` is not a log level, so the server rejects this configuration.
     configure("log_filter = \"warning\"");
     signal(&server, Signal::HUP);
     assert!(
         wait_for_line(&mut lines, "is invalid").await.contains("\"warning\""),
-        "the old one stays"
+        "the error names the invalid filter"
     );
+
+    // A new log filter takes effect at once, whereas `drain_ms` needs a restart.
     configure("log_filter = \"info\"\ndrain_ms = 7");
     signal(&server, Signal::HUP);
     wait_for_line(&mut lines, "was reloaded").await;
@@ -119,12 +129,14 @@ async fn sighup_reloads_the_log_filter_and_limits() {
     jeton("revoke --subject alice", client).await;
     wait_for_line(&mut lines, "cutoff").await;
 
+    // Set a rate limit, and send requests until one of them fails.
     configure("limits = [{ tenant = \"default\", per_second = 1 }]");
     signal(&server, Signal::HUP);
     wait_for_line(&mut lines, "was reloaded").await;
     while code(&jeton("token count --subject alice --timeout 300ms", client).await) == 0 {
         assert!(Instant::now() < deadline, "the limit is not in force");
     }
+
     signal(&server, Signal::TERM);
     wait_for_line(&mut lines, "stopped").await;
     assert!(server.wait().await.unwrap().success());
@@ -146,6 +158,7 @@ async fn signal_to_lock_run_terminates_its_command() {
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default", &endpoints).await;
     let dir = tempfile::tempdir().unwrap();
+
     for name in ["HUP", "QUIT", "TERM", "KILL"] {
         let kind = match name {
             "HUP" => Signal::HUP,
@@ -153,6 +166,7 @@ async fn signal_to_lock_run_terminates_its_command() {
             "TERM" => Signal::TERM,
             _ => Signal::KILL,
         };
+
         let script = dir.path().join(name);
         let work = dir.path().join(format!("{name}-work"));
         // The shell waits for a worker process, which must not outlive the lock holder.
@@ -166,15 +180,19 @@ async fn signal_to_lock_run_terminates_its_command() {
         let mut holder = command(&args, &variables).stdout(Stdio::null()).spawn().unwrap();
         wait_until("the command runs", || read_pid(&script).is_some() && read_pid(&work).is_some())
             .await;
+
         signal(&holder, kind);
         holder.wait().await.unwrap();
+
+        // Both processes must have exited by the time that another caller gets the lock.
         let next = format!("lock run {name} --wait 30s -- true");
         let next = jeton(&next, &endpoints).await;
         assert_eq!(code(&next), 0, "{}", stderr_text(&next));
         for file in [&script, &work] {
-            assert!(!is_running(read_pid(file).unwrap()), "SIG{name}: {} goes on", file.display());
+            assert!(!is_running(read_pid(file).unwrap()), "SIG{name}: {} runs", file.display());
         }
     }
+
     let missing = jeton("lock run other -- /nonexistent/command", &endpoints).await;
     assert_eq!(code(&missing), 3);
     assert!(
@@ -193,20 +211,25 @@ async fn nodes_of_a_killed_benchmark_exit_and_the_next_command_cleans_up() {
     let mut lines = BufReader::new(bench.stderr.take().unwrap()).lines();
     wait_for_line(&mut lines, "creating families").await;
     assert!(count_nodes_in(dir.path()) >= 3);
+
     signal(&bench, Signal::KILL);
     bench.wait().await.unwrap();
-    wait_until("the nodes end by themselves", || count_nodes_in(dir.path()) == 0).await;
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "their files are left");
+    wait_until("the nodes exit by themselves", || count_nodes_in(dir.path()) == 0).await;
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "the nodes' files remain");
 
+    // The next command removes the benchmark's directory, and creates a new one.
     let listen = jeton_harness::ports::free_address().unwrap().to_string();
     let mut dev =
         command(&["dev", "--listen", &listen], &variables).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(dev.stderr.take().unwrap()).lines();
     wait_for_line(&mut lines, "One node serves").await;
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "only its own");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "the old directory is removed");
+
+    // `jeton dev` keeps serving after SIGHUP. On SIGQUIT, it exits and removes its directory.
     signal(&dev, Signal::HUP);
     let served = jeton("tenant get default", &listen).await;
     assert_eq!(code(&served), 0, "{}", stderr_text(&served));
+
     signal(&dev, Signal::QUIT);
     dev.wait().await.unwrap();
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);

@@ -34,6 +34,7 @@ async fn assert_clean_stop(args: &str, trigger: &str, signal: Signal) {
         .kill_on_drop(true)
         .spawn()
         .expect("jeton starts");
+
     let mut lines = BufReader::new(child.stderr.take().expect("standard error")).lines();
     let triggered = async {
         let mut all = String::new();
@@ -45,23 +46,25 @@ async fn assert_clean_stop(args: &str, trigger: &str, signal: Signal) {
         }
         panic!("{args} ended without {trigger:?}:\n{all}");
     };
-    tokio::time::timeout(TEST_TIMEOUT, triggered).await.expect("it says so in time");
-    // The last node may not have a command line yet.
+    tokio::time::timeout(TEST_TIMEOUT, triggered).await.expect("the trigger is printed");
+    // The command starts three nodes, but the last one may not yet show its command line in
+    // `/proc`.
     assert!(count_nodes_in(dir.path()) >= 2, "{args}: no nodes");
 
-    let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it runs");
-    kill_process(pid, signal).expect("it can be signalled");
+    let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("still running");
+    kill_process(pid, signal).expect("the process can be signalled");
     let rest = async {
         let mut rest = String::new();
         while let Some(line) = lines.next_line().await.expect("text") {
             rest += &format!("{line}\n");
         }
-        (child.wait().await.expect("it was waited for"), rest)
+        (child.wait().await.expect("the exit status is available"), rest)
     };
-    let (status, rest) = tokio::time::timeout(TEST_TIMEOUT, rest).await.expect("it ends in time");
+    let (status, rest) = tokio::time::timeout(TEST_TIMEOUT, rest).await.expect("jeton exits in time");
+
     assert_eq!(status.code(), Some(3), "{args}, {signal:?}: {rest}");
     assert!(rest.contains("stopped by SIG"), "{rest}");
-    assert_eq!(count_nodes_in(dir.path()), 0, "{args}, {signal:?}: nodes go on");
+    assert_eq!(count_nodes_in(dir.path()), 0, "{args}, {signal:?}: nodes are still running");
     let leftovers: Vec<_> = std::fs::read_dir(dir.path()).expect("a directory").collect();
     assert!(leftovers.is_empty(), "{args}, {signal:?}: {leftovers:?}");
 }

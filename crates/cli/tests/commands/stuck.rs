@@ -23,17 +23,21 @@ async fn assert_waits_for(dir: &Path, args: &str, last_arg: &str, source: &str) 
         .kill_on_drop(true)
         .spawn()
         .expect("jeton starts");
+
     let mut lines = BufReader::new(child.stderr.take().expect("standard error")).lines();
     let mut log = String::new();
     while !log.contains(&format!("still waiting for {source}")) {
-        let line = timeout(TEST_TIMEOUT, lines.next_line()).await.expect("it says so in time");
+        let line = timeout(TEST_TIMEOUT, lines.next_line()).await.expect("jeton logs in time");
         log += &line.expect("text").unwrap_or_else(|| panic!("{args} {last_arg} ended: {log}"));
     }
-    assert!(!log.contains("sleep"), "a command may contain a secret: {log}");
-    let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it runs");
-    kill_process(pid, Signal::TERM).expect("it can be signalled");
-    timeout(TEST_TIMEOUT, child.wait()).await.expect("it stops").expect("it was waited for");
-    // A command that still ran would keep standard error open.
+    assert!(!log.contains("sleep"), "the log reveals the key command: {log}");
+
+    let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("still running");
+    kill_process(pid, Signal::TERM).expect("the process can be signalled");
+    timeout(TEST_TIMEOUT, child.wait()).await.expect("jeton stops").expect("an exit status");
+
+    // If the key command were still running, it would keep standard error open, and reading to the
+    // end would time out.
     let rest = async { while let Ok(Some(_)) = lines.next_line().await {} };
     timeout(TEST_TIMEOUT / 2, rest).await.expect("nothing is left running");
 }
@@ -41,8 +45,10 @@ async fn assert_waits_for(dir: &Path, args: &str, last_arg: &str, source: &str) 
 #[tokio::test]
 async fn blocked_key_source_is_logged_and_does_not_prevent_shutdown() {
     let dir = tempfile::tempdir().expect("a directory");
+    // Reading a named pipe that has no writer blocks forever.
     let status = Command::new("mkfifo").arg(dir.path().join("pipe")).status().await;
     assert!(status.expect("mkfifo runs").success());
+
     let server = "server --data-dir data --client-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0";
     let command = "the command of entry 1 in encryption_keys";
     let file = "the file pipe";
@@ -54,6 +60,7 @@ async fn blocked_key_source_is_logged_and_does_not_prevent_shutdown() {
         ("backup verify any", "--passphrase-file=pipe", file),
         ("backup verify any", "--encryption-keys=file:pipe", file),
     ];
+
     join_all(
         cases.map(|(args, last_arg, source)| assert_waits_for(dir.path(), args, last_arg, source)),
     )

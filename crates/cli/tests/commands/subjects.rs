@@ -24,6 +24,7 @@ async fn backup_after_erasure_contains_only_the_subjects_revocation() {
         let args = format!("session create {sid} --tenant acme --subject {name}");
         assert_eq!(json(&args, &endpoints).await.1, 0, "{args}");
     }
+
     let exported = jeton("subject export alice --tenant acme", &endpoints).await;
     let text = String::from_utf8(exported.stdout.clone()).expect("text");
     assert!(text.lines().count() >= 2 && text.contains("\"kind\":\"session\""), "{text}");
@@ -34,17 +35,21 @@ async fn backup_after_erasure_contains_only_the_subjects_revocation() {
     assert_eq!((erased["result"].as_str(), exit), (Some("ERASED"), 0), "{erased}");
     let why = json("why --tenant acme --subject alice", &endpoints).await.0;
     assert_eq!(why["logins"].as_array().map(Vec::len), Some(0), "{why}");
+
+    // Restore a new backup into a directory, so that its rows can be inspected.
     let backup = cluster.dir().join("behind.backup").display().to_string();
     let taken = jeton(&format!("backup create --to {backup}"), &endpoints).await;
     assert_eq!(code(&taken), 0, "{}", stderr_text(&taken));
     let dir = cluster.dir().join("restored").display().to_string();
     let restored = jeton(&format!("backup restore {backup} --data-dir {dir}"), "").await;
     assert_eq!(code(&restored), 0, "{}", stderr_text(&restored));
+
     for kind in jeton_core::inspect::kinds() {
         let may_name = ["cutoff", "erased", "expiry", "feed", "reply"].contains(&kind);
         assert!(may_name || !rows_contain(kind, "alice", &dir).await, "{kind}");
     }
     assert!(rows_contain("family", "bob", &dir).await);
+
     let nobody = jeton("subject erase alice --tenant nobody", &endpoints).await;
     assert_ne!(code(&nobody), 0);
 }
@@ -60,7 +65,8 @@ fn read_files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     paths.flat_map(read).collect()
 }
 
-/// Counts the nonzero bytes of the login history. Events are encrypted, so they can't be searched.
+/// Counts the nonzero bytes in the files of the login history. Events are encrypted, so a test
+/// can't search them for a name, and detects their erasure by this count instead.
 fn history_bytes(data: &Path) -> usize {
     let files = read_files(&data.join("logins"));
     files.iter().flat_map(|(_, content)| content).filter(|byte| **byte != 0).count()
@@ -72,6 +78,8 @@ async fn base_checkpoint_removes_an_erased_subject_from_all_files() {
     let endpoints = cluster.endpoints().join(",");
     let data = cluster.data_dir(0);
     json("tenant create acme", &endpoints).await;
+
+    // Many logins with a long device name make the history large enough to measure.
     let device = "phone-of-alice".repeat(8);
     let log_in = async || {
         for _ in 0..16 {
@@ -83,12 +91,13 @@ async fn base_checkpoint_removes_an_erased_subject_from_all_files() {
             assert!(Instant::now() < deadline, "the history is not written");
         }
     };
+
     log_in().await;
     assert_eq!(json("subject erase alice --tenant acme", &endpoints).await.1, 0);
     // The node may not have started the erasure yet, and must finish it after the restart.
-    cluster.kill(0).await.expect("it is killed");
-    cluster.restart(0).expect("it starts");
-    cluster.wait_ready(TEST_TIMEOUT).await.expect("it gets ready");
+    cluster.kill(0).await.expect("the node is killed");
+    cluster.restart(0).expect("the node starts");
+    cluster.wait_ready(TEST_TIMEOUT).await.expect("the node gets ready");
     let deadline = Instant::now() + TEST_TIMEOUT;
     while history_bytes(&data) > 1_500 {
         assert!(Instant::now() < deadline, "the history keeps {} bytes", history_bytes(&data));
@@ -100,12 +109,16 @@ async fn base_checkpoint_removes_an_erased_subject_from_all_files() {
         assert_eq!(json(args, &endpoints).await.1, 0, "{args}");
     }
     let part = std::fs::File::create_new(data.join("state/base-1-1-2-9-from-2.part"));
-    std::io::Write::write_all(&mut part.expect("a file"), b"alice").expect("it is written");
+    std::io::Write::write_all(&mut part.expect("a file"), b"alice").expect("the write succeeds");
+
     assert_eq!(json("subject erase alice --tenant acme", &endpoints).await.1, 0);
     let (written, exit) = json("cluster checkpoint --base", &endpoints).await;
     assert_eq!(exit, 0, "{written}");
     assert!(history_bytes(&data) < 1_500, "the history keeps {} bytes", history_bytes(&data));
-    // Base and redo files are compressed. The newest base has the rows that the manual lists.
+
+    // Base and redo files are compressed and can't be searched, so check that the older ones are
+    // deleted. The newest base file still has the rows that, according to the manual, outlast an
+    // erasure. Search the other files for the subject's name.
     let base = written["base_index"].as_u64().expect("an index");
     let is_leftover = |(path, content): &(PathBuf, Vec<u8>)| {
         let name = path.file_name().expect("a name").to_string_lossy();
@@ -119,7 +132,8 @@ async fn base_checkpoint_removes_an_erased_subject_from_all_files() {
     while let Some((path, _)) = read_files(&data).into_iter().find(is_leftover) {
         assert!(Instant::now() < deadline, "{} is left", path.display());
     }
-    cluster.stop(0, TEST_TIMEOUT).await.expect("it stops");
+
+    cluster.stop(0, TEST_TIMEOUT).await.expect("the node stops");
     for kind in jeton_core::inspect::kinds().filter(|kind| *kind != "reply") {
         assert!(!rows_contain(kind, "phone-of-alice", &data.display().to_string()).await, "{kind}");
     }
@@ -131,9 +145,12 @@ async fn erasure_reports_a_remaining_suspension() {
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme", &endpoints).await;
     json("suspend --subject alice --tenant acme --reason fraud", &endpoints).await;
+
     let erased = jeton("subject erase alice --tenant acme", &endpoints).await;
     let text = String::from_utf8_lossy(&erased.stdout);
     let (_, advice) = text.split_once("lift the suspension: jeton ").expect("advice");
+
+    // Logins are refused until the command that the erasure suggested has been run.
     let login = "token create --tenant acme --subject alice --client web";
     assert_ne!(code(&jeton(login, &endpoints).await), 0);
     assert_eq!(json(advice.trim(), &endpoints).await.1, 0, "{advice}");

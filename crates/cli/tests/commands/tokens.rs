@@ -18,18 +18,20 @@ async fn token_can_be_created_rotated_and_revoked() {
     assert!(first["position"].is_string(), "positions are strings: {first}");
     let token = first["token"].as_str().unwrap();
 
+    // The second refresh is within the grace, so it is a replay.
     let rotate = "token rotate --tenant acme --client web - -o json";
     let second = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
     let replayed =
         parse_json_output(&jeton_with_stdin(rotate, &endpoints, &format!("{token}\n")).await);
     assert_eq!(second["result"], "ROTATED");
     assert_eq!(replayed["result"], "REPLAYED");
-    assert_eq!(second["token"], replayed["token"], "the identical successor");
+    assert_eq!(second["token"], replayed["token"], "a replay returns the same successor");
 
     let validate = "token validate --tenant acme -o json -";
     let newest = second["token"].as_str().unwrap();
     let valid = jeton_with_stdin(validate, &endpoints, newest).await;
     assert_eq!((code(&valid), parse_json_output(&valid)["result"].as_str()), (0, Some("ACTIVE")));
+
     let (family, _) = json(
         &format!("family get --tenant acme {}", first["family"].as_str().unwrap()),
         &endpoints,
@@ -53,6 +55,7 @@ async fn token_reuse_revokes_the_family() {
     json("tenant create acme --rotations-per-s 0", &endpoints).await;
     let create = "token create --tenant acme --subject alice --client web --grace 0s";
     let (first, _) = json(create, &endpoints).await;
+
     let rotate = "token rotate --tenant acme --client web -o json -";
     let stolen = first["token"].as_str().unwrap();
     let second = parse_json_output(&jeton_with_stdin(rotate, &endpoints, stolen).await);
@@ -60,6 +63,8 @@ async fn token_reuse_revokes_the_family() {
         &jeton_with_stdin(rotate, &endpoints, second["token"].as_str().unwrap()).await,
     );
     assert_eq!(third["generation"], 2);
+
+    // Presenting the first token again revokes the family, including its newest token.
     let reused = jeton_with_stdin(rotate, &endpoints, stolen).await;
     assert_eq!((code(&reused), parse_json_output(&reused)["reason"].as_str()), (1, Some("REUSED")));
     let owner = jeton_with_stdin(rotate, &endpoints, third["token"].as_str().unwrap()).await;
@@ -72,18 +77,23 @@ async fn tenant_set_changes_only_the_given_settings() {
     let endpoints = cluster.endpoints().join(",");
     let (created, _) =
         json("tenant create acme --grace 10s --grace-until-used true", &endpoints).await;
+
     let (set, exit) = json("tenant set acme --shadow true", &endpoints).await;
     assert_eq!(set["grace_until_used"], true);
     assert_eq!(exit, 0);
     assert_eq!(set["grace_default_ms"], 10_000);
     assert_eq!((created["shadow"].as_bool(), set["shadow"].as_bool()), (Some(false), Some(true)));
+
+    // The change above has raised the version, so the version at creation is outdated.
     let version = created["version"].as_u64().unwrap();
     let late =
         jeton(&format!("tenant set acme --shadow false --if-version {version}"), &endpoints).await;
     assert_eq!(code(&late), 1, "{}", stderr_text(&late));
     assert_eq!(code(&jeton("tenant set acme", &endpoints).await), 2, "nothing to change");
+
     let (key, _) = json("tenant rotate-key acme", &endpoints).await;
     assert_ne!(key["kid"], created["kid"]);
+
     json("tenant create zoo", &endpoints).await;
     let (list, _) = json("tenant list", &endpoints).await;
     assert_eq!(list["tenants"][1]["tenant"], "zoo", "sorted by name, not by its length");
@@ -95,6 +105,7 @@ async fn opaque_tokens_are_minted_rotated_adopted_and_revoked() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme --rotations-per-s 0 --ancestors-max 16", &endpoints).await;
+
     let create = "token create --tenant acme --subject alice --client web --opaque";
     let (first, exit) = json(create, &endpoints).await;
     assert_eq!(exit, 0);
@@ -126,15 +137,18 @@ async fn opaque_tokens_are_minted_rotated_adopted_and_revoked() {
             jeton_with_stdin(validate, &endpoints, response["token"].as_str().unwrap()).await;
         assert_eq!(parse_json_output(&valid)["opaque"].as_bool(), Some(true));
     }
+
     let unknown = jeton_with_stdin(rotate, &endpoints, &"0".repeat(64)).await;
     assert_eq!(
         (code(&unknown), parse_json_output(&unknown)["reason"].as_str()),
         (1, Some("NOT_FOUND"))
     );
-    assert_eq!(code(&jeton_with_stdin(rotate, &endpoints, "short").await), 2, "no token at all");
+    assert_eq!(code(&jeton_with_stdin(rotate, &endpoints, "short").await), 2, "malformed token");
+
     let revoke = "token revoke --tenant acme --client web - -o json";
     let revoked = parse_json_output(&jeton_with_stdin(revoke, &endpoints, token).await);
     assert_eq!(revoked["result"], "REVOKED");
+
     let native = "token create --tenant acme --subject alice --client web";
     let (native, _) = json(native, &endpoints).await;
     let refused = jeton_with_stdin(adopt, &endpoints, native["token"].as_str().unwrap()).await;
@@ -146,6 +160,8 @@ async fn families_are_capped_listed_and_counted() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme --families-max-soft 3", &endpoints).await;
+
+    // The fourth family exceeds the soft quota and the cap, and evicts the oldest family.
     let create = "token create --tenant acme --subject alice --client web --attribute region=eu";
     let mut created = Vec::new();
     for n in 0..4 {
@@ -156,6 +172,7 @@ async fn families_are_capped_listed_and_counted() {
         created.push(family);
     }
     assert_eq!(created[3]["evicted"][0], created[0]["family"]);
+
     let denied = jeton(&format!("{create} --cap 1 --cap-policy deny"), &endpoints).await;
     assert_eq!(code(&denied), 1);
     assert!(
@@ -163,10 +180,11 @@ async fn families_are_capped_listed_and_counted() {
         "{}",
         stderr_text(&denied)
     );
+
     assert_eq!(
         code(&jeton(&format!("{create} --cap-policy deny"), &endpoints).await),
         2,
-        "of which cap?"
+        "--cap-policy requires --cap"
     );
 
     let (page, _) = json("token list --tenant acme --subject alice --limit 2", &endpoints).await;
@@ -186,11 +204,13 @@ async fn families_are_capped_listed_and_counted() {
     assert_eq!(count("--subject alice --dead").await, 4);
     assert_eq!(count("--client web --attribute region=us").await, 0);
     assert_eq!(count("--client web --attribute region=eu").await, 3);
+
     assert_eq!(
         code(&jeton("token count --tenant acme", &endpoints).await),
         2,
-        "of which families?"
+        "a count requires a filter"
     );
+    // A page holds at most 1,000 families.
     assert_eq!(
         code(&jeton("token list --tenant acme --client web --limit 1001", &endpoints).await),
         2

@@ -8,6 +8,7 @@ async fn code_is_exchanged_in_one_transaction() {
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
     json("record put code c --value grant --lifetime 1m --if client=web", &endpoints).await;
+
     let exchange = r#"{
         "when": [{"record_absent": {"kind": "consent", "key": "alice"}}],
         "then": [
@@ -16,6 +17,7 @@ async fn code_is_exchanged_in_one_transaction() {
             {"put_record": {"kind": "consent", "key": "alice", "value": "openid", "absent": true}}
         ]
     }"#;
+
     let transact = "record transact - -o json";
     let done = jeton_with_stdin(transact, &endpoints, exchange).await;
     assert_eq!(code(&done), 0, "{}", stderr_text(&done));
@@ -24,6 +26,7 @@ async fn code_is_exchanged_in_one_transaction() {
     assert!(done["position"].is_string() && done["unmet"].is_null(), "{done}");
     assert_eq!(done["performed"][0]["value"], "grant", "{done}");
     assert_eq!(done["performed"][2]["version"], 1, "{done}");
+
     let token = done["performed"][1]["token"].as_str().unwrap();
     let (valid, _) = json(&format!("token validate {token}"), &endpoints).await;
     assert_eq!(valid["result"], "ACTIVE", "{valid}");
@@ -47,6 +50,8 @@ async fn code_is_exchanged_in_one_transaction() {
     assert_eq!(stopped["why"]["reason"], "VERSION_MISMATCH", "{stopped}");
     let (valid, _) = json(&format!("token validate {token}"), &endpoints).await;
     assert_eq!(valid["result"], "ACTIVE", "{valid}");
+
+    // With the record's current version, the transaction succeeds.
     let rotated = jeton_with_stdin("record transact -", &endpoints, &rotate(1)).await;
     let text = String::from_utf8_lossy(&rotated.stdout).into_owned();
     assert!(text.contains("ROTATED") && text.contains("jrt_"), "{text}");
@@ -58,6 +63,7 @@ async fn invalid_document_is_a_usage_error() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
+
     for (document, message) in [
         ("{", "the document"),
         (r#"{"than": []}"#, "unknown field"),
@@ -68,6 +74,7 @@ async fn invalid_document_is_a_usage_error() {
         assert_eq!(code(&output), 2, "{document}: {}", stderr_text(&output));
         assert!(stderr_text(&output).contains(message), "{document}: {}", stderr_text(&output));
     }
+
     let missing = jeton("record transact /does/not/exist.json", &endpoints).await;
     assert_eq!(code(&missing), 2, "{}", stderr_text(&missing));
 }

@@ -26,14 +26,15 @@ pub fn command(args: &[&str], variables: &[(&str, &str)]) -> Command {
 
 async fn run(args: &[&str], variables: &[(&str, &str)]) -> Output {
     let ended = tokio::time::timeout(TEST_TIMEOUT, command(args, variables).output()).await;
-    ended.expect("it ends in time").expect("it starts")
+    ended.expect("jeton exits in time").expect("jeton starts")
 }
 
+/// Creates the file `name` in `dir` with the given content, and returns its path.
 pub fn file(dir: &Path, name: &str, bytes: &[u8]) -> String {
     let path = dir.join(name);
     let mut file =
         std::fs::OpenOptions::new().write(true).create_new(true).open(&path).expect("a file");
-    file.write_all(bytes).expect("room for it");
+    file.write_all(bytes).expect("the write succeeds");
     path.to_str().expect("UTF-8").to_owned()
 }
 
@@ -43,6 +44,7 @@ async fn ids_may_begin_with_a_dash() {
     let endpoints = cluster.endpoints().join(",");
     let variables = [("JETON_ENDPOINTS", endpoints.as_str()), ("JETON_OUTPUT", "json")];
     jeton("tenant create default", &endpoints).await;
+
     for id in ["-4f8aQ0wXyZk3LmN", "-ohV3kd9"] {
         for args in [
             vec!["session", "create", "--subject", id, id],
@@ -66,6 +68,8 @@ async fn an_empty_criterion_is_refused_and_nobody_else_is_revoked() {
     jeton("tenant create default", &endpoints).await;
     let create = ["token", "create", "--subject", "bob", "--client", "web", "--region", "eu"];
     let bob = parse_json_output(&run(&create, &variables).await);
+
+    // If the empty criterion were ignored, these commands would revoke bob's token.
     for args in [
         ["revoke", "--subject", "", "--client", "web"],
         ["revoke", "--region", "", "--client", "web"],
@@ -77,10 +81,12 @@ async fn an_empty_criterion_is_refused_and_nobody_else_is_revoked() {
         assert_eq!(error["error"]["reason"], "INVALID_REQUEST", "{error}");
         assert_eq!(error["error"]["fields"], json!([args[1].trim_start_matches('-')]));
     }
+
     for args in ["--attribute region=us --attribute region=eu", "--created-before 20261229"] {
         let refused = jeton(&format!("revoke {args}"), &endpoints).await;
         assert_eq!(code(&refused), 2, "{args}: {}", stderr_text(&refused));
     }
+
     let valid = run(&["token", "validate", bob["token"].as_str().unwrap()], &variables).await;
     assert_eq!(code(&valid), 0, "{}", stderr_text(&valid));
 }
@@ -95,6 +101,7 @@ async fn pasted_tokens_may_have_quotes_a_bearer_prefix_or_a_newline() {
         run(&["token", "create", "--subject", "bob", "--client", "web"], &variables).await;
     let created = parse_json_output(&created);
     let token = created["token"].as_str().unwrap();
+
     for pasted in [format!("\"{token}\""), format!("Bearer {token}"), format!("{token}\r\n")] {
         let valid = run(&["token", "validate", &pasted], &variables).await;
         assert_eq!(code(&valid), 0, "{}", stderr_text(&valid));
@@ -107,6 +114,7 @@ async fn quoted_or_misspelled_variables_are_reported() {
     let endpoints = cluster.endpoints().join(",");
     let variables = [("JETON_ENDPOINTS", endpoints.as_str())];
     jeton("tenant create default", &endpoints).await;
+
     let quoted = [variables[0], ("JETON_TENANT", "\"default\"")];
     let refused = run(&["token", "count", "--subject", "bob"], &quoted).await;
     assert_eq!(code(&refused), 2);
@@ -115,9 +123,11 @@ async fn quoted_or_misspelled_variables_are_reported() {
         "{}",
         stderr_text(&refused)
     );
+
     let counted =
         run(&["token", "count", "--subject", "bob", "--tenant", "default"], &quoted).await;
-    assert_eq!(code(&counted), 0, "a flag replaces it: {}", stderr_text(&counted));
+    assert_eq!(code(&counted), 0, "a flag overrides the variable: {}", stderr_text(&counted));
+
     let misspelled = [variables[0], ("JETON_TENNANT", "acme")];
     let output = run(&["token", "count", "--subject", "bob"], &misspelled).await;
     assert!(
@@ -132,11 +142,12 @@ async fn time_flags_accept_seconds_milliseconds_and_rfc_3339() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default", &endpoints).await;
+
     for (command, exit) in [
         ("revoke --client web --jti a --expires-at", 0),
         ("revoke --subject bob --dry-run --created-before", 0),
         ("check --subject bob --issued-at", 0),
-        // The proof has expired, so this can't be its first presentation.
+        // The DPoP proof has expired, so the command refuses it with exit code 1.
         ("record seen-once dpop --issuer web --id a --expires-at", 1),
     ] {
         for time in ["1700000000", "1700000000000", "2023-11-14T22:13:20Z"] {
@@ -151,25 +162,30 @@ async fn keys_are_read_from_stdin_and_control_characters_are_escaped() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default", &endpoints).await;
+
     let put = "record put code SplxlOBeZQ --value v --lifetime 1m";
     assert_eq!(code(&jeton(put, &endpoints).await), 0);
     let got = jeton_with_stdin("record get code - -o json", &endpoints, "SplxlOBeZQ\n").await;
     assert_eq!(parse_json_output(&got)["value"], "v", "{}", stderr_text(&got));
     let nothing = jeton("record get code -", &endpoints).await;
     assert_eq!(code(&nothing), 2, "{}", stderr_text(&nothing));
+
     let create = "token create --subject alice --client web --code - -o json";
     let created = jeton_with_stdin(create, &endpoints, "SplxlOBeZQ\r\n").await;
     assert_eq!(parse_json_output(&created)["result"], "CREATED", "{}", stderr_text(&created));
 
+    // This attribute has a colour escape, a forged output line and a right-to-left override.
     let agent = "agent=x\u{1b}[31mRED\nstate                DEAD\u{202e}";
     let create = ["token", "create", "--subject", "bob", "--client", "web", "--attribute", agent];
     let variables = [("JETON_ENDPOINTS", endpoints.as_str())];
     let created = run(&[&create[..], &["-o", "json"]].concat(), &variables).await;
     let family = parse_json_output(&created)["family"].as_str().unwrap().to_owned();
+
     let output = run(&["family", "get", &family], &variables).await;
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(!text.contains(['\u{1b}', '\u{202e}']), "{text}");
     assert_eq!(text.lines().filter(|line| line.starts_with("state")).count(), 1, "{text}");
+
     let json = run(&["family", "get", &family, "-o", "json"], &variables).await;
     assert!(!String::from_utf8_lossy(&json.stdout).contains('\u{202e}'));
     assert_eq!(parse_json_output(&json)["attributes"]["agent"], agent.trim_start_matches("agent="));
@@ -180,23 +196,28 @@ async fn backup_can_be_piped_and_passphrase_encoding_is_ignored() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create acme", &endpoints).await;
+
     let plaintext = jeton("backup create --to -", &endpoints).await;
     assert_eq!(code(&plaintext), 0, "{}", stderr_text(&plaintext));
     assert!(stderr_text(&plaintext).contains("CREATED"), "the report: {}", stderr_text(&plaintext));
+
     let dir = tempfile::tempdir().unwrap();
     let path = file(dir.path(), "clear", &plaintext.stdout);
     assert_eq!(code(&jeton(&format!("backup verify {path}"), "").await), 0);
+
     let mut verify = command(&["backup", "verify", "-", "-o", "json"], &[]);
     let mut verify = verify.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     verify.stdin.take().unwrap().write_all(&plaintext.stdout).await.unwrap();
     let verified = parse_json_output(&verify.wait_with_output().await.unwrap());
     assert_eq!((&verified["result"], &verified["tenants"]), (&json!("WHOLE"), &json!(["acme"])));
 
+    // Save the same passphrase as plain UTF-8, as UTF-8 with a byte order mark, and as UTF-16.
     let typed = file(dir.path(), "typed", "correct hörse\n".as_bytes());
     let with_bom = file(dir.path(), "marked", "\u{feff}correct hörse\r\n".as_bytes());
     let utf16: Vec<u8> =
         "\u{feff}correct hörse\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     let utf16 = file(dir.path(), "wide", &utf16);
+
     let sealed =
         jeton(&format!("backup create --to - --passphrase-file {with_bom}"), &endpoints).await;
     let sealed = file(dir.path(), "sealed", &sealed.stdout);
@@ -205,7 +226,9 @@ async fn backup_can_be_piped_and_passphrase_encoding_is_ignored() {
             jeton(&format!("backup verify {sealed} --passphrase-file {passphrase_file}"), "").await;
         assert_eq!(code(&opened), 0, "{passphrase_file}: {}", stderr_text(&opened));
     }
-    // Older releases treated a byte order mark as part of the passphrase.
+
+    // Older releases treated a byte order mark as part of the passphrase. Their backups must still
+    // open with the same passphrase file.
     let old = dir.path().join("old");
     let with_mark = Passphrase::new("\u{feff}correct hörse".as_bytes().to_vec());
     let mut incoming = BackupDownload::create(&old, with_mark).unwrap();
@@ -222,6 +245,7 @@ async fn command_exits_quietly_on_a_closed_pipe() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default", &endpoints).await;
+
     let variables = [("JETON_ENDPOINTS", endpoints.as_str())];
     let mut watch = command(&["watch", "--snapshot"], &variables)
         .stdout(Stdio::piped())
@@ -229,6 +253,7 @@ async fn command_exits_quietly_on_a_closed_pipe() {
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+
     // Retry, because the watch may not have started yet.
     let line = loop {
         jeton("revoke --subject alice", &endpoints).await;
@@ -238,9 +263,11 @@ async fn command_exits_quietly_on_a_closed_pipe() {
         }
     };
     assert!(line.contains("CUTOFF"), "{line}");
+
     drop(lines);
-    // The command exits even though no further revocation arrives.
-    let ended = tokio::time::timeout(TEST_TIMEOUT, watch.wait()).await.expect("it ends in time");
+    // Its output pipe is closed now, so the command must exit, even though it has nothing more to
+    // write.
+    let ended = tokio::time::timeout(TEST_TIMEOUT, watch.wait()).await.expect("jeton exits");
     assert_eq!(ended.unwrap().code(), Some(0));
     let mut stderr = String::new();
     watch.stderr.take().unwrap().read_to_string(&mut stderr).await.unwrap();
@@ -262,13 +289,14 @@ async fn missing_tenant_is_reported() {
         let refused = stderr_text(&jeton(args, &endpoints).await);
         assert!(refused.contains(&format!("there is no tenant {tenant:?}")), "{refused}");
     }
+
     let mut watch = command(&["watch"], &[("JETON_ENDPOINTS", endpoints.as_str())])
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(watch.stderr.take().unwrap()).lines();
-    let line = tokio::time::timeout(TEST_TIMEOUT, lines.next_line()).await.expect("it says why");
+    let line = tokio::time::timeout(TEST_TIMEOUT, lines.next_line()).await.expect("an error line");
     let line = line.unwrap().expect("a line");
     assert!(line.contains("there is no such tenant"), "{line}");
 }

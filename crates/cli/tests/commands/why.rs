@@ -46,6 +46,7 @@ async fn why_reports_the_reason_for_each_kind_of_logout() {
     let (parent, _) =
         json("token create --tenant acme --subject eve --client api", &endpoints).await;
     let parent = find_family(&endpoints, parent["token"].as_str().unwrap()).await;
+
     for (index, (flags, end, reason)) in LOGIN_END_CASES.into_iter().enumerate() {
         let subject = format!("user-{index}");
         json(&format!("session create --tenant acme --subject {subject} {subject}"), &endpoints)
@@ -58,16 +59,19 @@ async fn why_reports_the_reason_for_each_kind_of_logout() {
         let create = create.replace("SUBJECT", &subject).replace("PARENT", &parent);
         let (login, exit) = json(&create, &endpoints).await;
         assert_eq!(exit, 0, "{login}");
+
         let token = login["token"].as_str().unwrap();
         let before = parse_json_output(
             &jeton_with_stdin("why --tenant acme -o json -", &endpoints, token).await,
         );
         assert!(before["logins"][0]["why"].as_str().unwrap().contains("is active"), "{before}");
-        // Presenting the token from now on is reuse.
+
+        // Rotate the token. The grace is zero, so presenting the token again counts as reuse.
         json(&format!("token rotate --tenant acme --client web {token}"), &endpoints).await;
         let end = end.replace("rotate", "rotate --ip 198.51.100.9").replace("SUBJECT", &subject);
         let end = end.replace("PARENT", &parent).replace("TOKEN", token);
         jeton(&end.replace("FAMILY", &find_family(&endpoints, token).await), &endpoints).await;
+
         let report = jeton_with_stdin("why --tenant acme -", &endpoints, token).await;
         let text = String::from_utf8(report.stdout.clone()).unwrap();
         assert!(code(&report) == 0 && text.contains(reason), "{end}: {text}");
@@ -78,9 +82,10 @@ async fn why_reports_the_reason_for_each_kind_of_logout() {
         let from = "presented again from 198.51.100.9 (client web, ";
         assert_eq!(text.contains(from), end.contains("rotate"), "{text}");
     }
+
     let (nobody, exit) = json("why --tenant acme --subject nobody", &endpoints).await;
     assert_eq!((nobody["logins"].as_array().map(Vec::len), exit), (Some(0), 0));
-    assert_eq!(code(&jeton("why --tenant acme", &endpoints).await), 2, "whose login?");
+    assert_eq!(code(&jeton("why --tenant acme", &endpoints).await), 2, "no login is selected");
 }
 
 /// Returns the id of the token's family.
@@ -102,6 +107,7 @@ async fn why_reports_the_reason_for_each_kind_of_expiry() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
+
     for (index, (session_flags, login_flags, reason)) in EXPIRY_CASES.into_iter().enumerate() {
         let subject = format!("user-{index}");
         json(&format!("session create --subject {subject} {subject} {session_flags}"), &endpoints)
@@ -109,6 +115,8 @@ async fn why_reports_the_reason_for_each_kind_of_expiry() {
         let create = format!("token create --subject {subject} --client web {login_flags}");
         let (login, exit) = json(&create.replace("SUBJECT", &subject), &endpoints).await;
         assert_eq!(exit, 0, "{login}");
+
+        // Poll until the login has expired.
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let (report, _) = json(&format!("why --subject {subject}"), &endpoints).await;
@@ -121,7 +129,8 @@ async fn why_reports_the_reason_for_each_kind_of_expiry() {
     }
 }
 
-/// Returns the number of events in alice's login history, and of nodes that have all of them.
+/// Returns the number of events in alice's login history, and the number of nodes whose history
+/// reaches back to the first of these events.
 async fn history(endpoints: &str) -> (usize, usize) {
     let (response, exit) = json("why --subject alice", endpoints).await;
     assert_eq!((exit, response["logins"].as_array().map(Vec::len)), (0, Some(1)), "{response}");
@@ -131,6 +140,7 @@ async fn history(endpoints: &str) -> (usize, usize) {
             .expect("a reason")
             .contains("when their user logs out")
     );
+
     let events = response["logins"][0]["history"].as_array().expect("a list");
     let has_full_history =
         |member: &&Value| member["since_unix_ms"].as_u64() <= events[0]["at_unix_ms"].as_u64();
@@ -145,15 +155,19 @@ async fn the_history_of_a_login_is_known_while_one_node_has_it() {
     let mut cluster = cluster(3).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
+
     let (login, _) =
         json("token create --subject alice --client web --ip 203.0.113.7", &endpoints).await;
     let token = login["token"].as_str().unwrap();
     json(&format!("token revoke --client web {token}"), &endpoints).await;
+
     // Expect two events: the login and the revocation. A busy node may not respond at once.
     let deadline = Instant::now() + TEST_TIMEOUT;
     while history(&endpoints).await != (2, 3) {
         assert!(Instant::now() < deadline, "not every node has the history");
     }
+
+    // Delete the history files, first on one node and then on the other two.
     for (nodes, expected) in [(0..1, (2, 2)), (1..3, (0, 0))] {
         for node in nodes {
             cluster.stop(node, TEST_TIMEOUT).await.unwrap();
@@ -165,6 +179,7 @@ async fn the_history_of_a_login_is_known_while_one_node_has_it() {
             assert!(Instant::now() < deadline, "the history is not {expected:?}");
         }
     }
+
     let text = jeton("why --subject alice", &endpoints).await.stdout;
     let text = String::from_utf8(text).unwrap();
     assert!(text.contains("No node has the whole history"), "{text}");
@@ -176,8 +191,10 @@ async fn why_prints_the_command_that_lifts_a_suspension() {
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
     json("token create --subject bob --client web", &endpoints).await;
+    // This subject needs shell quoting in the printed command.
     json("suspend --subject o'hara;", &endpoints).await;
     json("suspend --client web", &endpoints).await;
+
     for (user, flag) in [("o'hara;", r"--subject='o'\''hara;'"), ("bob", "--client web")] {
         let text =
             String::from_utf8(jeton(&format!("why {user}"), &endpoints).await.stdout).unwrap();
@@ -185,7 +202,8 @@ async fn why_prints_the_command_that_lifts_a_suspension() {
     }
 }
 
-/// These roles may list logins and read their history, but not read a single family.
+/// The roles `support` and `auditor` may list logins and read their history, but may not get a
+/// family by its id. `jeton why` must work without that permission.
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test writes a configuration file")]
 async fn support_and_auditors_find_a_login_by_a_long_name_a_token_or_its_id() {
@@ -197,18 +215,23 @@ async fn support_and_auditors_find_a_login_by_a_long_name_a_token_or_its_id() {
     let mut cluster = Cluster::start(spec).unwrap();
     cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
     let endpoints = cluster.endpoints().join(",");
+
+    // Create an identity and an API key for each role, and then enable access control.
     json("tenant create default", &endpoints).await;
     for role in ["support", "auditor", "auth-server", "operator"] {
         json(&format!("access grant {role} {role}"), &endpoints).await;
         json(&format!("access key add {role} --to {}", file(role)), &endpoints).await;
     }
+
     cluster.stop(0, TEST_TIMEOUT).await.unwrap();
     std::fs::write(file("jeton.toml"), "access_control = true").unwrap();
     cluster.restart(0).unwrap();
+
     let run = async |role, args: &str| {
         jeton(&format!("{args} -o json --api-key-file {}", file(role)), &endpoints).await
     };
-    // The node starts, and writes its history, in the background.
+
+    // Retry, because the node may still be starting, and writes its login history asynchronously.
     let run_with_retries = async |role, args: &str| {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
@@ -219,6 +242,7 @@ async fn support_and_auditors_find_a_login_by_a_long_name_a_token_or_its_id() {
             assert!(Instant::now() < deadline, "{role}: {}", stderr_text(&output));
         }
     };
+
     for user in ["someone.with.a.long.name@example.com", "0b9f6c1e-52d7-4a38-9c41-7e2d5a8f3b60"] {
         let login =
             run_with_retries("auth-server", &format!("token create --subject {user} --client web"))

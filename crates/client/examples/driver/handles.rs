@@ -40,8 +40,10 @@ impl Connection {
     }
 }
 
+/// Maps the names that a story has chosen to its objects of one type.
 type Registry<T> = RefCell<HashMap<String, T>>;
 
+/// The objects that stay open between the requests of a story.
 pub struct Handles {
     default_connection: Connection,
     clients: Registry<Connection>,
@@ -52,7 +54,8 @@ pub struct Handles {
     pub running: Registry<AbortHandle>,
 }
 
-/// Looks up a handle. A dropped handle is `Untypable`, because no Rust program could use it.
+/// Looks up a handle by its name. Fails with `Untypable` if the handle was dropped, because a Rust
+/// program that uses a dropped value doesn't compile.
 fn find<T: Clone>(registry: &Registry<T>, name: &str) -> Result<T> {
     registry.borrow().get(name).cloned().ok_or(DriverError::Untypable)
 }
@@ -69,10 +72,13 @@ impl Handles {
         }
     }
 
+    /// Executes one request of a story, and returns the JSON response.
     pub async fn perform(&self, request: Request<'_>) -> Result<Value> {
+        // In Rust, a misspelt option is a compile error.
         if request.0.get("misspelt").is_some() {
             return Err(DriverError::Untypable);
         }
+
         let Connection(client, timeout) = match request.text("via")? {
             "" => self.default_connection.clone(),
             name => find(&self.clients, name)?,
@@ -83,6 +89,7 @@ impl Handles {
         let tenant = if request.0["strict"] == true { tenant.strict() } else { tenant };
         let name = request.text("as")?.to_owned();
         let handle = request.text("handle")?;
+
         Ok(match request.text("do")? {
             "connect" => {
                 let is_configured = request.0["reach"] == "configured";
@@ -154,6 +161,8 @@ impl Handles {
     }
 }
 
+/// Opens a revocation view, and waits until it is fresh unless the request sets `unloaded`. Returns
+/// the view and the outcome to report.
 async fn open_view(
     tenant: &Tenant,
     request: Request<'_>,
@@ -163,6 +172,7 @@ async fn open_view(
     if request.0["allow_stale"] == true {
         options.on_stale = OnStale::Allow;
     }
+
     let view = tenant.view(options)?;
     if request.0["unloaded"] == true {
         return Ok((view, "opened"));
@@ -199,6 +209,7 @@ async fn run_single_flight(
             None => Ok(result.as_bytes().to_vec()),
         }
     };
+
     match tenant.single_flight(&flight, timeout, work).await {
         Ok(landed) => {
             let result = String::from_utf8_lossy(&landed.result);
@@ -209,6 +220,7 @@ async fn run_single_flight(
     }
 }
 
+/// Waits for the watcher's next snapshot or event, and skips freshness notices.
 async fn next_notice(watcher: &mut Watcher) -> Result<Value> {
     loop {
         return Ok(match watcher.try_next().await? {

@@ -1,4 +1,5 @@
-//! Lets `conformance/run` perform its stories with this client: see `conformance/README.md`.
+//! The conformance driver of the Rust client. `conformance/run` sends it the steps of test
+//! scenarios, called stories, as JSON lines. See `conformance/README.md`.
 //!
 //! The driver passes arguments on unchanged, so that the stories test the client's validation. It
 //! reports `untypable` for an argument that Rust's types rule out, and for a dropped handle.
@@ -23,11 +24,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
     let config = Config::new([std::env::var("JETON_ENDPOINTS")?]).reach(Reach::Configured);
     let handles = Rc::new(Handles::new(Connection::open(config, Duration::from_secs(30)).await?));
+
+    // Reading standard input blocks, so a separate thread does it.
     let (sender, mut lines) = mpsc::unbounded_channel();
-    #[expect(clippy::disallowed_methods, reason = "a driver runs in no simulation")]
+    #[expect(clippy::disallowed_methods, reason = "the driver never runs in a simulation")]
     std::thread::spawn(move || {
         std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
     });
+
     let serving = async {
         while let Some(line) = lines.recv().await {
             let request: Value = serde_json::from_str(&line)?;
@@ -44,9 +48,11 @@ async fn respond(handles: Rc<Handles>, request: Value) {
     let id = request["id"].clone();
     let task_handles = Rc::clone(&handles);
     let call = spawn_local(async move { task_handles.perform(Request(&request)).await });
+
     handles.running.borrow_mut().insert(id.to_string(), call.abort_handle());
     let result = call.await.unwrap_or_else(|error| Err(DriverError::Other(error.to_string())));
     handles.running.borrow_mut().remove(&id.to_string());
+
     let mut response = result.unwrap_or_else(error_response);
     response["id"] = id;
     println!("{response}");

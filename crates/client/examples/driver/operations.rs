@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 use crate::request::{DriverError, Request, Result, with};
 
-/// Executes a request. Each group of operations passes unknown verbs on to the next group.
+/// Executes a request. This function handles the operations on families, and passes any other
+/// operation down a chain of handlers: sessions, records, access checks, revocations.
 pub async fn perform(tenant: &Tenant, request: Request<'_>, timeout: Duration) -> Result<Value> {
     Ok(match request.text("do")? {
         "issue" => {
@@ -254,6 +255,7 @@ async fn revoke(tenant: &Tenant, request: Request<'_>, timeout: Duration) -> Res
         }
         _ => return Err(DriverError::Unsupported),
     };
+
     Ok(json!({"outcome": "revoked", "position": position.0}))
 }
 
@@ -266,6 +268,7 @@ async fn transact(tenant: &Tenant, request: Request<'_>, timeout: Duration) -> R
     for put in request.items("puts") {
         transaction = transaction.then(Step::put_record(record(put)?));
     }
+
     let done = transaction.send(timeout).await?;
     match done.outcome.map_err(|stopped| stopped.why) {
         Ok(_) => Ok(outcome(if done.unmet.is_none() { "done" } else { "unmet" })),
@@ -285,6 +288,7 @@ fn record(request: Request<'_>) -> Result<NewRecord> {
         device = text("device"),
         session = text("session")
     );
+
     for (name, value) in request.pairs("preconditions")? {
         new = new.precondition(name, value);
     }

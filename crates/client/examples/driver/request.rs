@@ -9,7 +9,9 @@ use serde_json::Value;
 
 /// The reason why the driver could not complete a request.
 pub enum DriverError {
+    /// Rust's type system rules out the requested call, so no program could make it.
     Untypable,
+    /// The driver doesn't implement the requested operation.
     Unsupported,
     Client(Error),
     Other(String),
@@ -92,8 +94,8 @@ impl<'a> Request<'a> {
         self.text(name)?.as_bytes().try_into().map(RequestId).map_err(|_| DriverError::Untypable)
     }
 
-    /// Parses the token. A malformed token is `NotFound`, as the manual maps both to
-    /// `invalid_grant`.
+    /// Parses the `token` field. A malformed token is reported as `NotFound`, because the manual
+    /// maps both malformed and unknown tokens to `invalid_grant`.
     pub fn token(self) -> Result<RefreshToken> {
         RefreshToken::parse(self.text("token")?).map_err(|_| Refusal::NotFound.into())
     }

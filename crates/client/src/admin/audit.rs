@@ -14,18 +14,18 @@ use crate::client::{CallFuture, Deadline};
 use crate::error::Error;
 use crate::transport::retry::RetryPolicy;
 
-/// The parts of an audit log's line that the cluster needs to check it.
+/// The data that [`Admin::check_audit_lines`] needs to verify one line of an audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuditLine {
     /// The id of the chain that the line belongs to.
     pub chain: ChainId,
-    /// SHA-256 of the line up to its MAC.
+    /// The SHA-256 hash of the part of the line that precedes its MAC.
     pub sha256: [u8; 32],
     /// The line's MAC.
     pub code: Mac,
 }
 
-/// The state of an audit log, as the cluster knows it.
+/// The last line of a node's audit log that the node has reported to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuditChain {
     /// The chain's id.
@@ -34,7 +34,7 @@ pub struct AuditChain {
     pub node: u64,
     /// Number of the log's last line.
     pub sequence: u64,
-    /// When the cluster received `sequence`.
+    /// The time at which the node reported the line `sequence` to the cluster.
     pub told_at: UnixMs,
     /// The MAC of the log's last line.
     pub code: Mac,
@@ -56,7 +56,7 @@ impl Admin {
     ///
     /// # Errors
     /// [`Error::Denied`] if the caller lacks the permission. [`Error::Unavailable`] if no node
-    /// sends a log, with the reason of the last one.
+    /// sends a log. That error reports why the last node failed.
     pub fn audit_log(&self, silence_max: Duration) -> CallFuture<'_, AuditLogStream> {
         Box::pin(async move {
             let call = |channel| {
@@ -84,11 +84,12 @@ impl Admin {
         };
         let request = pb::CheckAuditLinesRequest { lines: lines.iter().map(line).collect() };
         let response = self.call(RetryPolicy::Read, deadline, request).await?;
+
         let chain = |chain: pb::AuditChain| {
             let name = <[u8; 8]>::try_from(&*chain.chain);
-            let name = name.map_err(|_| Error::protocol("a chain has no name"))?;
+            let name = name.map_err(|_| Error::protocol("invalid audit chain id"))?;
             let code = <[u8; 16]>::try_from(&*chain.code);
-            let code = code.map_err(|_| Error::protocol("a chain has no code"))?;
+            let code = code.map_err(|_| Error::protocol("invalid audit chain MAC"))?;
             Ok(AuditChain {
                 chain: ChainId(name),
                 node: chain.node_id,
@@ -98,6 +99,7 @@ impl Admin {
             })
         };
         let chains: Result<Vec<_>, Error> = response.chains.into_iter().map(chain).collect();
+
         if response.genuine.len() != lines.len() {
             return Err(Error::protocol("some lines were not checked"));
         }
@@ -106,7 +108,7 @@ impl Admin {
 }
 
 impl AuditLogStream {
-    /// Returns the next bytes; `None` at the end.
+    /// Returns the next chunk of the audit log, or `None` when the transfer is complete.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if the transfer failed.

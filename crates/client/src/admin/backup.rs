@@ -21,13 +21,16 @@ pub struct BackupStream {
 }
 
 impl Admin {
-    /// Makes a node create a backup of everything acknowledged so far. The first node that responds
-    /// creates and sends all of it, so a failed transfer has to start again. `begin` limits how
-    /// long the node may take to create the backup, `silence_max` the wait for each further part.
+    /// Requests a backup of all writes acknowledged so far, and returns it as a stream. The first
+    /// node that responds creates and sends the whole backup, so a failed transfer can't be
+    /// resumed.
+    ///
+    /// `begin` is the timeout for creating the backup, and `silence_max` is the timeout for each
+    /// chunk after that.
     ///
     /// # Errors
     /// [`Error::Denied`] if the caller lacks the permission. [`Error::Unavailable`] if no node
-    /// creates a backup, with the reason of the last one.
+    /// creates a backup. That error reports why the last node failed.
     pub fn backup(&self, begin: Duration, silence_max: Duration) -> CallFuture<'_, BackupStream> {
         self.begin_backup(begin, silence_max, false)
     }
@@ -37,7 +40,7 @@ impl Admin {
     ///
     /// # Errors
     /// [`Error::Denied`] if the caller lacks the permission. [`Error::Unavailable`] if no node
-    /// creates a backup, with the reason of the last one.
+    /// creates a backup. That error reports why the last node failed.
     pub fn encrypted_backup(
         &self,
         begin: Duration,
@@ -63,7 +66,7 @@ impl Admin {
 }
 
 impl BackupStream {
-    /// Returns the next bytes; `None` at the end.
+    /// Returns the next chunk of the backup, or `None` when the transfer is complete.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if the transfer failed or ended too early.
@@ -83,7 +86,7 @@ impl BackupStream {
         }
     }
 
-    /// Returns the length of the whole file; 0 before the first bytes.
+    /// Returns the size of the whole backup in bytes, or 0 until the first chunk has arrived.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.total

@@ -19,8 +19,8 @@ impl Admin {
         self.read(deadline, pb::GetOverviewRequest {}).await
     }
 
-    /// Returns a page of a tenant's thefts, revocations or suspensions. The token of the first page
-    /// is empty.
+    /// Returns a page of a tenant's token thefts, revocations or suspensions, depending on `kind`.
+    /// Pass an empty `page_token` for the first page.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -36,8 +36,8 @@ impl Admin {
         self.read(deadline, pb::ListEventsRequest { tenant, kind: kind.into(), page_token }).await
     }
 
-    /// Returns a page of the locks that are held or waited for. The token of the first page is
-    /// empty.
+    /// Returns a page of the tenant's locks that have a holder or waiters. Pass an empty
+    /// `page_token` for the first page.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).

@@ -16,13 +16,15 @@ use crate::transport::retry::RetryPolicy;
 pub struct Identity {
     /// The identity's name.
     pub name: String,
-    /// DNS names and URIs. The identity's certificate contains one of them.
+    /// The DNS names and URIs that authenticate a caller as this identity. The caller's TLS
+    /// certificate must contain one of them.
     pub certificates: Vec<String>,
     /// The identity's API keys, oldest first.
     pub keys: Vec<HeldKey>,
     /// The identity's permissions.
     pub grants: Vec<Grant>,
-    /// The number of changes; 0 if the identity doesn't exist yet.
+    /// The identity's version, which increases with each change. It is 0 if the identity has not
+    /// been stored yet.
     pub version: u64,
 }
 
@@ -38,7 +40,8 @@ pub struct HeldKey {
     pub ends_at: Option<UnixMs>,
 }
 
-/// A stream of Shared Signals that has lost its owner.
+/// A Shared Signals stream that no longer has an owner, because its owner was removed or lost the
+/// permission to own it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReleasedStream {
@@ -46,7 +49,8 @@ pub struct ReleasedStream {
     pub tenant: String,
     /// The stream's id.
     pub id: String,
-    /// Whether the stream was disabled because its owner had created or redirected it.
+    /// Whether the cluster has also disabled the stream. It does so if the former owner had created
+    /// the stream, or had changed where its events are sent.
     pub disabled: bool,
 }
 
@@ -61,8 +65,8 @@ pub(super) fn decode_released_streams(streams: Vec<pb::ReleasedStream>) -> Vec<R
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Caller {
-    /// The identity's name; `None` if access control is off on the node, and everybody may do
-    /// everything.
+    /// The identity's name. `None` if access control is off on the node, so that every caller has
+    /// all permissions.
     pub name: Option<String>,
     /// The identity's permissions.
     pub grants: Vec<Grant>,
@@ -95,7 +99,8 @@ impl Identity {
         })
     }
 
-    /// Grants a role, in one tenant or in all.
+    /// Grants `role` in `tenant`, or in all tenants if `tenant` is `None`. The grant takes effect
+    /// when you store the identity with [`Admin::set_identity`].
     pub fn grant(&mut self, role: Role, tenant: Option<TenantId>) {
         let grant = Grant { role, tenant };
         if !self.grants.contains(&grant) {
@@ -137,7 +142,7 @@ fn grants(grants: &[pb::Grant]) -> Result<Vec<Grant>, Error> {
 }
 
 impl Admin {
-    /// Returns all identities, in order of names.
+    /// Returns all identities, sorted by name.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -147,8 +152,8 @@ impl Admin {
         response.identities.into_iter().map(Identity::from_pb).collect()
     }
 
-    /// Creates or replaces an identity, if the cluster's copy is still at the same version.
-    /// `new_key` adds a key, and sets when it expires.
+    /// Creates or replaces an identity, and returns it as stored. The stored version must still
+    /// equal [`Identity::version`]. `new_key` is an API key to add, with its optional expiry time.
     ///
     /// # Errors
     /// [`Error::Failed`] with `ABORTED` if the identity was changed meanwhile, and the [common
@@ -182,8 +187,8 @@ impl Admin {
         ))
     }
 
-    /// Removes an identity, if the cluster's copy is still at the same version. From then on its
-    /// certificates and keys are not accepted.
+    /// Removes an identity, so that its certificates and API keys are no longer accepted. The
+    /// stored version must still equal [`Identity::version`].
     ///
     /// # Errors
     /// [`Error::Failed`] with `ABORTED` if the identity was changed meanwhile, and the [common

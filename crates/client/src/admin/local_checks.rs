@@ -5,9 +5,12 @@ use jeton_wire::pb::admin_v1 as pb;
 use super::{Admin, Deadline, Error, RetryPolicy};
 
 impl Admin {
-    /// Enables local checks: each node confirms from its own state that an access token or a
-    /// session is active, and revocations wait for all nodes. Local checks cover the adapters'
-    /// record kinds, plus `more` and minus `except`. Returns all covered kinds.
+    /// Enables local checks. Each node then confirms from its own state, without contacting the
+    /// leader, that an access token or a session is active. In exchange, revocations wait for all
+    /// nodes.
+    ///
+    /// By default, local checks also cover the record kinds that the adapters use. `more` adds
+    /// record kinds, and `except` excludes them. Returns all covered record kinds.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors). The call is safe to retry.

@@ -1,4 +1,4 @@
-//! The history of logins.
+//! Reads the history of logins: the recent login events that each node records.
 
 use bytes::Bytes;
 use jeton_types::ids::{FamilyId, UnixMs};
@@ -28,13 +28,14 @@ pub enum WhoseLogins {
 pub struct LoginHistory {
     /// The most recent events, in chronological order.
     pub events: Vec<LoginEvent>,
-    /// The families in `events` that are still stored, including why they ended.
+    /// The current state of the families that `events` refer to, including why they ended. Families
+    /// that the cluster no longer stores are omitted.
     pub logins: Vec<FamilyView>,
-    /// How much of the history each member has.
+    /// The completeness of each member's history.
     pub members: Vec<MemberHistory>,
 }
 
-/// How much of the history of logins a member has.
+/// The completeness of one member's history of logins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberHistory {
@@ -71,8 +72,10 @@ impl Admin {
             WhoseLogins::Session(session) => Whose::Session(session.clone()),
             WhoseLogins::Family(family) => Whose::FamilyId(Bytes::copy_from_slice(&family.0)),
         };
+
         let request = v1::GetLoginHistoryRequest { tenant: tenant.to_owned(), whose: Some(whose) };
         let response = self.read(deadline, request).await?;
+
         let events = response.events.into_iter().map(login::decode).collect::<Result<_, _>>();
         let logins =
             response.logins.into_iter().map(token::family::decode).collect::<Result<_, _>>();
@@ -81,6 +84,7 @@ impl Admin {
             since: Some(UnixMs(member.since_unix_ms)).filter(|since| since.0 > 0),
             lost: member.lost,
         };
+
         Ok(LoginHistory {
             events: events.map_err(Error::protocol)?,
             logins: logins.map_err(Error::protocol)?,

@@ -24,15 +24,16 @@ pub struct OauthClient {
     pub id: String,
     /// The type of client.
     pub kind: OauthKind,
-    /// Which tokens the client may revoke.
+    /// The set of tokens that the client may revoke.
     pub revoke: Reach,
-    /// Which tokens the client may introspect.
+    /// The set of tokens that the client may introspect.
     pub introspect: Reach,
-    /// The kind of records that contain the tenant's reference access tokens.
+    /// The record kind in which the tenant stores its reference access tokens, if any.
     pub access_token_kind: Option<String>,
     /// The client's secrets, oldest first.
     pub secrets: Vec<HeldKey>,
-    /// The number of changes; 0 if the client doesn't exist yet.
+    /// The client's version, which increases with each change. It is 0 if the client has not been
+    /// stored yet.
     pub version: u64,
 }
 
@@ -84,7 +85,7 @@ impl OauthClient {
 }
 
 impl Admin {
-    /// Returns all clients of the OAuth endpoints that the cluster stores, by id, then by tenant.
+    /// Returns all stored clients of the OAuth endpoints, sorted by id and then by tenant.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -97,8 +98,9 @@ impl Admin {
         response.clients.into_iter().map(OauthClient::from_pb).collect()
     }
 
-    /// Creates or replaces a client, if the cluster's copy is still at the same version.
-    /// `new_secret` adds a secret by its SHA-256, and sets when it expires.
+    /// Creates or replaces an OAuth client, and returns it as stored. The stored version must still
+    /// equal [`OauthClient::version`]. `new_secret` is the SHA-256 hash of a secret to add, with
+    /// its optional expiry time.
     ///
     /// # Errors
     /// [`Error::Failed`] with `ABORTED` if the client was changed meanwhile, and the [common
@@ -114,7 +116,7 @@ impl Admin {
         OauthClient::from_pb(response.client.unwrap_or_default())
     }
 
-    /// Removes a client, if the cluster's copy is still at the same version.
+    /// Removes an OAuth client. The stored version must still equal [`OauthClient::version`].
     ///
     /// # Errors
     /// [`Error::Failed`] with `ABORTED` if the client was changed meanwhile, and the [common

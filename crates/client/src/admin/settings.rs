@@ -27,8 +27,9 @@ setters!(self: SettingsChange {
     /// Sets the default grace of families. Default 30 s, at most one hour.
     pub fn grace_default(grace: Duration) => self.0.grace_default_ms = Some(millis(grace).0);
 
-    /// Sets whether the default grace of new families also lasts until the successor is first used.
-    /// Default off. Nodes before release 0.4.0 ignore this setting, so check the returned settings.
+    /// Sets whether, by default, a spent token of a new family can be replayed until its successor
+    /// is first used, even after the grace period. Default off. Nodes before release 0.4.0 ignore
+    /// this setting, so check the returned settings.
     pub fn grace_until_used(until_used: bool) => self.0.grace_until_used = Some(until_used);
 
     /// Sets the maximum absolute lifetime of a family. The default and the upper limit are 400
@@ -49,14 +50,15 @@ setters!(self: SettingsChange {
     /// limit.
     pub fn rotations_per_s(rotations: u32) => self.0.rotations_per_s = Some(rotations);
 
-    /// Turns on shadow mode: reuse raises its event, but revokes nothing. Default off.
+    /// Turns shadow mode on or off. In shadow mode, a reused token is refused and reported in an
+    /// event, but its family is not revoked. Default off.
     pub fn shadow(shadow: bool) => self.0.shadow = Some(shadow);
 
-    /// Sets the soft quota of stored families. Above it, new families are flagged but not rejected.
-    /// The default, 0, means no quota.
+    /// Sets a soft quota on the number of stored families. Above the quota, families are still
+    /// created, but the response reports the excess. The default, 0, means no quota.
     pub fn families_max_soft(families: u64) => self.0.families_max_soft = Some(families);
 
-    /// Sets how many generations behind its head a new family of opaque tokens remembers. Default
-    /// 4,096; 16 to 65,536.
+    /// Sets how many generations of spent tokens a new family of opaque tokens remembers, in order
+    /// to detect their reuse. The default is 4,096, and the range is 16 to 65,536.
     pub fn ancestors_max(generations: u32) => self.0.ancestors_max = Some(generations);
 });

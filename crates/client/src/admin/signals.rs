@@ -1,4 +1,5 @@
-//! Issuers, which sign for a tenant, and streams, which send its revocation events to receivers.
+//! Manages issuers and streams. An issuer signs a tenant's events, and a stream delivers those
+//! events to a receiver.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::client::Deadline;
 use crate::error::Error;
 use crate::transport::retry::RetryPolicy;
 
-/// The issuer that signs for a tenant.
+/// The name and the keys with which a tenant signs its events and status lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Issuer {
@@ -35,7 +36,7 @@ pub struct SigningKey {
     pub id: String,
     /// When the key starts signing. The public key is published earlier.
     pub signs_from: UnixMs,
-    /// Until when the key is published.
+    /// The time at which the public key stops being published, or `None` if no end is scheduled.
     pub ends_at: Option<UnixMs>,
 }
 
@@ -52,7 +53,7 @@ impl IssuerChange {
 }
 
 setters!(self: IssuerChange {
-    /// Sets the `iss`. A new issuer needs one.
+    /// Sets the issuer's URL, which becomes the `iss` claim. Required for a new issuer.
     pub fn url(url: &str) => self.0.url = url.to_owned();
 
     /// Sets the public URL of the nodes' HTTP port. Defaults to `url`.
@@ -64,7 +65,8 @@ setters!(self: IssuerChange {
         self.0.publish_ahead_ms = ahead.map(|ahead| ahead.as_millis() as u64);
     };
 
-    /// Uses this key instead of a generated one: RSA, P-256, P-384 or Ed25519, in PEM.
+    /// Imports a private signing key instead of generating one. `pem` is an RSA, P-256, P-384 or
+    /// Ed25519 key in PEM format.
     pub fn private_key(pem: &str) => self.0.private_key = pem.to_owned().into();
 
     /// Sets the `kid` of the imported private key. Defaults to the key's thumbprint.
@@ -75,7 +77,7 @@ setters!(self: IssuerChange {
     pub fn algorithm(name: &str) => self.0.algorithm = name.to_owned();
 });
 
-/// How a receiver gets its events.
+/// The method by which events are delivered to a receiver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Delivery {
@@ -83,8 +85,8 @@ pub enum Delivery {
     Poll,
     /// The cluster pushes events to this URL.
     Push(String),
-    /// The cluster sends a back-channel logout to this URL when a session that the client used
-    /// ends.
+    /// The cluster sends OpenID Connect back-channel logouts to this URL: one for each ended
+    /// session that the stream's OAuth client has used.
     Logout(String),
 }
 
@@ -92,7 +94,7 @@ pub enum Delivery {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DeliveryProblem {
-    /// How many events the receiver has refused. They are sent again, one by one.
+    /// The number of events that the receiver has rejected. The cluster retries them one by one.
     pub refused: u32,
     /// Whether delivery is blocked, because the receiver is unreachable or refuses all events.
     pub all_wait: bool,
@@ -112,15 +114,16 @@ pub struct DeliveryProblem {
 pub struct Stream {
     /// The tenant whose events it delivers.
     pub tenant: String,
-    /// The stream's name; for logouts, the name of the OAuth client.
+    /// The stream's name. For back-channel logouts, this is the id of the OAuth client.
     pub id: String,
     /// How the receiver gets its events.
     pub delivery: Delivery,
     /// The `aud` of the events. If empty, an existing stream keeps its value and a new stream uses
     /// its name.
     pub audience: String,
-    /// The event types to deliver: full URIs, their last segments, or `all`. If empty, an existing
-    /// stream keeps its types and a new stream delivers all types.
+    /// The event types to deliver. Each entry is an event type's URI, the last path segment of that
+    /// URI, or `all`. If the list is empty, an existing stream keeps its types, and a new stream
+    /// delivers all types.
     pub events: Vec<String>,
     /// Whether the stream delivers events.
     pub status: Status,
@@ -131,10 +134,10 @@ pub struct Stream {
     /// Whether the client uses pairwise subjects. If so, logouts identify only the session. `None`
     /// keeps the current value.
     pub pairwise: Option<bool>,
-    /// Whether events name users and tokens only as `opaque`, for receivers that can't read
-    /// `iss_sub`. `None`: unchanged.
+    /// Whether events identify users and tokens only in the subject format `opaque`. Set this for
+    /// receivers that don't support the format `iss_sub`. `None` keeps the current value.
     pub opaque_subjects: Option<bool>,
-    /// The receiver has acknowledged everything up to this position.
+    /// The position up to which the receiver has acknowledged all events.
     pub heard: Position,
     /// When the receiver acknowledged the position `heard`.
     pub heard_at: UnixMs,
@@ -237,7 +240,8 @@ fn issuer(issuer: pb::Issuer) -> Issuer {
 }
 
 impl Admin {
-    /// Sets or changes the issuer that signs for a tenant. A new issuer gets its first key.
+    /// Creates or changes a tenant's issuer, and returns it. A new issuer also gets its first
+    /// signing key.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -252,7 +256,7 @@ impl Admin {
         Ok(issuer(response.issuer.unwrap_or_default()))
     }
 
-    /// Removes the issuer of a tenant, so that nobody signs for the tenant any more.
+    /// Removes a tenant's issuer, so that the cluster no longer signs anything for that tenant.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -265,7 +269,7 @@ impl Admin {
         self.call(RetryPolicy::Never, deadline, request).await.map(|_| ())
     }
 
-    /// Returns all issuers, in order of tenants.
+    /// Returns all issuers, sorted by tenant.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -275,8 +279,9 @@ impl Admin {
         Ok(response.issuers.into_iter().map(issuer).collect())
     }
 
-    /// Creates or changes a stream. `authorization` is the value of the `Authorization` header when
-    /// the cluster calls the receiver. If it is empty, it stays as it is.
+    /// Creates or changes a stream, and returns it as stored. `authorization` is the
+    /// `Authorization` header that the cluster sends to the receiver. An empty string keeps the
+    /// current header.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -327,7 +332,7 @@ impl Admin {
         self.call(RetryPolicy::Never, deadline, request).await.map(|_| ())
     }
 
-    /// Returns all streams of a tenant, in order of names.
+    /// Returns all streams of a tenant, sorted by name.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).

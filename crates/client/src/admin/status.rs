@@ -20,7 +20,7 @@ pub struct ClusterStatus {
     pub node_id: u64,
     /// The leader's id, as far as the node knows it.
     pub leader_id: Option<u64>,
-    /// Raft's term.
+    /// The node's current Raft term.
     pub term: u64,
     /// Last index in the node's log.
     pub last_log_index: u64,
@@ -49,7 +49,8 @@ pub struct ClusterStatus {
     pub missing_members: Vec<String>,
     /// The reason why the node is not ready, or `None` if it is ready.
     pub not_ready: Option<String>,
-    /// Problems of the node and, as far as it knows, of its cluster; the worst first.
+    /// The node's problems, and the cluster's problems that the node knows of. The most severe
+    /// problem comes first.
     pub problems: Vec<Problem>,
     /// Version of the node's binary.
     pub version: String,
@@ -57,17 +58,18 @@ pub struct ClusterStatus {
     pub started_at: UnixMs,
     /// The state machine's clock on the node.
     pub clock: UnixMs,
-    /// The level in force. It rises by itself when all members run a release that supports a higher
-    /// one, and never falls.
+    /// The cluster's current feature level. It rises automatically once all members run a release
+    /// that supports a higher level, and never falls.
     pub level: u32,
     /// How far the cluster's clock is ahead of the median of the voters' clocks, in milliseconds;
     /// negative if it is behind. `None` if the node doesn't know.
     pub clock_ahead_ms: Option<i64>,
-    /// How far the cluster's clock jumped when the cluster started after a stop, within the last
-    /// ten minutes; zero if it didn't. [`Admin::set_clock_back`](super::Admin::set_clock_back)
-    /// reverts the jump.
+    /// The amount by which the cluster's clock jumped when the whole cluster was restarted. Zero if
+    /// there was no such jump in the last ten minutes.
+    /// [`Admin::set_clock_back`](super::Admin::set_clock_back) reverts the jump.
     pub clock_jump: DurationMs,
-    /// Descriptions of what any caller that can reach the node may do or read.
+    /// Warnings about missing protection. Each describes something that anyone with network access
+    /// to the node can do or read.
     pub unprotected: Vec<String>,
     /// The record kinds that local checks cover, or `None` if local checks are off.
     pub local_checks: Option<Vec<String>>,
@@ -77,7 +79,7 @@ pub struct ClusterStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeState {
-    /// The node opens its directory, or applies committed entries.
+    /// The node is opening its data directory, or applying committed log entries.
     Starting,
     /// The node has no cluster, or its cluster is not formed yet.
     Waiting,
@@ -101,29 +103,30 @@ impl NodeState {
 pub struct Member {
     /// The member's id. It is never used again after the member is removed.
     pub node_id: u64,
-    /// The address for other nodes.
+    /// The address at which other nodes connect to the member.
     pub peer_address: String,
-    /// The address for clients.
+    /// The address at which clients connect to the member.
     pub client_address: String,
     /// Whether the member votes. Learners don't.
     pub voter: bool,
     /// Whether the member is the leader.
     pub leader: bool,
-    /// How many entries the member is behind, if a leader reports it.
+    /// The member's replication lag in log entries. `None` if no leader has reported it.
     pub lag_entries: Option<u64>,
-    /// The member's wall clock relative to the median, in milliseconds, if a leader reports it.
+    /// The offset of the member's wall clock from the cluster's median, in milliseconds. `None` if
+    /// no leader has reported it.
     pub clock_skew_ms: Option<i64>,
-    /// The highest level that the member's release supports, if a leader reports it.
+    /// The highest level that the member's release supports. `None` if no leader has reported it.
     pub level: Option<u32>,
-    /// Whether the member was reachable lately, if that is known.
+    /// Whether the member was reachable recently. `None` if that is unknown.
     pub reachable: Option<bool>,
     /// How long the member has been unreachable.
     pub silent: Option<Duration>,
-    /// Whether the member's disk is full, if a leader reports it.
+    /// Whether the member's disk is full. `None` if no leader has reported it.
     pub disk_full: Option<bool>,
     /// The name in the member's certificate, if it has presented one.
     pub name: Option<String>,
-    /// Version of the member's binary, if a leader reports it.
+    /// The version of the member's binary. `None` if no leader has reported it.
     pub version: Option<String>,
     /// The member's self-reported status. Unset fields are unknown.
     pub report: MemberReport,
@@ -131,7 +134,7 @@ pub struct Member {
     pub checks: MemberChecks,
     /// The member's setting `leader_priority`, if it is known.
     pub leader_priority: Option<u32>,
-    /// The round trips that the member has measured, by the ids of the other members.
+    /// The round-trip time from this member to each other member, keyed by node id.
     pub round_trips: BTreeMap<u64, Duration>,
 }
 
@@ -139,8 +142,9 @@ pub struct Member {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Problem {
-    /// Whether the node is not serving or the cluster rejects writes. A non-critical problem has no
-    /// impact yet, but the next fault may cause an outage.
+    /// Whether the problem already causes an outage: the node is not serving, or the cluster
+    /// rejects writes. A non-critical problem has no impact yet, but the next fault may cause an
+    /// outage.
     pub critical: bool,
     /// The machine-readable name of the problem.
     pub kind: String,
@@ -172,6 +176,7 @@ impl ClusterStatus {
         };
         let digests =
             status.digests.into_iter().map(|digest| (Position(digest.position), digest.digest));
+
         Ok(Self {
             cluster,
             node_id: status.node_id,
@@ -208,6 +213,7 @@ impl Member {
         let decode_round_trip = |round_trip: pb::RoundTrip| {
             (round_trip.node_id, Duration::from_micros(round_trip.micros.into()))
         };
+
         Self {
             node_id: member.node_id,
             peer_address: member.peer_address,

@@ -9,7 +9,7 @@ use crate::client::Deadline;
 use crate::error::Error;
 use crate::transport::retry::RetryPolicy;
 
-/// A row about a subject.
+/// A stored row that contains a subject's personal data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeptRow {
@@ -23,7 +23,7 @@ pub struct KeptRow {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SubjectPage {
-    /// The rows. A page may have none.
+    /// The rows on this page. The list may be empty.
     pub rows: Vec<KeptRow>,
     next: Bytes,
 }
@@ -40,17 +40,19 @@ impl SubjectPage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Erased {
-    /// Number of rows that were removed, or no longer name the subject.
+    /// The number of rows that were removed, or from which the subject's name was removed.
     pub rows: u64,
-    /// When the store removes its record of the subject's revocation.
+    /// The time at which the cluster also removes the subject's revocation, which the erasure
+    /// itself leaves in place.
     pub gone_at: UnixMs,
-    /// Whether the subject remains suspended. If so, the store keeps its name until it is resumed.
+    /// Whether the subject remains suspended. If so, the cluster stores the subject's name until
+    /// the suspension is lifted.
     pub still_suspended: bool,
 }
 
 impl Admin {
-    /// Returns the next page of a subject's personal data, after the page `after`; the first page
-    /// if it is `None`.
+    /// Returns a page of a subject's personal data. Pass `None` as `after` for the first page, and
+    /// the previous page for each following page.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -67,13 +69,15 @@ impl Admin {
             page_token: after.map(|page| page.next.clone()).unwrap_or_default(),
         };
         let page = self.read(deadline, request).await?;
+
         let row = |row: v1::KeptRow| KeptRow { json: row.json, payload: row.payload };
         let rows = page.rows.into_iter().map(row).collect();
         Ok(SubjectPage { rows, next: page.next_page_token })
     }
 
-    /// Revokes everything that a subject has, and removes the subject's personal data. `deadline`
-    /// applies to each step. If the call fails, repeat it: finished steps stay done.
+    /// Revokes all logins of a subject, and removes the subject's personal data. The erasure may
+    /// take several requests, and `deadline` applies to each of them. If the call fails, repeat it
+    /// to erase the remaining data.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -91,6 +95,7 @@ impl Admin {
             let request = v1::EraseSubjectRequest { tenant, subject, page_token };
             // Each step is idempotent.
             let step = self.call(RetryPolicy::Idempotent, deadline, request).await?;
+
             rows += step.erased;
             page_token = step.next_page_token;
             if page_token.is_empty() {

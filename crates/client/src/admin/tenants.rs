@@ -23,7 +23,8 @@ pub struct TenantPage {
 }
 
 impl Admin {
-    /// Creates a tenant with its first key. Omitted settings get their defaults.
+    /// Creates a tenant and its first token key, and returns the tenant. Omitted settings get their
+    /// defaults.
     ///
     /// # Errors
     /// [`Error::Failed`] with `ALREADY_EXISTS`, and the [common errors](Error#common-errors).
@@ -37,8 +38,8 @@ impl Admin {
             .await
     }
 
-    /// Creates a tenant even if a deleted one had its name. The new tenant is empty, and denies the
-    /// old one's tokens and requests.
+    /// Creates and returns a tenant, even if a deleted tenant had the same name. The new tenant is
+    /// empty, and denies the deleted tenant's tokens and requests.
     ///
     /// # Errors
     /// [`Error::Failed`] with `ALREADY_EXISTS`, and the [common errors](Error#common-errors). Also
@@ -67,13 +68,14 @@ impl Admin {
             settings: Some(settings.encode()),
             age_ms: 0,
         };
+
         let response =
             self.call_idempotent(deadline, request, |request| &mut request.age_ms).await?;
         decode_tenant(response.tenant)
     }
 
-    /// Changes a tenant's settings. If `version` is given, the tenant must still be at it. Omitted
-    /// settings stay as they are.
+    /// Changes a tenant's settings, and returns the updated tenant. Omitted settings are unchanged.
+    /// If `version` is given, it must equal the tenant's current version.
     ///
     /// # Errors
     /// [`Error::Failed`] with `NOT_FOUND`, or `ABORTED` if the version has changed, and the [common
@@ -94,14 +96,16 @@ impl Admin {
             settings: Some(settings.encode()),
             age_ms: 0,
         };
+
         let response =
             self.call_idempotent(deadline, request, |request| &mut request.age_ms).await?;
         decode_tenant(response.tenant)
     }
 
-    /// Revokes everything of a tenant, and deletes it with all of its data. Only
-    /// [`Admin::create_tenant_reusing_name`] can use its name again.
+    /// Revokes all tokens and sessions of a tenant, and deletes the tenant with all of its data.
+    /// Only [`Admin::create_tenant_reusing_name`] can use its name again.
     ///
+    /// The deletion may take several requests, and `each_call` is the timeout of each request.
     /// Returns the number of rows that were removed.
     ///
     /// # Errors
@@ -114,6 +118,7 @@ impl Admin {
     ) -> Result<u64, Error> {
         let request =
             pb::DeleteTenantRequest { tenant: validate_tenant_name(tenant)?, forever: true };
+
         let mut rows = 0;
         loop {
             let step = self.call(RetryPolicy::Idempotent, each_call, request.clone()).await?;
@@ -138,8 +143,8 @@ impl Admin {
         decode_tenant(response.tenant)
     }
 
-    /// Returns up to `size_max` tenants (at most 1,000), from the beginning or from where the last
-    /// page ended.
+    /// Returns a page of up to `size_max` tenants (at most 1,000). Pass `None` as `page` for the
+    /// first page, and [`TenantPage::next`] for each following page.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -154,12 +159,14 @@ impl Admin {
             page_token: page.unwrap_or_default().to_owned(),
         };
         let listed = self.read(deadline, request).await?;
+
         let tenants = listed.tenants.into_iter().map(|tenant| decode_tenant(Some(tenant)));
         let next = Some(listed.next_page_token).filter(|token| !token.is_empty());
         Ok(TenantPage { tenants: tenants.collect::<Result<_, _>>()?, next })
     }
 
-    /// Creates a new key and returns its number. Tokens under old keys stay valid.
+    /// Creates a new key for authenticating the tenant's native tokens, and returns the key's id.
+    /// Tokens that were issued with older keys stay valid.
     ///
     /// # Errors
     /// [`Error::Failed`] with `NOT_FOUND`, and the [common errors](Error#common-errors).
@@ -178,8 +185,8 @@ impl Admin {
             .map_err(|_| Error::protocol(format!("the key number {} is above 65535", response.kid)))
     }
 
-    /// Marks a key as compromised. From then on, a replay of a token under this key revokes
-    /// nothing.
+    /// Marks one of the tenant's token keys as compromised. From then on, reuse of a token with
+    /// this key no longer revokes its family, because the token could be forged.
     ///
     /// # Errors
     /// [`Error::Failed`] with `NOT_FOUND`, and the [common errors](Error#common-errors).
@@ -196,8 +203,9 @@ impl Admin {
         self.call_idempotent(deadline, request, |request| &mut request.age_ms).await.map(|_| ())
     }
 
-    /// Configures a kind of records: how reads treat expired records, for records that are put from
-    /// now on, and whether misses are counted.
+    /// Configures a record kind. The settings determine whether failed look-ups are counted, and
+    /// how reads treat expired records. The expiry setting applies only to records that are written
+    /// after this call.
     ///
     /// # Errors
     /// [`Error::Failed`] with `NOT_FOUND`, [`Error::InvalidArgument`], and the [common
@@ -212,8 +220,9 @@ impl Admin {
         self.set_record_kind_with_logins(tenant, kind, settings, None, deadline).await
     }
 
-    /// Configures a kind like [`Admin::set_record_kind`], and declares whether its records are
-    /// logins, which a logout of all users ends. With `None`, an earlier declaration stays.
+    /// Configures a record kind like [`Admin::set_record_kind`]. In addition, `logins` declares
+    /// whether the records are logins, so that a logout of all users revokes them. `None` keeps the
+    /// current declaration.
     ///
     /// # Errors
     /// [`Error::Failed`] with `NOT_FOUND`, [`Error::InvalidArgument`], and the [common
@@ -238,7 +247,7 @@ impl Admin {
         self.call_idempotent(deadline, request, |request| &mut request.age_ms).await.map(|_| ())
     }
 
-    /// Returns the kinds of records that were configured, shorter names first, at most 256.
+    /// Returns up to 256 configured record kinds with their settings. Shorter names come first.
     ///
     /// # Errors
     /// [`Error::Failed`] with `NOT_FOUND`, and the [common errors](Error#common-errors).
@@ -263,6 +272,7 @@ impl Admin {
     ) -> Result<Vec<(RecordKind, RecordKindSettings, Option<bool>)>, Error> {
         let request = pb::ListRecordKindsRequest { tenant: validate_tenant_name(tenant)? };
         let listed = self.read(deadline, request).await?;
+
         let kinds = listed.kinds.iter().map(|listed| {
             let decoded = jeton_wire::admin::record_kind_from_pb(listed);
             decoded.map(|(kind, settings)| (kind, settings, listed.logins))
@@ -271,7 +281,8 @@ impl Admin {
         kinds.map_err(Error::protocol)
     }
 
-    /// Sends a mutation that has a request id, and updates the request's age for each attempt.
+    /// Sends a mutation that has a request id. Before each attempt, sets the field that `age_ms`
+    /// selects to the time since the first attempt.
     fn call_idempotent<M: UnaryRequest + Clone + 'static>(
         &self,
         deadline: impl Into<Deadline>,

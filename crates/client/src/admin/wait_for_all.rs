@@ -14,7 +14,7 @@ use crate::transport::retry::RetryPolicy;
 
 /// The part of an attempt's timeout that is reserved for the response to arrive.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(250);
-/// The minimum time before the deadline for starting another request.
+/// No further request is sent if less than this time remains until the deadline.
 const RETRY_TIME_MIN: Duration = Duration::from_millis(500);
 /// The maximum time that one request waits on the server.
 const WAIT_MAX_MS: u64 = 60_000;
@@ -24,15 +24,15 @@ const WAIT_MAX_MS: u64 = 60_000;
 pub struct Pending {
     /// The members' ids and client addresses.
     pub nodes: Vec<(u64, String)>,
-    /// How long after the response these members may still serve a bounded read from before the
-    /// position.
+    /// The time, counted from the response, during which these members may still serve
+    /// bounded-staleness reads that don't reflect the awaited position.
     pub bounded_reads_safe_after: Duration,
 }
 
 impl Admin {
-    /// Waits until every member, including learners, has applied a position. Returns `None` if all
-    /// have, or the pending members if the deadline passed first. The operation at that position
-    /// has taken effect in either case.
+    /// Waits until every member, including learners, has applied `position`. Returns `None` on
+    /// success, or the lagging members if the deadline passes first. In both cases, the write at
+    /// that position has taken effect.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -43,6 +43,8 @@ impl Admin {
     ) -> Result<Option<Pending>, Error> {
         let deadline = deadline.into();
         loop {
+            // The node must stop waiting before the attempt times out, so that its response, which
+            // lists the pending members, still arrives.
             let build_request = |stamp: AttemptTiming| {
                 let wait = stamp
                     .remaining
@@ -52,11 +54,13 @@ impl Admin {
                 let wait_ms = u64::try_from(wait).unwrap_or(u64::MAX).clamp(1, WAIT_MAX_MS);
                 v1::WaitForAllRequest { position: position.0, wait_ms }
             };
+
             let response =
                 self.call_with_timing(RetryPolicy::Read, deadline, build_request).await?;
             if response.pending.is_empty() {
                 return Ok(None);
             }
+
             if Instant::now() + RETRY_TIME_MIN >= deadline.at() {
                 let nodes = response.pending.into_iter();
                 let safe_after = Duration::from_millis(response.bounded_reads_safe_after_ms);

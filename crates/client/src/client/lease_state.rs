@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use super::tenant::Tenant;
 
-/// Largest error of a monotonic clock's rate, in percent.
+/// The maximum assumed drift of a monotonic clock, in percent.
 const CLOCK_DRIFT_PERCENT: u32 = 2;
-/// A lease is renewed after this fraction (1/n) of its duration.
+/// A lease's TTL is divided by this number to get its renewal interval.
 const RENEWAL_INTERVAL_DIVISOR: u32 = 3;
 
 /// The state of a lease, shared with the [`Renewer`](crate::client::renewer::Renewer).
@@ -39,7 +39,9 @@ impl LeaseState {
         }
     }
 
-    /// Restarts the lease from a renewal sent at `sent_at`, even if its deadline has passed.
+    /// Sets the deadline and the next renewal time after a renewal request that was sent at
+    /// `sent_at`. Unlike [`Self::record_renewal`], this also revives a lease whose local deadline
+    /// has passed.
     pub(crate) fn restart(&self, sent_at: Instant) {
         self.deadline.send_replace(local_deadline(sent_at, self.ttl));
         self.set_renew_at(sent_at + self.ttl / RENEWAL_INTERVAL_DIVISOR);
@@ -71,10 +73,12 @@ impl LeaseState {
             }
             extends
         });
+
         self.set_renew_at(sent_at + self.ttl / RENEWAL_INTERVAL_DIVISOR);
     }
 
-    /// Ends the lease now, whatever its deadline was.
+    /// Marks the lease as lost by moving its deadline to the current time, which wakes its
+    /// watchers.
     pub(crate) fn mark_lost(&self) {
         let now = Instant::now();
         self.deadline.send_if_modified(|deadline| {
@@ -89,5 +93,6 @@ impl LeaseState {
 
 /// Returns the holder's deadline for a request sent at `sent_at`, with a margin for clock drift.
 fn local_deadline(sent_at: Instant, ttl: Duration) -> Instant {
+    // The holder's clock may run slow while the leader's runs fast, so allow for the drift twice.
     sent_at + ttl * (100 - 2 * CLOCK_DRIFT_PERCENT) / 100
 }

@@ -1,8 +1,8 @@
-//! Renews all leases of a client. For each tenant and interval it sends one command, for up to 256
-//! leases.
+//! Renews a client's leases in the background. Leases of one tenant that are due at about the same
+//! time are renewed together, with up to 256 leases per command.
 //!
-//! One task runs while there are leases to renew. It holds them weakly: a lease that is dropped is
-//! not renewed any more.
+//! A single task runs as long as there are leases to renew. It holds only weak references, so a
+//! dropped lease is no longer renewed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -22,12 +22,12 @@ use crate::client::tenant::{Tenant, decode_response, into_value};
 use crate::error::Error;
 use crate::transport::retry::RetryPolicy;
 
-/// Leases that are due within this fraction (1/n) of their duration are renewed along with those
-/// that are due now.
+/// A lease is renewed early, to share a batch with other leases, if its renewal is due within its
+/// TTL divided by this number.
 const BATCH_WINDOW_DIVISOR: u32 = 6;
-/// The attempt timeout of a renewal is this fraction (1/n) of the shortest lease in the batch.
+/// The shortest TTL in a batch is divided by this number to get the timeout of a renewal attempt.
 const ATTEMPT_TIMEOUT_DIVISOR: u32 = 6;
-/// A failed renewal is retried after this fraction (1/n) of the lease's duration.
+/// A lease's TTL is divided by this number to get the delay before a failed renewal is retried.
 const RETRY_DELAY_DIVISOR: u32 = 30;
 
 #[derive(Default)]
@@ -69,6 +69,8 @@ impl Renewer {
     /// left.
     fn renew_due(self: &Arc<Self>) -> Option<Instant> {
         let now = Instant::now();
+
+        // Forget dropped and expired leases. If no lease remains, the task exits.
         let active: Vec<Arc<LeaseState>> = {
             let mut queue = self.queue.lock();
             queue
@@ -78,10 +80,13 @@ impl Renewer {
             queue.running = !active.is_empty();
             active
         };
+
         let next = active.iter().map(|lease| lease.renew_at()).min()?;
         if next > now {
             return Some(next);
         }
+
+        // Group the leases that are due, or nearly due, by tenant.
         let mut due: BTreeMap<TenantId, Vec<Arc<LeaseState>>> = BTreeMap::new();
         for lease in active
             .into_iter()
@@ -91,6 +96,7 @@ impl Renewer {
             lease.set_renew_at(lease.deadline());
             due.entry(lease.tenant.id().clone()).or_default().push(lease);
         }
+
         for leases in due.into_values() {
             for batch in leases.chunks(limits::RENEW_LEASES_MAX) {
                 let renewer = Arc::clone(self);
@@ -101,6 +107,8 @@ impl Renewer {
                 });
             }
         }
+
+        // The renewal times have changed, so have the caller check them again at once.
         Some(now)
     }
 }
@@ -113,6 +121,7 @@ async fn renew(batch: &[Arc<LeaseState>]) {
     let deadline = batch.iter().map(|lease| lease.deadline()).min().unwrap_or(sent_at);
     let names: Vec<_> = batch.iter().map(|lease| lease.name.clone()).collect();
     let attempt_timeout = shortest / ATTEMPT_TIMEOUT_DIVISOR;
+
     match first.tenant.renew_with_timeout(&names, attempt_timeout, Deadline::from(deadline)).await {
         Ok(lost) => {
             for (index, lease) in batch.iter().enumerate() {
@@ -148,6 +157,7 @@ impl Tenant {
         let response = self
             .call_with_timeout(RetryPolicy::Idempotent, attempt_timeout, deadline, build_request)
             .await?;
+
         let lost = into_value(decode_response::<Renew>(response)?)?;
         Ok(lost.into_iter().map(|index| index as usize).collect())
     }

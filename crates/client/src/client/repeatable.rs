@@ -14,7 +14,7 @@ use crate::error::Error;
 /// The random values that all attempts at one write share.
 pub(crate) struct RepeatableWrite {
     request: RequestId,
-    /// The first secret and the id of a new family.
+    /// If the write creates a family, the secret of its first token, followed by the family's id.
     pub(crate) family: Zeroizing<[u8; SECRET_BYTES + 16]>,
     started_at: Instant,
 }
@@ -22,13 +22,16 @@ pub(crate) struct RepeatableWrite {
 crate::debug::redacted_debug!(RepeatableWrite: nothing);
 
 impl Tenant {
-    /// Returns a strict handle for **one** write. If the outcome of that write is unknown, call
-    /// it again on this handle, with the same arguments: it takes effect only once. A new family
-    /// has the same id and the same first token each time.
+    /// Returns a strict handle that lets you retry **one** write safely. If the write's outcome is
+    /// unknown, repeat the call on this handle with the same arguments, and the write takes effect
+    /// only once. A repeated creation of a family returns the same id and the same first token.
     ///
-    /// Another write on the handle fails with `NAME_REUSED`, and any write after 10 minutes with
-    /// `STALE_REQUEST`. Transactions, locks and `collect_expired` ignore the handle. The request's
-    /// age begins anew with each call, so repeat a refresh only within the family's grace.
+    /// A different write on this handle fails with `NAME_REUSED`. After 10 minutes, every write on
+    /// it fails with `STALE_REQUEST`. Transactions, locks and `collect_expired` ignore the handle's
+    /// request id.
+    ///
+    /// Repeat a refresh only within the family's grace. Each call reports the request's age from
+    /// its own start, so the cluster can't tell when the first call was made.
     ///
     /// # Errors
     /// [`Error::Entropy`] if the system provides no randomness.
@@ -54,7 +57,7 @@ impl Tenant {
         Ok(explicit.or(Some(write.request)))
     }
 
-    /// Returns a handle on which each write is a new request.
+    /// Returns a copy of this handle that generates a new request id for each write.
     pub(crate) fn non_repeatable(&self) -> Self {
         Self { repeatable_write: None, ..self.clone() }
     }

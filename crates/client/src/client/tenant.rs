@@ -54,7 +54,7 @@ pub(crate) use read;
 pub(crate) fn response_or_error<T>(response: Option<Result<T, Violation>>) -> Result<T, Error> {
     match response {
         Some(response) => response.map_err(Error::protocol),
-        None => Err(Error::protocol("the answer belongs to another operation")),
+        None => Err(Error::protocol("the response belongs to another operation")),
     }
 }
 
@@ -76,7 +76,8 @@ pub struct Tenant {
     pub(crate) client: Client,
     pub(crate) tenant: TenantId,
     pub(crate) is_strict: bool,
-    /// See [`Tenant::repeatable`].
+    /// The request id and random values that writes reuse, if [`Tenant::repeatable`] created this
+    /// handle.
     pub(crate) repeatable_write: Option<Arc<RepeatableWrite>>,
 }
 
@@ -99,12 +100,13 @@ impl Tenant {
         Self { is_strict: true, ..self.clone() }
     }
 
-    /// Returns `error` if the tenant is strict. Otherwise logs a warning, at most once per
-    /// `logged`.
+    /// Fails with `error` if the tenant is strict. Otherwise succeeds, and logs the error as a
+    /// warning unless `warn_once` has already been used.
     pub(crate) fn fail_if_strict(&self, error: Error, logged: &Once) -> Result<(), Error> {
         if self.is_strict {
             return Err(error);
         }
+
         let tenant = &self.tenant;
         let why = error.to_string();
         logged.call_once(|| tracing::warn!(%tenant, ?why, "call Tenant::strict to get an error"));
@@ -127,8 +129,8 @@ impl Tenant {
         )
     }
 
-    /// Sends an operation with a custom timeout for the first attempt. All pipelined calls end up
-    /// here.
+    /// Sends an operation through the pipeline, with `attempt_timeout` as the timeout of its first
+    /// attempt. All pipelined operations use this function.
     pub(crate) fn call_with_timeout<'a>(
         &'a self,
         policy: RetryPolicy,
@@ -147,6 +149,8 @@ impl Tenant {
                 .call_with_retries(Target::Any, policy, attempt_timeout, deadline, attempt)
                 .await?;
             self.client.router.start_discovery();
+
+            // These refusals are the calling server's fault, so a strict tenant fails the call.
             if let Some((_, Some(refusal))) = operation::outcome(&response)
                 && let Code::TenantUnknown | Code::NameReused | Code::StaleRequest = refusal.code()
             {
@@ -180,14 +184,15 @@ impl Tenant {
         Ok(Header::new(&self.tenant, self.request_name(None)?))
     }
 
-    /// Returns the request id of a mutation. Its age is written when the request is sent.
+    /// Returns a mutation's request id and age. Generates the id if none is given. The age is zero
+    /// here, because the transport sets it for each attempt.
     pub(crate) fn request_name(&self, request_id: Option<RequestId>) -> Result<RequestName, Error> {
         let id = request_id.map_or_else(|| self.client.new_request_id(), Ok)?;
         Ok(RequestName { id, age: DurationMs(0) })
     }
 }
 
-/// Splits off the first `N` random bytes. Returns them with the remaining ones.
+/// Splits `random` into its first `N` bytes and the remaining bytes.
 pub(crate) fn split<const N: usize>(random: &[u8]) -> ([u8; N], &[u8]) {
     let (first, rest) = random.split_first_chunk().expect("enough randomness was drawn");
     (*first, rest)

@@ -20,11 +20,14 @@ use crate::operations::revocation::TIMESTAMP_MIN;
 
 impl Tenant {
     /// Revokes an access token (RFC 7009) by its `jti` and the client that it was issued to.
-    /// Another client's token with the same `jti` stays valid. The token is denied until five
-    /// seconds after `expires_at`, its `exp` claim. Without `expires_at`, it is denied until the
-    /// tenant's `access_ttl_max` has passed. For an expired token the result is `Unknown`, not an
-    /// error. An expiry before 2001 is assumed to have the wrong unit: it is ignored, or rejected
-    /// if the tenant is [strict](Tenant::strict).
+    /// Another client's token with the same `jti` stays valid.
+    ///
+    /// `expires_at` is the token's `exp` claim in milliseconds. The token is denied until five
+    /// seconds after that time, or for the tenant's `access_ttl_max` if `expires_at` is `None`. For
+    /// an expired token, the outcome is `Unknown`, not an error.
+    ///
+    /// An `expires_at` before 2001 was probably given in seconds. A [strict](Tenant::strict) tenant
+    /// rejects such a value, and other tenants ignore it.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if `expires_at` is further ahead than `access_ttl_max`, and the
@@ -38,12 +41,14 @@ impl Tenant {
     ) -> Result<Revoked, Error> {
         let jti = validate_id("jti", jti)?;
         let client = validate_id("client", client)?;
+
         if expires_at.is_some_and(|end| end < TIMESTAMP_MIN) {
             static LOGGED: Once = Once::new();
             let problem = "is before 2001: give milliseconds".to_owned();
             self.fail_if_strict(Error::violation("expires_at", problem), &LOGGED)?;
         }
         let expires_at = expires_at.filter(|end| *end >= TIMESTAMP_MIN);
+
         let revoke = RevokeAccessToken { jti, client, expires_at };
         into_revoked(self.mutate(self.header(None)?, &revoke, deadline).await?)
     }
@@ -68,9 +73,10 @@ impl Tenant {
         Ok(Read { value, position, age: None })
     }
 
-    /// Sends another event about a subject to all receivers of revocation events, for example a
-    /// changed password: `credential-change`, or another event of OpenID CAEP. `details` is a JSON
-    /// object with the event's CAEP fields. Returns the event's position among the revocations.
+    /// Sends an OpenID CAEP event about a subject to all receivers of revocation events. For
+    /// example, send `credential-change` after a password change. `details` is a JSON object with
+    /// the event's CAEP fields. Returns the event's position, which orders it relative to
+    /// revocations.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the event is unknown or lacks details, and the [common
@@ -106,14 +112,16 @@ impl Tenant {
             let max = limits::ACCESS_CHECKS_MAX;
             return Err(Error::violation("tokens", format!("has {len} entries: give 1 to {max}")));
         }
+
         let owned = tokens
             .iter()
             .enumerate()
             .map(|(index, claims)| validate_claims(&format!("tokens[{index}]"), claims));
         let owned = owned.collect::<Result<Vec<_>, _>>()?;
+
         let read = read!(self, CheckAccess by check_access(&owned, consistency), deadline)?;
         if read.value.len() != tokens.len() {
-            return Err(Error::protocol("there is not one answer for each access token"));
+            return Err(Error::protocol("the numbers of results and access tokens differ"));
         }
         Ok(read)
     }
@@ -125,6 +133,7 @@ impl Tenant {
     /// [`Error::Refused`] with `TenantUnknown`, [`Error::InvalidArgument`], and the [common
     /// errors](Error#common-errors).
     pub async fn position(&self, deadline: impl Into<Deadline>) -> Result<Position, Error> {
+        // Any linearizable read returns the current position, so check an empty set of claims.
         let empty_claims = [Claims::default()];
         Ok(self.check_access(&empty_claims, Consistency::Linearizable, deadline).await?.position)
     }

@@ -12,9 +12,9 @@
 //!           ‖ nonce (24) ‖ XChaCha20-Poly1305(data key, nonce, aad = context, plain value)
 //! ```
 //!
-//! If nobody can guess a key, the key itself is the secret. If it could be guessed, the secret is
-//! its HMAC under a pepper, so that nobody can search a dump for it. Nonces and data keys are
-//! random, and each data key seals one value.
+//! For an unguessable key, `secret` is the key itself. For a guessable key, `secret` is the key's
+//! HMAC under a pepper, so that a copy of the cluster's data allows no brute-force search. Nonces
+//! and data keys are random, and each data key seals only one value.
 
 use bytes::Bytes;
 use jeton_seal::{KEY_BYTES, NONCE_BYTES, Sealer, TAG_BYTES, encode_names};
@@ -25,11 +25,11 @@ use crate::client::tenant::Tenant;
 use crate::error::Error;
 use crate::operations::records::types::Pepper;
 
-/// First byte of every value in this layout.
+/// The format version, which is the first byte of every sealed value.
 const VERSION: u8 = 1;
-/// Identifies the purpose and the layout to HKDF.
+/// The HKDF `info` parameter, which ties derived keys to this purpose and format version.
 const INFO: &[u8] = b"jeton/record/1";
-/// Size of one wrap in bytes.
+/// The size of one encrypted copy of the data key, in bytes.
 const WRAP_BYTES: usize = NONCE_BYTES + KEY_BYTES + TAG_BYTES;
 /// The maximum number of keys that can open a value: the record's key and its index keys.
 const OPENERS_MAX: usize = 9;
@@ -48,7 +48,8 @@ impl RecordSecret {
     /// Derives a secret from a pepper and a guessable key, such as a device's `user_code`.
     #[must_use]
     pub fn peppered(pepper: &Pepper, key: impl AsRef<[u8]>) -> Self {
-        // Don't use the digest's own bytes: the cluster has half of them.
+        // The prefix makes this MAC differ from the key's digest. The cluster stores that digest,
+        // which would otherwise reveal half of the secret.
         let mac = pepper.mac(&[b"open:", key.as_ref()].concat());
         Self(Zeroizing::new(mac.to_vec()))
     }
@@ -56,17 +57,18 @@ impl RecordSecret {
 
 crate::debug::redacted_debug!(RecordSecret: nothing);
 
-/// Why a value could not be opened.
+/// The reason why a sealed record value could not be decrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordSealError {
-    /// The value is too short for its layout.
+    /// The value is too short to be a sealed value.
     #[error("this is not a sealed value: it has {len} bytes")]
     Length {
         /// The value's length in bytes.
         len: usize,
     },
-    /// The value was sealed by a newer client, or not at all.
+    /// The value has an unknown format version. Either a newer client sealed it, or it is not
+    /// sealed.
     #[error("the value has version {version}, this client knows {VERSION}: upgrade it")]
     Version {
         /// The value's version.
@@ -82,16 +84,19 @@ fn context(tenant: &TenantId, kind: &RecordKind, key: &KeyDigest) -> Vec<u8> {
     [&encode_names(&[tenant.as_str(), kind.as_str()]), &key.0[..]].concat()
 }
 
+/// Returns the cipher that encrypts and decrypts the data key for the holder of `secret`.
 fn key_wrapper(secret: &RecordSecret, context: &[u8]) -> Sealer {
     Sealer::new(&secret.0, INFO, context.to_vec(), &[])
 }
 
-/// Seals a value for every holder of one of `openers`. `random` contains a data key and nonces.
+/// Encrypts `value` so that any one secret in `openers` can decrypt it. `random` supplies the data
+/// key, one nonce for each opener, and one nonce for the value.
 fn seal(context: &[u8], value: &[u8], openers: &[RecordSecret], random: &[u8]) -> Bytes {
     let (data_key, random) = random.split_first_chunk().expect("enough randomness was drawn");
     let (mut nonces, _) = random.as_chunks();
     let mut next_nonce = || nonces.split_off_first().expect("enough randomness was drawn");
-    let count = u8::try_from(openers.len()).expect("there are few openers");
+
+    let count = u8::try_from(openers.len()).expect("there are at most OPENERS_MAX openers");
     let mut sealed = vec![VERSION, count];
     for opener in openers {
         sealed.extend(key_wrapper(opener, context).seal(next_nonce(), data_key));
@@ -111,25 +116,30 @@ fn open(
     if *version != VERSION {
         return Err(RecordSealError::Version { version: *version });
     }
+
     let wraps = usize::from(*count) * WRAP_BYTES;
     let (wraps, value) = rest.split_at_checked(wraps).ok_or(length_error)?;
     if value.len() < NONCE_BYTES + TAG_BYTES {
         return Err(length_error);
     }
+
+    // The wrapped keys are not labelled, so try the secret on each of them.
     let wrapper = key_wrapper(secret, context);
     let data_key = wraps.chunks_exact(WRAP_BYTES).find_map(|wrap| wrapper.open(wrap));
     let data_key = data_key.and_then(|key| Some(Zeroizing::new(*key.first_chunk()?)));
     let data_key = data_key.ok_or(RecordSealError::Authentication)?;
+
     let opened = Sealer::from_key(&data_key, context.to_vec()).open(value);
     opened.ok_or(RecordSealError::Authentication)
 }
 
 impl Tenant {
-    /// Seals a value for the record of this kind under this key. Only a holder of one of `openers`
-    /// can open it. The value grows by 42 bytes, and by 72 for each opener.
+    /// Encrypts a value for the record with this `kind` and `key`, and returns the sealed bytes.
+    /// Any one secret in `openers` can decrypt them. Sealing adds 42 bytes, plus 72 bytes for each
+    /// opener.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for no opener or more than 9, and [`Error::Entropy`] if the
+    /// [`Error::InvalidArgument`] unless there are 1 to 9 openers, and [`Error::Entropy`] if the
     /// system provides no randomness.
     pub fn seal_value(
         &self,
@@ -142,13 +152,15 @@ impl Tenant {
             let problem = format!("has {} entries: give 1 to {OPENERS_MAX}", openers.len());
             return Err(Error::violation("openers", problem));
         }
+
         let len = KEY_BYTES + (openers.len() + 1) * NONCE_BYTES;
         let mut random = Zeroizing::new(vec![0; len]);
         self.client.fill_random(&mut random)?;
         Ok(seal(&context(self.id(), kind, &key), value.as_ref(), openers, &random))
     }
 
-    /// Opens a value that [`Tenant::seal_value`] sealed for this record.
+    /// Decrypts and returns a value that [`Tenant::seal_value`] sealed for the record with this
+    /// `kind` and `key`.
     ///
     /// # Errors
     /// [`RecordSealError`] if the value isn't sealed for this secret and this record.
@@ -189,13 +201,15 @@ mod tests {
         for opener in &openers() {
             assert_eq!(open(&aad, &sealed(), opener).unwrap()[..], b"grant"[..]);
         }
+
         let bare = RecordSecret::new("WDJB-MJHT");
         let other_pepper = Pepper::new([8; 16]).unwrap();
         let other = RecordSecret::peppered(&other_pepper, "WDJB-MJHT");
         for wrong in [bare, other, RecordSecret::new("device cod")] {
             assert_eq!(open(&aad, &sealed(), &wrong), Err(RecordSealError::Authentication));
         }
-        assert!(!sealed().windows(5).any(|part| part == b"grant"), "the value is not in it");
+
+        assert!(!sealed().windows(5).any(|part| part == b"grant"), "the plaintext is visible");
         assert_eq!(sealed().len(), 5 + 42 + 2 * WRAP_BYTES);
     }
 
@@ -217,13 +231,15 @@ mod tests {
         let aad = record_context("acme", "device", "d");
         let [opener, _] = openers();
         let sealed = sealed();
-        // Changes to the other opener's wrap don't affect this one.
+
+        // Skip the second opener's wrapped key, because the first opener doesn't authenticate it.
         let others = (2 + WRAP_BYTES) * 8..(2 + 2 * WRAP_BYTES) * 8;
         for bit in (0..sealed.len() * 8).filter(|bit| !others.contains(bit)) {
             let mut bytes = sealed.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
             assert!(open(&aad, &bytes, &opener).is_err(), "bit {bit}");
         }
+
         for len in 0..sealed.len() {
             assert!(open(&aad, &sealed[..len], &opener).is_err(), "{len} bytes");
         }
@@ -244,10 +260,12 @@ mod tests {
         let (_, from) = page.split_once("<!-- envelope vector -->").unwrap();
         let block = from.split("```").nth(1).unwrap();
         let hex: String = block.split_whitespace().collect();
+
         let aad = record_context("acme", "device", "device code");
         let random: Vec<u8> = (0..KEY_BYTES as u8 + 3 * NONCE_BYTES as u8).collect();
         let envelope = seal(&aad, b"grant", &openers(), &random);
         assert_eq!(jeton_types::text::hex::encode(&envelope), hex);
+
         for opener in &openers() {
             assert_eq!(open(&aad, &envelope, opener).unwrap()[..], b"grant"[..]);
         }

@@ -27,9 +27,9 @@ impl Tenant {
     /// Creates a family and issues its first token.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`, `Revoked` (a cutoff
-    /// since `authenticated_at`), `AlreadyExists`, `CapReached` or `LimitReached`, and the [common
-    /// errors](Error#common-errors).
+    /// [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`, `AlreadyExists`,
+    /// `CapReached` or `LimitReached`, or with `Revoked` if a cutoff after `authenticated_at`
+    /// applies to the family. Also fails with the [common errors](Error#common-errors).
     pub async fn create_family(
         &self,
         new: NewFamily,
@@ -48,12 +48,15 @@ impl Tenant {
         &self,
         new: NewFamily,
     ) -> Result<(CreateFamily, Secret), Error> {
+        // The random bytes are the first token's secret, followed by the 16-byte family id.
         let mut random = Zeroizing::new([0; SECRET_BYTES + 16]);
         match &self.repeatable_write {
             Some(write) => random.copy_from_slice(&write.family[..]),
             None => self.client.fill_random(&mut random[..])?,
         }
+
         let (secret, random) = split_secret(&random[..]);
+        // `false` selects native rather than opaque tokens.
         let create = new.into_command(FamilyId(split(random).0), secret.digest(), false)?;
         Ok((create, secret))
     }
@@ -76,7 +79,7 @@ impl Tenant {
         self.finish_rotation(prepared.parts, response)
     }
 
-    /// Builds a rotation command, with its successor.
+    /// Generates and seals a successor for `token`, and builds the rotation command.
     pub(crate) fn prepare_native_rotation(
         &self,
         token: &RefreshToken,
@@ -84,11 +87,14 @@ impl Tenant {
     ) -> Result<NativeRotation, Error> {
         let client = context.validate()?.clone();
         if context.losers == Losers::Adopt {
-            let problem = "adopt: the losers of a native token get the winner's successor";
+            let problem = "adopt is only for opaque tokens, not for native tokens";
             return Err(Error::violation("losers", problem.to_owned()));
         }
+
         let native = token.native();
         let sealing = self.seal_context(native, &client);
+
+        // The random bytes are the successor's secret, the seal's nonce, and a 16-byte request id.
         let mut random = Zeroizing::new([0; SECRET_BYTES + NONCE_BYTES + 16]);
         self.client.fill_random(&mut random[..])?;
         let (successor, random) = split_secret(&random[..]);
@@ -126,18 +132,20 @@ impl Tenant {
         let NativeRotationParts { token, client, successor } = parts;
         let native = token.native();
         let sealing = self.seal_context(native, &client);
+
         let issued = |secret: Secret, issued: &answer::IssuedTokenParts| {
             if (issued.family, issued.generation) != (native.family, native.generation.next()) {
                 return Err(Error::protocol("the successor is not of the next generation"));
             }
             Issued::new(&self.tenant, secret, issued, position)
         };
+
         Ok(match outcome {
             Ok(rotate::Rotated::Rotated(token)) => Rotation::Rotated(issued(successor, &token)?),
             Ok(rotate::Rotated::Replayed { token, seal }) => {
                 let opened = seal::open(&native.secret, sealing, &seal)?;
-                // An earlier attempt of this very call may have rotated: that counts as this call's
-                // rotation.
+                // If the sealed successor is the one that this call generated, an earlier attempt
+                // of this call rotated the token. Report that as a rotation, not as a replay.
                 let is_own_successor = opened == successor;
                 let issued = issued(opened, &token)?;
                 if is_own_successor {
@@ -154,8 +162,8 @@ impl Tenant {
         })
     }
 
-    /// Checks whether a token is the current head of an active family. Changes nothing, and never
-    /// counts as reuse.
+    /// Checks whether a token is the newest token of an active family. The check changes nothing,
+    /// and never counts as reuse.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors). Refusals are not errors: see
@@ -167,11 +175,13 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Validation, Error> {
         check.checks.finish()?;
+
         let (token, mac) = token.to_presented();
         let token = || encode::presented(&token, mac.as_ref());
         let client = check.client.as_ref();
         let binding = &check.binding;
         let consistency = check.consistency;
+
         match read!(self, Validate by validate(token(), client, binding, consistency), deadline) {
             Ok(read) => Ok(Validation::Active(Box::new(read))),
             Err(Error::Refused(refusal)) => Ok(Validation::Refused(refusal)),
@@ -179,12 +189,12 @@ impl Tenant {
         }
     }
 
-    /// Confirms that the OAuth client received a token. After `settle` (5 s), the predecessor can
-    /// no longer be replayed. Only the head of a family can be confirmed. Returns the write's
-    /// position.
+    /// Confirms that the OAuth client has received `token`, which must be its family's newest
+    /// token. After a settling time of 5 s, the token's predecessor can no longer be replayed.
+    /// Returns the write's position.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the token isn't the head of an active family, and the [common
+    /// [`Error::Refused`] if the token isn't the newest token of an active family, and the [common
     /// errors](Error#common-errors).
     pub async fn touch(
         &self,
@@ -211,7 +221,8 @@ impl Tenant {
         read!(self, GetFamily by get_family(family, consistency), deadline)
     }
 
-    /// Changes a family if it is still at the version that was read.
+    /// Changes a family, if its version still equals the version in `update`. Returns the new
+    /// version and the write's position.
     ///
     /// # Errors
     /// [`Error::Refused`] with `VersionMismatch`, `NotFound`, `Revoked` or `Expired`, and the
@@ -244,7 +255,8 @@ impl Tenant {
         into_revoked(self.mutate(header, &RevokeToken { token, client }, deadline).await?)
     }
 
-    /// Revokes one family. Events and refusals contain the reason, at most 256 bytes.
+    /// Revokes one family, and returns the revocation's position and outcome. `reason` may have up
+    /// to 256 bytes, and appears in events and refusals.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -274,7 +286,7 @@ pub(crate) struct NativeRotationParts {
     successor: Secret,
 }
 
-/// Splits off a secret. Returns it with the remaining random bytes.
+/// Splits `random` into a token secret and the remaining bytes.
 fn split_secret(random: &[u8]) -> (Secret, &[u8]) {
     let (bytes, rest) = split::<SECRET_BYTES>(random);
     (Secret::new(bytes), rest)

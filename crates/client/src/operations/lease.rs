@@ -3,17 +3,18 @@
 //!
 //! ```text
 //!  sent ──────────────── ttl × (1 − 2ε) ─────────────▶ own deadline: lost() fires
-//!    └─▶ cluster: granted or renewed ─────────── ttl ───────────────▶ the next one may have it
+//!    └─▶ cluster: granted or renewed ─────────── ttl ───────────────▶ the lock is free
 //! ```
 //!
-//! The holder counts from the moment it *sent* the request that was granted, by its own monotonic
-//! clock. It stops a little early: ε = 2 % for the error of its own clock and ε for the leader's.
-//! The cluster counts from a later moment, by lease time, which is never faster than real time. So
-//! the holder's deadline always comes first, whatever happens to messages, nodes and wall clocks.
+//! The holder measures the TTL on its own monotonic clock, from the moment at which it *sent* the
+//! successful request. It subtracts ε = 2 % for the drift of its own clock, and another ε for the
+//! drift of the leader's clock. The cluster starts measuring later, on a lease clock that never
+//! runs faster than real time. So the holder's deadline always comes first, despite delayed
+//! messages, failed nodes or incorrect wall clocks.
 //!
-//! A holder that was paused finds on waking that its deadline has passed. Check [`Lease::is_held`]
-//! just before any step that must not happen twice. Send the fence along, so that the guarded
-//! resource can reject a late request.
+//! A process may be paused until after its deadline, so check [`Lease::is_held`] just before any
+//! step that must not happen twice. Also send the fence with each request, so that the guarded
+//! resource can reject requests from a former holder.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -79,6 +80,7 @@ impl Lease {
             state.mark_lost();
             return Ok(false);
         }
+
         // A renewal resets the deadline, regardless of how much time was left.
         state.restart(sent_at);
         Ok(self.is_held())
@@ -89,15 +91,15 @@ impl Lease {
         self.state.tenant.client.renewer.register(&self.state);
     }
 
-    /// Returns the lease's name: lock, holder and fence.
+    /// Returns the values that identify the lease: the lock's name, the holder and the fence.
     #[must_use]
     pub fn name(&self) -> &LeaseName {
         &self.state.name
     }
 
-    /// Returns the fence, which is larger than that of every earlier grant of this lock. Send it
-    /// along with every request that must not arrive late. The receiver should reject a request if
-    /// it has seen a larger fence.
+    /// Returns the lease's fencing token, which is larger than that of every earlier lease on this
+    /// lock. Send it with every request to the guarded resource. The resource should reject a
+    /// request if it has already seen a larger fence.
     #[must_use]
     pub fn fence(&self) -> Fence {
         self.state.name.fence
@@ -121,14 +123,14 @@ impl Lease {
         self.watch().lost().await;
     }
 
-    /// Returns a watch on this lease for other tasks.
+    /// Returns a handle with which other tasks can check the lease, or wait for its loss.
     #[must_use]
     pub fn watch(&self) -> LeaseWatch {
         LeaseWatch { deadline: self.state.deadline.subscribe() }
     }
 
-    /// Runs `work` as long as the lease is held. If the lease is lost first, the work is dropped at
-    /// the point that it has reached.
+    /// Runs `work` while the lease is held, and returns its output. If the lease is lost first,
+    /// cancels `work` by dropping it.
     ///
     /// # Errors
     /// [`LeaseLost`] if the lease was lost first.
@@ -140,14 +142,17 @@ impl Lease {
         }
     }
 
-    /// Releases the lock. Returns `false` if the lease had ended before.
+    /// Releases the lock. Returns `false` if the lease had already ended.
     ///
     /// # Errors
-    /// Fails with the [common errors](Error#common-errors). The lease then expires.
+    /// Fails with the [common errors](Error#common-errors). The lock is then freed when the lease
+    /// expires.
     pub async fn release(self, deadline: impl Into<Deadline>) -> Result<bool, Error> {
-        // From here on nobody may act on the lease, however long the release takes.
+        // Mark the lease as lost first, because another caller may acquire the lock before the
+        // response arrives.
         self.state.mark_lost();
         let released = self.state.tenant.release_lease(self.state.name.clone(), deadline).await;
+
         // Clear the flag last, so that `Drop` still releases the lock if this future is cancelled.
         self.release_on_drop.store(false, Ordering::Release);
         released
@@ -172,6 +177,7 @@ impl Drop for Lease {
         if !self.release_on_drop.load(Ordering::Acquire) {
             return;
         }
+
         let state = Arc::clone(&self.state);
         runtime.spawn(async move {
             let released =

@@ -13,8 +13,8 @@ use crate::client::tenant::{Tenant, read};
 use crate::error::Error;
 use crate::id::IntoId;
 
-/// A query for families that match *all* criteria: only active ones, unless
-/// [`Families::include_dead`] is set.
+/// A query for the families that match *all* of its criteria. It matches only active families,
+/// unless [`Families::include_dead`] is set.
 #[derive(Debug, Clone)]
 pub struct Families {
     checks: Validator,
@@ -80,8 +80,8 @@ setters!(self: Families {
     pub fn session(session: impl IntoId<SessionId>) =>
         self.query.session = self.checks.id("filter.session", session);
 
-    /// Includes revoked, expired and suspended families, during the 24 hours in which the cluster
-    /// reports why they ended.
+    /// Also matches revoked, expired and suspended families. The cluster reports an ended family,
+    /// and the reason why it ended, for 24 hours.
     pub fn include_dead() => self.query.include_dead = true;
 
     /// Sets the page size, 1 to 1,000. Default 100.
@@ -89,6 +89,7 @@ setters!(self: Families {
 
     /// Sets the read consistency. Default: linearizable.
     pub fn consistency(consistency: Consistency) => self.consistency = consistency;
+
     /// Matches only families whose attribute has exactly this value. Can be used up to 16 times.
     pub fn attribute(name: &str, value: &str) => {
         self.query.attributes.push((name.into(), value.into()));
@@ -99,7 +100,7 @@ setters!(self: Families {
 /// A page of families, in the order of their creation.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FamilyPage {
-    /// The families, without their payloads. May be fewer than requested, or none, although more
+    /// The families, without their payloads. A page may be short or empty even if more pages
     /// follow.
     pub families: Vec<FamilyView>,
     /// The token of the next page, or `None` on the last page.
@@ -111,14 +112,16 @@ pub struct FamilyPage {
 pub struct FamilyCount {
     /// The number of families. Exact up to 10,000, unless `at_least` is set.
     pub families: u64,
-    /// Whether counting stopped early, so that there are at least this many.
+    /// Whether counting stopped early, so that `families` is only a lower bound.
     pub at_least: bool,
 }
 
 impl Tenant {
-    /// Returns a page of the families that match: the first page, or the one after `page` (see
-    /// [`FamilyPage::next`]). A family that matches during the whole listing appears exactly once;
-    /// others may appear.
+    /// Returns a page of the matching families. Pass `None` as `page` for the first page, and
+    /// [`FamilyPage::next`] for each following page.
+    ///
+    /// A family that matches throughout the listing appears exactly once. A family that starts or
+    /// stops matching in the meantime may or may not appear.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if there are no criteria or `page` belongs to another listing,
@@ -134,6 +137,7 @@ impl Tenant {
         if families.page_size == 0 {
             return Err(Error::violation("page_size", "is 0: ask for 1 to 1,000 families"));
         }
+
         let Families { query, page_size, consistency, .. } = families;
         let page = read!(
             self,

@@ -1,4 +1,5 @@
-//! Locks, with one call for each step: acquire, renew, release. [`crate::Lease`] renews by itself.
+//! The operations on locks: acquiring, renewing and releasing them, and sharing results. A
+//! [`crate::Lease`] is renewed automatically.
 
 use std::time::Duration;
 
@@ -29,7 +30,8 @@ use crate::transport::retry::RetryPolicy;
 const LEASE_TTL_DEFAULT: Duration = Duration::from_secs(15);
 /// The timeout for withdrawing a cancelled acquisition.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(5);
-/// If a grant took longer than this fraction (1/n) of its lease, it is renewed before it is used.
+/// If acquiring a lock took longer than the lease's TTL divided by this number, the client renews
+/// the lease before returning it.
 const STALE_GRANT_DIVISOR: u32 = 10;
 
 /// A request for a lock.
@@ -43,8 +45,7 @@ pub struct NewLease {
 }
 
 impl NewLease {
-    /// Creates a request for a lock. The lock's name has 1 to 256 bytes, and is chosen by the
-    /// callers.
+    /// Creates a request for the lock named `lock`. You can choose any name of 1 to 256 bytes.
     pub fn new(lock: impl IntoId<LockName>) -> Self {
         let mut checks = Validator::default();
         let lock = checks.required("lock", lock);
@@ -53,24 +54,26 @@ impl NewLease {
 }
 
 setters!(self: NewLease {
-    /// Sets the holder's name, which others see when they read the lock: for example a host and a
-    /// process. Default: random. A lock is not reentrant, whatever its holder's name is.
+    /// Sets the holder's name, such as a host name and a process id. Other callers see this name
+    /// when they read the lock. The default is random. Locks are not reentrant, even for requests
+    /// with the same holder name.
     pub fn holder(holder: impl IntoId<HolderId>) => self.holder = self.checks.id("holder", holder);
 
     /// Sets how long the lease lasts if it isn't renewed, 100 ms to 1 h. That is how long the lock
     /// stays taken after its holder has crashed. Default 15 s.
     pub fn ttl(ttl: Duration) => self.ttl = ttl;
 
-    /// Sets how long to wait while others hold the lock, at most 10 min. Default: not at all.
+    /// Sets how long to wait if another caller holds the lock, at most 10 min. By default, the call
+    /// doesn't wait.
     pub fn wait(wait: Duration) => self.wait = wait;
 });
 
 /// The result of [`Tenant::acquire`].
 #[derive(Debug)]
 pub enum Acquisition {
-    /// The caller holds the lock as long as the lease is kept.
+    /// The lock was acquired. The caller holds it until the lease is released, dropped or lost.
     Granted(Lease),
-    /// Another holder still has the lock, and the wait is over.
+    /// The wait timed out while another caller still held the lock.
     Held {
         /// The lock's current holder.
         holder: HolderId,
@@ -89,22 +92,25 @@ pub enum Awaited {
         /// The result, as its publisher sealed it.
         sealed: Bytes,
     },
-    /// Another holder is still working, and the wait is over.
+    /// The wait timed out while the lock's holder was still computing the result.
     Flying {
         /// The holder that does the work.
         holder: HolderId,
     },
-    /// Nobody holds the lock, and there is no result: acquire the lock.
+    /// There is no result, and no caller holds the lock. Acquire the lock to compute the result
+    /// yourself.
     Grounded,
 }
 
 /// A drop guard that withdraws an acquisition if its call is cancelled.
 struct WithdrawGuard {
+    /// The acquisition to withdraw. `None` once its outcome is known.
     armed: Option<(Tenant, LockName, RequestId)>,
 }
 
 impl Drop for WithdrawGuard {
-    /// Tries to withdraw the acquisition. If that fails, the wait times out or the lease expires.
+    /// Withdraws the acquisition in the background. If that fails, the queued request eventually
+    /// times out, or its lease expires.
     fn drop(&mut self) {
         let Some((tenant, lock, acquire)) = self.armed.take() else { return };
         let Ok(runtime) = Handle::try_current() else { return };
@@ -117,8 +123,8 @@ impl Drop for WithdrawGuard {
 }
 
 impl Tenant {
-    /// Acquires a lock, waiting as long as `new` allows. Waiting callers are served in FIFO order.
-    /// `deadline` is the time that the call may take beyond that wait.
+    /// Acquires a lock, and waits for it up to the time set by [`NewLease::wait`]. Waiting callers
+    /// are served in FIFO order. That wait time is added to `deadline`.
     ///
     /// The client renews the lease until you release or drop it. Dropping the call's future removes
     /// the caller from the queue.
@@ -138,6 +144,7 @@ impl Tenant {
             Some(holder) => holder,
             None => validate_id("holder", self.client.new_request_id()?.to_string())?,
         };
+
         let wait_deadline = Instant::now() + new.wait;
         let deadline = Deadline::from(deadline.into().at() + new.wait);
         loop {
@@ -150,20 +157,25 @@ impl Tenant {
                 wait: millis(wait),
             };
             let response = self.send_acquire(&acquire, wait, deadline).await?;
+
             let granted = match response.outcome {
                 Ok(granted) => granted,
                 Err(Refusal::Held { holder, remaining }) => {
                     let remaining = Duration::from_millis(remaining.0);
                     return Ok(Acquisition::Held { holder, remaining });
                 }
+                // The lease expired before its response arrived, so request the lock again.
                 Err(Refusal::Lost) if Instant::now() < wait_deadline => continue,
                 Err(refusal) => return Err(Error::Refused(refusal)),
             };
+
             let name =
                 LeaseName { lock: lock.clone(), holder: holder.clone(), fence: granted.fence };
             let ttl = Duration::from_millis(granted.ttl.0);
             let lease = Lease::new(self.clone(), name, ttl, sent_at);
-            // After a wait, the client doesn't know how much of the lease is left.
+
+            // The local deadline counts from `sent_at`. After a wait or a slow response, much of
+            // that time may be used up, so renew the lease before returning it.
             let needs_renewal = granted.waited || sent_at.elapsed() > ttl / STALE_GRANT_DIVISOR;
             if !needs_renewal || lease.renew(deadline).await? {
                 lease.start_renewing();
@@ -184,6 +196,7 @@ impl Tenant {
         let name = self.request_name(None)?;
         let armed = Some((self.clone(), acquire.lock.clone(), name.id));
         let mut withdrawal = WithdrawGuard { armed };
+
         let build_request = Box::new(|| acquire.encode_request(Header::new(self.id(), name)));
         // One attempt covers the whole wait, because a retry would only rejoin the same queue
         // entry.
@@ -191,14 +204,17 @@ impl Tenant {
         let response = self
             .call_with_timeout(RetryPolicy::Idempotent, attempt_timeout, deadline, build_request)
             .await;
+
+        // If the outcome is unknown, the request may still be queued or granted. Leave the guard
+        // active in that case, so that it withdraws the request.
         if !response.as_ref().is_err_and(Error::outcome_unknown) {
             withdrawal.armed = None;
         }
         decode_response::<Acquire>(response?)
     }
 
-    /// Renews leases for another full duration from now, at most 256 at once. Returns the indexes
-    /// of those that were lost.
+    /// Renews up to 256 leases, each for its full TTL from now. Returns the indexes in `leases` of
+    /// the leases that were already lost.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -211,7 +227,7 @@ impl Tenant {
         self.renew_with_timeout(leases, attempt_timeout, deadline.into()).await
     }
 
-    /// Releases a lock. Returns `false` if its lease had ended before; then nothing changed.
+    /// Releases a lock. Returns `false`, and changes nothing, if the lease had already ended.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -229,9 +245,11 @@ impl Tenant {
         into_value(self.mutate(self.new_header()?, &withdraw, WITHDRAW_TIMEOUT).await?)
     }
 
-    /// Publishes a sealed result, at most 64 KiB, to all callers that wait for it, for `ttl` (at
-    /// most 1 h). With `release`, the same step releases the lock. Returns `false` if the lease had
-    /// ended before; then nothing changed.
+    /// Publishes a sealed result of at most 64 KiB to all callers that wait for it. The result
+    /// stays available for `ttl`, at most 1 h. If `release` is true, the same write releases the
+    /// lock.
+    ///
+    /// Returns `false`, and changes nothing, if the lease had already ended.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -247,8 +265,8 @@ impl Tenant {
         was_still_held(self.mutate(self.new_header()?, &publish, deadline).await?)
     }
 
-    /// Waits up to `wait` for the result of a grant later than `after`, as long as a caller holds
-    /// the lock. `deadline` is the time that the call may take beyond that wait.
+    /// Waits up to `wait` for a result that is published under a lease whose fence is larger than
+    /// `after`. Returns early if no caller holds the lock. `wait` is added to `deadline`.
     ///
     /// # Errors
     /// [`Error::Refused`] with `TenantUnknown`, and the [common errors](Error#common-errors).
@@ -262,6 +280,7 @@ impl Tenant {
         let lock = validate_id("lock", lock)?;
         let wait_deadline = Instant::now() + wait;
         let deadline = Deadline::from(deadline.into().at() + wait);
+
         let build_request = || {
             let wait = millis(wait_deadline.saturating_duration_since(Instant::now()));
             let query = FlightQuery { lock: lock.clone(), after, wait };
@@ -276,6 +295,7 @@ impl Tenant {
                 Box::new(build_request),
             )
             .await?;
+
         let read = decoded!(response, Await, r#await::decode_response)?;
         Ok(match read.outcome.map_err(Error::Refused)? {
             Flight::Landed { fence, sealed } => Awaited::Landed { fence, sealed },
@@ -299,7 +319,8 @@ impl Tenant {
     }
 }
 
-/// Converts a response to whether the lease was still held.
+/// Returns `true` if a write under a lease succeeded, and `false` if the lease was lost. Any other
+/// refusal is an error.
 fn was_still_held(response: WriteOutcome<()>) -> Result<bool, Error> {
     match response.outcome {
         Ok(()) => Ok(true),

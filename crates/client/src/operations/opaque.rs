@@ -28,23 +28,24 @@ use crate::transport::retry::RetryPolicy;
 
 pub use jeton_types::token::{OPAQUE_BYTES_MAX, OPAQUE_BYTES_MIN};
 
-/// Why a text can't be an opaque token. The error never contains any part of the text.
+/// The reason why a string is not a valid opaque token. The error never contains any part of the
+/// string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpaqueTokenError {
     /// The text is too short to hold 128 bits.
     #[error("an opaque token has at least {OPAQUE_BYTES_MIN} bytes, this text has {bytes}")]
     Short {
-        /// How many bytes the text has.
+        /// The text's length in bytes.
         bytes: usize,
     },
     /// The text is longer than the longest token that can be sealed.
     #[error("an opaque token has at most {OPAQUE_BYTES_MAX} bytes, this text has {bytes}")]
     Long {
-        /// How many bytes the text has.
+        /// The text's length in bytes.
         bytes: usize,
     },
-    /// The text looks like a native token, which is presented in another way.
+    /// The text has the prefix of a native token. Parse it as a [`RefreshToken`] instead.
     #[error("it begins with {PREFIX} like a native token: parse it as a RefreshToken")]
     Native,
 }
@@ -65,7 +66,7 @@ pub enum OpaqueTokenError {
 /// ```compile_fail
 /// # use jeton_client::OpaqueToken;
 /// fn print(token: &OpaqueToken) {
-///     println!("{token}"); // it has no text of its own
+///     println!("{token}"); // `Display` is not implemented
 /// }
 /// ```
 #[derive(Clone)]
@@ -81,6 +82,7 @@ impl OpaqueToken {
         if text.starts_with(PREFIX) {
             return Err(OpaqueTokenError::Native);
         }
+
         match bytes {
             0..OPAQUE_BYTES_MIN => Err(OpaqueTokenError::Short { bytes }),
             OPAQUE_BYTES_MIN..=OPAQUE_BYTES_MAX => {
@@ -98,10 +100,10 @@ impl OpaqueToken {
 
     /// Returns the first 16 bytes of the text's SHA-256, by which the cluster finds the token.
     pub(crate) fn digest(&self) -> SecretDigest {
-        opaque_digest(&self.0).expect("its length was checked")
+        opaque_digest(&self.0).expect("the constructor has checked the token's length")
     }
 
-    /// Combines the token with the cluster's response.
+    /// Combines this token with the family metadata from the cluster's response.
     pub(crate) fn to_issued(
         &self,
         metadata: &answer::IssuedTokenParts,
@@ -124,13 +126,14 @@ impl Eq for OpaqueToken {}
 
 crate::debug::redacted_debug!(OpaqueToken: nothing);
 
-/// The digest by which the cluster finds an opaque token: the first 16 bytes of the SHA-256 of its
-/// text. Use it to import a token of which another store kept only the hash. It can't be printed.
+/// The digest by which the cluster finds an opaque token: the first 16 bytes of the token's SHA-256
+/// hash. Use it to import a token if your previous store has only the token's hash. Its `Debug`
+/// output hides the digest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpaqueDigest(SecretDigest);
 
 impl OpaqueDigest {
-    /// Wraps the first 16 bytes of a SHA-256.
+    /// Creates a digest from the first 16 bytes of a token's SHA-256 hash.
     #[must_use]
     pub fn new(first: [u8; 16]) -> Self {
         Self(SecretDigest(first))
@@ -188,16 +191,17 @@ impl Token for OpaqueToken {}
 /// The result of [`Tenant::rotate_opaque`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OpaqueRotation {
-    /// This call rotated the token. Its successor is now the head of the family.
+    /// This call rotated the token. Contains the successor, which is now the family's newest token.
     Rotated(Issued<OpaqueToken>),
-    /// Another call with the same token rotated first. This is the successor of that call; the
-    /// successor that this call sent is not valid.
+    /// Another call has already rotated the token. Contains that call's successor. The successor
+    /// that this call sent is not valid.
     Replayed(Issued<OpaqueToken>),
     /// Another call rotated first, and the successor that this call sent is valid as well. Only
     /// with [`RotateContext::adopt`].
     Adopted(Issued<OpaqueToken>),
-    /// A sibling already holds a newer token: use that one. The family stays active, and this
-    /// doesn't count as reuse.
+    /// The token's successor has already been rotated, too, so no token is returned. Use the newer
+    /// token that the concurrent caller received. The family stays active, and this doesn't count
+    /// as reuse.
     Superseded {
         /// Generation of the newest token.
         head: Generation,
@@ -213,9 +217,10 @@ impl Tenant {
     /// opaque.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`, `Revoked` (a cutoff
-    /// since `authenticated_at`), `AlreadyExists`, `CapReached` or `LimitReached`, and the [common
-    /// errors](Error#common-errors). Also fails with [`Error::Refused`] with `DigestInUse`.
+    /// [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`, `AlreadyExists`,
+    /// `DigestInUse`, `CapReached` or `LimitReached`, or with `Revoked` if a cutoff after
+    /// `authenticated_at` applies to the family. Also fails with the [common
+    /// errors](Error#common-errors).
     pub async fn create_opaque_family(
         &self,
         new: NewFamily,
@@ -229,15 +234,18 @@ impl Tenant {
         })
     }
 
-    /// Creates a family of opaque tokens whose first token another store has issued. The OAuth
-    /// client keeps using that token. Derive the family's id from the token
-    /// ([`NewFamily::family`]): then a repeated import finds the existing family. Set
-    /// [`NewFamily::issued_at`], so that the import undoes no logout.
+    /// Imports a token from another store, as the first token of a new family of opaque tokens. The
+    /// OAuth client can keep using that token.
+    ///
+    /// Derive the family's id from the token ([`NewFamily::family`]), so that a repeated import
+    /// finds the existing family. Set [`NewFamily::issued_at`], so that the import can't restore
+    /// the login of a user who has since logged out.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`, `Revoked` (a cutoff
-    /// since `authenticated_at`), `AlreadyExists`, `CapReached` or `LimitReached`, and the [common
-    /// errors](Error#common-errors). Also fails with [`Error::Refused`] with `DigestInUse`.
+    /// [`Error::Refused`] with `TenantUnknown`, `SessionDead`, `Suspended`, `AlreadyExists`,
+    /// `DigestInUse`, `CapReached` or `LimitReached`, or with `Revoked` if a cutoff after
+    /// `authenticated_at` applies to the family. Also fails with the [common
+    /// errors](Error#common-errors).
     pub async fn import_opaque_family(
         &self,
         new: NewFamily,
@@ -260,12 +268,14 @@ impl Tenant {
         let preset_id =
             self.repeatable_write.as_ref().and_then(|write| write.family.last_chunk().copied());
         let id: [u8; 16] = preset_id.map_or_else(|| self.client.random(), Ok)?;
+        // `true` selects opaque rather than native tokens.
         new.into_command(FamilyId(id), first.0, true)
     }
 
-    /// Exchanges an opaque token for `successor`, which the caller has minted. If several callers
-    /// present the same token at once, one of them rotates it. The others get its successor, or
-    /// keep their own with [`RotateContext::adopt`].
+    /// Exchanges an opaque token for `successor`, which the caller has generated. If several
+    /// callers present the same token concurrently, only the first rotates it, and the other
+    /// callers receive the first caller's successor. With [`RotateContext::adopt`], their own
+    /// successors become valid instead.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors). Refusals are not errors: see
@@ -293,6 +303,7 @@ impl Tenant {
         let nonce: [u8; NONCE_BYTES] = self.client.random()?;
         let text = successor.expose().as_bytes();
         let seal: Bytes = seal::seal_text(self.text_seal_context(token, &client), text, &nonce);
+
         let rotate = Rotate {
             token: Presented::Opaque(token.digest()),
             successor: successor.digest(),
@@ -302,6 +313,7 @@ impl Tenant {
             binding: context.binding,
             origin: context.origin,
         };
+
         let losers = context.losers;
         let token = token.clone();
         let successor = successor.clone();
@@ -317,6 +329,7 @@ impl Tenant {
         let WriteOutcome { position, outcome } = response;
         let OpaqueRotationParts { token, successor, client, losers } = parts;
         let issued = |token: &OpaqueToken, issued| token.to_issued(issued, position);
+
         Ok(match outcome {
             Ok(rotate::Rotated::Rotated(metadata)) => {
                 OpaqueRotation::Rotated(issued(successor, &metadata)?)
@@ -330,8 +343,9 @@ impl Tenant {
             Ok(rotate::Rotated::Replayed { token: metadata, seal }) => {
                 let opened = seal::open_text(self.text_seal_context(token, client), &seal)?;
                 let opened = OpaqueToken::new(&opened).map_err(Error::protocol)?;
-                // An earlier attempt of this very call may have rotated: that counts as this call's
-                // rotation.
+
+                // If the sealed successor is the one that this call sent, an earlier attempt of
+                // this call rotated the token. Report that as a rotation, not as a replay.
                 let is_own_successor = opened == *successor;
                 let issued = issued(&opened, &metadata)?;
                 if is_own_successor {
@@ -347,8 +361,8 @@ impl Tenant {
         })
     }
 
-    /// Returns the family of a token, which may be the newest or an old one. The family may be
-    /// active, revoked or expired. The response doesn't say whether the token itself is valid.
+    /// Returns the family of a current or spent token. The family may be active, revoked or
+    /// expired. The result doesn't show whether the token itself is valid.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, and the [common
@@ -364,6 +378,7 @@ impl Tenant {
             let token = encode::presented(&token, mac.as_ref());
             Request::GetFamily(get_family::encode_request_by_token(self.id(), token, consistency))
         };
+
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
         Read::from_outcome(decoded!(response, GetFamily, get_family::decode_response)?)
     }
@@ -391,6 +406,7 @@ mod tests {
             assert_eq!(result.is_ok(), is_valid, "{len}");
             assert!(result.err().is_none_or(|error| !error.to_string().contains("xx")));
         }
+
         let native = format!("{PREFIX}{}", "x".repeat(40));
         assert_eq!(OpaqueToken::new(&native), Err(OpaqueTokenError::Native));
     }

@@ -21,7 +21,7 @@ use crate::operations::records::types::{
 };
 
 impl Tenant {
-    /// Creates or replaces a record.
+    /// Creates or replaces a record. Returns its new version and the write's position.
     ///
     /// # Errors
     /// [`Error::Refused`] with `Already` (it was consumed), `AlreadyExists`, `NotFound`,
@@ -36,12 +36,12 @@ impl Tenant {
         into_updated(self.mutate(header, &new.into_command()?, deadline).await?)
     }
 
-    /// Returns a record.
+    /// Returns the record with this `kind` and `key`.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, [`Error::InvalidArgument`] in kinds
-    /// that count misses (see [`Tenant::look_up_record`]), and the [common
-    /// errors](Error#common-errors).
+    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`. [`Error::InvalidArgument`] if the
+    /// kind limits failed look-ups: use [`Tenant::look_up_record`] for such kinds. Also fails with
+    /// the [common errors](Error#common-errors).
     pub async fn get_record(
         &self,
         kind: impl IntoId<RecordKind>,
@@ -51,16 +51,17 @@ impl Tenant {
     ) -> Result<Read<RecordView>, Error> {
         let kind = validate_id("kind", kind)?;
         let by = RecordName::Key(key);
+        // `false` excludes suspended records.
         read!(self, GetRecord by get_record(&kind, &by, false, consistency), deadline)
     }
 
-    /// Returns a record even if a suspension hides it, and doesn't renew its idle lifetime. Use it
-    /// only to find what a logout must end, never to grant access.
+    /// Returns a record even if it is suspended, and doesn't renew its idle lifetime. Use this only
+    /// to find the records that a logout must remove, never to grant access.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, [`Error::InvalidArgument`] in kinds
-    /// that count misses (see [`Tenant::look_up_record`]), and the [common
-    /// errors](Error#common-errors).
+    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`. [`Error::InvalidArgument`] if the
+    /// kind limits failed look-ups: use [`Tenant::look_up_record`] for such kinds. Also fails with
+    /// the [common errors](Error#common-errors).
     pub async fn get_record_including_suspended(
         &self,
         kind: impl IntoId<RecordKind>,
@@ -70,16 +71,17 @@ impl Tenant {
     ) -> Result<Read<RecordView>, Error> {
         let kind = validate_id("kind", kind)?;
         let by = RecordName::Key(key);
+        // `true` includes suspended records.
         read!(self, GetRecord by get_record(&kind, &by, true, consistency), deadline)
     }
 
-    /// Returns the newest record that has an index key, among at most 1,000.
+    /// Returns the newest of the records that have `index_key`.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, [`Error::InvalidArgument`] in kinds
-    /// that count misses (see [`Tenant::look_up_record`]), and the [common
-    /// errors](Error#common-errors). Also fails with [`Error::Refused`] with `LimitReached` if more
-    /// records have the key.
+    /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, or with `LimitReached` if more than
+    /// 1,000 records have the index key. [`Error::InvalidArgument`] if the kind limits failed
+    /// look-ups: use [`Tenant::look_up_record`] for such kinds. Also fails with the [common
+    /// errors](Error#common-errors).
     pub async fn newest_record(
         &self,
         kind: impl IntoId<RecordKind>,
@@ -89,6 +91,7 @@ impl Tenant {
     ) -> Result<Read<RecordView>, Error> {
         let kind = validate_id("kind", kind)?;
         let by = RecordName::Index(index_key);
+        // `false` excludes suspended records.
         read!(self, GetRecord by get_record(&kind, &by, false, consistency), deadline)
     }
 
@@ -107,12 +110,14 @@ impl Tenant {
         into_updated(self.mutate(header, &update.into_command()?, deadline).await?)
     }
 
-    /// Returns a page of at most `records_max` records (1 to 1,000) that have an index key. `page`
-    /// is the `next` of the page before. A record that has the key during the whole listing appears
-    /// exactly once; others may appear.
+    /// Returns a page of at most `records_max` records (1 to 1,000) that have `index_key`. Pass
+    /// `None` as `page` for the first page, and [`RecordPage::next`] for each following page.
+    ///
+    /// A record that has the index key throughout the listing appears exactly once. A record that
+    /// gains or loses the key in the meantime may or may not appear.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] in kinds that count misses, and the [common
+    /// [`Error::InvalidArgument`] if the kind limits failed look-ups, and the [common
     /// errors](Error#common-errors).
     pub async fn find_records(
         &self,
@@ -125,6 +130,8 @@ impl Tenant {
         let kind = validate_id("kind", kind)?;
         let page = page.unwrap_or_default();
         let consistency = Consistency::Linearizable;
+
+        // `false` excludes suspended records.
         let found = read!(
             self,
             FindRecords by find_records(&kind, &index_key, records_max, page, false, consistency),
@@ -133,11 +140,12 @@ impl Tenant {
         Ok(found.map(|page| RecordPage { records: page.rows, next: page.next }))
     }
 
-    /// Returns a page like [`Tenant::find_records`], with the records that a suspension hides. Use
-    /// it only to find what a logout must end, never to grant access.
+    /// Returns a page of the records that have `index_key`, like [`Tenant::find_records`], but
+    /// includes suspended records. Use this only to find the records that a logout must remove,
+    /// never to grant access.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] in kinds that count misses, and the [common
+    /// [`Error::InvalidArgument`] if the kind limits failed look-ups, and the [common
     /// errors](Error#common-errors).
     pub async fn find_records_including_suspended(
         &self,
@@ -150,6 +158,8 @@ impl Tenant {
         let kind = validate_id("kind", kind)?;
         let page = page.unwrap_or_default();
         let consistency = Consistency::Linearizable;
+
+        // `true` includes suspended records.
         let found = read!(
             self,
             FindRecords by find_records(&kind, &index_key, records_max, page, true, consistency),
@@ -158,9 +168,9 @@ impl Tenant {
         Ok(found.map(|page| RecordPage { records: page.rows, next: page.next }))
     }
 
-    /// Returns a record of a kind that counts misses. `guesser` identifies the requester, for
-    /// example by session or address. Each lookup goes through the log, so concurrent guesses are
-    /// all counted.
+    /// Returns a record whose kind limits failed look-ups (misses), to prevent guessing of its
+    /// keys. `guesser` identifies the requester, for example by session or IP address. Each look-up
+    /// is a write to the replicated log, so that concurrent guesses are all counted.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NotFound` (which counts as a miss) or `AttemptsExceeded`, and the
@@ -177,7 +187,8 @@ impl Tenant {
         into_value(self.mutate(self.header(None)?, &look_up, deadline).await?)
     }
 
-    /// Deletes a record. Returns whether it existed. The cluster still remembers that a record was
+    /// Deletes a record, and returns whether it existed. If `version` is given, it must equal the
+    /// record's current version. Deleting a consumed record doesn't erase the fact that it was
     /// consumed.
     ///
     /// # Errors
@@ -194,9 +205,9 @@ impl Tenant {
         into_value(self.mutate(self.header(None)?, &delete, deadline).await?)
     }
 
-    /// Deletes the record that was created at this position (see [`RecordView::created`]). A later
-    /// record under the same key stays. So if you use a record as a lock, only its holder can
-    /// release it.
+    /// Deletes a record only if it was created at the position `created` (see
+    /// [`RecordView::created`]). A newer record with the same key is not deleted. If you use a
+    /// record as a lock, this ensures that only its holder can release it.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NotFound` if the record is gone, and the [common
@@ -215,8 +226,8 @@ impl Tenant {
         into_value(self.mutate(self.header(None)?, &delete, deadline).await?).map(drop)
     }
 
-    /// Deletes all records that have an index key, however many there are. They are gone from the
-    /// returned position on.
+    /// Deletes all records that have `index_key`, however many there are. Returns the position at
+    /// which the deletion takes effect.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
@@ -230,8 +241,9 @@ impl Tenant {
         into_position(self.mutate(self.header(None)?, &delete, deadline).await?)
     }
 
-    /// Deletes expired records that their kind retains. If `before` is given, deletes only records
-    /// that expired before it. Works in batches until all are deleted or the deadline passes.
+    /// Deletes the expired records of a kind that retains records after their expiry, and returns
+    /// their number. If `before` is given, deletes only records that expired before that time.
+    /// Works in batches until all are deleted or the deadline passes.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors), but only if no record has been deleted
@@ -246,9 +258,12 @@ impl Tenant {
         let deadline = deadline.into();
         let before = before.unwrap_or(UnixMs(u64::MAX));
         let collect = CollectExpired { kind, before, rows_max: limits::COLLECT_ROWS_MAX };
+
         let mut count = 0;
         loop {
             let batch = match self.mutate(self.new_header()?, &collect, deadline).await {
+                // Earlier batches have succeeded, so report the partial progress instead of the
+                // error.
                 Err(_) if count > 0 => return Ok(Collected { count, more: true }),
                 response => into_value(response?)?,
             };
@@ -259,8 +274,8 @@ impl Tenant {
         }
     }
 
-    /// Consumes a record and returns its value. Only one caller ever gets it. A call that is
-    /// repeated under the same request id gets it again.
+    /// Consumes a single-use record, and returns its value. Only the first caller receives the
+    /// value. A retry with that caller's request id receives the value again.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors). Refusals are not errors: see
@@ -279,12 +294,12 @@ impl Tenant {
         })
     }
 
-    /// Checks whether a proof is presented for the first time: a client assertion or a DPoP proof.
-    /// `id` is its `jti`, `expires_at` its `exp`. If it has an `iat`, use
-    /// [`Self::seen_once_issued`].
+    /// Detects replays of a client assertion or a DPoP proof. Records the JWT, and returns whether
+    /// it was presented before. `id` is its `jti` claim, and `expires_at` is its `exp` claim. If it
+    /// has an `iat` claim, use [`Self::seen_once_issued`].
     ///
     /// # Errors
-    /// [`Error::Refused`] for every refusal that [`Seen`] has no value for, and the [common
+    /// [`Error::Refused`] for any refusal other than a replay or expiry, and the [common
     /// errors](Error#common-errors).
     pub async fn seen_once(
         &self,
@@ -300,12 +315,13 @@ impl Tenant {
         self.present_proof(&proof, deadline.into()).await
     }
 
-    /// Checks whether a proof is presented for the first time. `issued_at` is its `iat`, which lets
-    /// a restored cluster recognise new proofs. The caller must refuse an `iat` that is more than a
-    /// minute in the future.
+    /// Detects replays of a client assertion or a DPoP proof, like [`Self::seen_once`]. `issued_at`
+    /// is the JWT's `iat` claim. A cluster that was restored from a backup has forgotten recent
+    /// JWTs, and uses `iat` to recognise those that were issued after the restore. The caller must
+    /// refuse an `iat` that is more than a minute in the future.
     ///
     /// # Errors
-    /// [`Error::Refused`] for every refusal that [`Seen`] has no value for, and the [common
+    /// [`Error::Refused`] for any refusal other than a replay or expiry, and the [common
     /// errors](Error#common-errors).
     pub async fn seen_once_issued(
         &self,

@@ -24,11 +24,11 @@ use crate::error::Error;
 use crate::id::IntoId;
 use crate::transport::retry::RetryPolicy;
 
-/// The start of 2001. An earlier timestamp is assumed to be in the wrong unit.
+/// The start of 2001 in Unix milliseconds. A smaller timestamp was probably given in seconds.
 pub(crate) const TIMESTAMP_MIN: UnixMs = UnixMs(978_307_200_000);
 
-/// Records whether a criterion was overwritten. The caller then probably meant to revoke both
-/// values.
+/// Records whether a criterion was set twice with different values. Only the last value is used,
+/// although the caller probably meant to revoke both.
 #[derive(Debug, Clone)]
 struct OverwriteFlag(bool);
 
@@ -39,8 +39,9 @@ impl OverwriteFlag {
     }
 }
 
-/// Selects everything that matches *all* criteria and was made before the revocation. The
-/// revocation is in force at once, however much matches.
+/// The criteria of a revocation. It applies to every token, session and record that matches *all*
+/// criteria and was created before the revocation. It takes effect at once, regardless of the
+/// number of matches.
 #[derive(Debug, Clone)]
 pub struct Cut {
     checks: Validator,
@@ -101,6 +102,7 @@ impl Cut {
         Self::new()
     }
 
+    /// Validates the criteria. Likely mistakes are errors only if `tenant` is strict.
     fn check(&self, tenant: &Tenant) -> Result<(), Error> {
         static LOGGED: Once = Once::new();
         self.checks.finish()?;
@@ -108,6 +110,7 @@ impl Cut {
             let problem = "can't be combined with criteria";
             return Err(Error::violation("all_users", problem.to_owned()));
         }
+
         let problem = match self.revoke.matching.created_before {
             _ if self.replaced.0 => "has two values for one criterion: revoke once for each",
             Some(before) if before < TIMESTAMP_MIN => "has a time before 2001: give milliseconds",
@@ -116,8 +119,9 @@ impl Cut {
         tenant.fail_if_strict(Error::violation("cut", problem.to_owned()), &LOGGED)
     }
 
-    /// Replaces the error of a node that doesn't know `all_users`. Such a node advises
-    /// `whole_tenant`, which would destroy the records that the caller wants to keep.
+    /// Replaces the error that an old node returns because it doesn't support `all_users`. That
+    /// error suggests `whole_tenant`, which would also revoke the records that the caller wants to
+    /// keep.
     fn map_old_node_error(&self, error: Error) -> Error {
         if self.revoke.all_users
             && let Error::InvalidArgument { violations } = &error
@@ -128,7 +132,7 @@ impl Cut {
         error
     }
 
-    /// Returns the revocation of a grant, if the cut names one.
+    /// Returns the command that revokes the selected grant, or `None` if no grant is selected.
     fn grant_revocation(&self) -> Result<Option<RevokeGrant>, Error> {
         let Some(grant) = &self.grant else { return Ok(None) };
         let RevokeWhere { matching, except, reason, .. } = &self.revoke;
@@ -162,16 +166,18 @@ setters!(self: Cut {
     pub fn created_before(before: UnixMs) =>
         self.replaced.set(&mut self.revoke.matching.created_before, Some(before));
 
-    /// Exempts this family, if it is active. If it is bound to a revoked session, it ends with that
-    /// session. At most 16 families and sessions together.
+    /// Exempts an active family from the revocation. If the family is bound to a session that is
+    /// revoked, the family is still revoked with it. You can exempt at most 16 families and
+    /// sessions in total.
     pub fn except_family(family: FamilyId) => self.revoke.except.families.push(family);
 
-    /// Exempts this session, if it is active, and everything bound to it.
+    /// Exempts an active session, and everything that is bound to it, from the revocation.
     pub fn except_session(session: impl IntoId<SessionId>) =>
         self.revoke.except.sessions.extend(self.checks.id("except_sessions", session));
 
-    /// Sets the reason, which events and refusals contain; at most 256 bytes.
+    /// Sets the reason for the revocation, at most 256 bytes. It appears in events and refusals.
     pub fn reason(reason: &str) => self.revoke.reason = Some(reason.into());
+
     /// Restricts the revocation to objects with this `region` attribute. The value must not be
     /// empty, because an empty value would match every region.
     pub fn region(region: &str) => {
@@ -180,6 +186,7 @@ setters!(self: Cut {
         }
         self.replaced.set(&mut self.revoke.matching.region, Some(region.into()));
     };
+
     /// Restricts the revocation to objects last seen in this address range: `10.0.0.0/8`,
     /// `2001:db8::/32`, or a single address.
     pub fn ip(range: &str) => {
@@ -188,6 +195,7 @@ setters!(self: Cut {
             Err(error) => self.checks.0.push(Violation::new("ip", error.to_string())),
         }
     };
+
     /// Restricts the revocation to objects with this attribute. Can be used up to 16 times.
     pub fn attribute(name: &str, value: &str) => {
         let attributes = &mut self.revoke.matching.attributes;
@@ -203,16 +211,16 @@ setters!(self: Cut {
 
 request_id_setter!(Cut, "cut");
 
-/// How many families and sessions a revocation matches. [`FullMatchCount`] also has records and
-/// Redis keys.
+/// The number of families and sessions that a revocation matches. [`FullMatchCount`] also counts
+/// records and Redis keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MatchCount {
     /// The number of families.
     pub families: u64,
     /// The number of sessions.
     pub sessions: u64,
-    /// Whether all were counted. Otherwise the number of families is an estimate, and the number of
-    /// sessions is a lower bound.
+    /// Whether both counts are exact. If not, `families` is an estimate, and `sessions` is a lower
+    /// bound.
     pub exact: bool,
 }
 
@@ -227,8 +235,8 @@ impl From<FullMatchCount> for MatchCount {
 pub struct RevokedMatching {
     /// The revocation's position, which identifies it.
     pub revocation: Position,
-    /// Whether the revocation is a predicate rather than a cutoff. If so, a sweep will mark its
-    /// matches.
+    /// Whether the revocation is stored as a predicate rather than a cutoff. If so, a background
+    /// sweep will mark each matching login as revoked.
     pub predicate: bool,
     /// The exempted families and sessions that remain active.
     pub kept: Except,
@@ -237,12 +245,13 @@ pub struct RevokedMatching {
 }
 
 impl Tenant {
-    /// Logs a user out everywhere: revokes everything of the subject. Events and refusals contain
-    /// the reason, at most 256 bytes. Returns the position from which the logout is in force.
+    /// Logs a user out everywhere, by revoking everything that belongs to the subject. `reason` may
+    /// have up to 256 bytes, and appears in events and refusals. Returns the position from which
+    /// the logout is in force.
     ///
     /// # Errors
-    /// Fails with the [common errors](Error#common-errors), always in [strict](Tenant::strict)
-    /// mode.
+    /// Fails with the [common errors](Error#common-errors). This call always behaves as if the
+    /// tenant were [strict](Tenant::strict).
     pub async fn log_out(
         &self,
         subject: impl IntoId<SubjectId>,
@@ -259,8 +268,9 @@ impl Tenant {
     /// force.
     ///
     /// # Errors
-    /// Fails with the [common errors](Error#common-errors), always in [strict](Tenant::strict)
-    /// mode. The cluster refuses the call until all of its nodes run release 0.4.0 or later.
+    /// Fails with the [common errors](Error#common-errors). This call always behaves as if the
+    /// tenant were [strict](Tenant::strict). The cluster refuses the call until all of its nodes
+    /// run release 0.4.0 or later.
     pub async fn log_out_all_users(
         &self,
         reason: Option<&str>,
@@ -310,6 +320,7 @@ impl Tenant {
         cut.check(self)?;
         let header = self.header(cut.request)?;
         let revoke_grant = cut.grant_revocation()?;
+
         let build_request = || {
             Request::RevokeWhere(match &revoke_grant {
                 Some(revoke) => revoke_where::encode_grant(header, revoke),
@@ -318,6 +329,7 @@ impl Tenant {
         };
         let response = self.call(RetryPolicy::Idempotent, deadline.into(), build_request).await;
         let response = response.map_err(|error| cut.map_old_node_error(error))?;
+
         let (RevokeWhereResult { revoked, matched }, revocation) =
             into_result(decode_response::<RevokeWhere>(response)?)?;
         let RevokedWhere { predicate, kept } = revoked;
@@ -352,20 +364,22 @@ impl Tenant {
             let problem = "can't be counted before it is revoked: list its families";
             return Err(Error::violation("grant", problem.to_owned()));
         }
+
         let build_request =
             || Request::RevokeWhere(revoke_where::encode_dry_run(self.id(), &cut.revoke));
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await;
         let response = response.map_err(|error| cut.map_old_node_error(error))?;
+
         let hit = into_value(decode_response::<RevokeWhere>(response)?)?;
-        hit.matched.ok_or_else(|| Error::protocol("a dry run was answered without a count"))
+        hit.matched.ok_or_else(|| Error::protocol("the response to a dry run has no count"))
     }
 
     /// Returns the state of a revocation and the progress of its sweep. `revocation` is the
     /// position that the revocation returned.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `NotFound`, also from one day after the end of its sweep, and the
-    /// [common errors](Error#common-errors).
+    /// [`Error::Refused`] with `NotFound` if there is no such revocation, or if its sweep finished
+    /// more than a day ago. Also fails with the [common errors](Error#common-errors).
     pub async fn revocation(
         &self,
         revocation: Position,

@@ -67,12 +67,13 @@ setters!(self: NewSession {
     /// tenant's setting.
     pub fn idle(idle: Duration) => self.create.idle = Some(millis(idle));
 
-    /// Sets the position that was read when the user's credentials were checked. Revocations since
-    /// then apply to the session. Default: the session's own creation.
+    /// Sets the cluster position that you read when you checked the user's credentials. Revocations
+    /// after that position apply to the session. Defaults to the position of the session's
+    /// creation.
     pub fn authenticated_at(position: Position) =>
         self.create.authenticated_at = Some(position);
 
-    /// Sets how the user signed in, for services that need to know.
+    /// Records how the user authenticated, so that services can read it from the session.
     pub fn proof(proof: Proof) => self.create.proof = Some(proof);
 });
 
@@ -105,11 +106,13 @@ impl SessionChange {
 }
 
 setters!(self: SessionChange {
-    /// Records a client that the user signed in to and that got no refresh token. It is then
-    /// notified when the session ends, too. Needs no version.
+    /// Registers an OAuth client that the user signed in to without a refresh token, so that this
+    /// client is also notified when the session ends. This change doesn't require
+    /// [`Self::at_version`].
     pub fn client(client: ClientId) => self.client = Some(client);
 
-    /// Sets how the user has signed in now; replaces the earlier value. Needs no version.
+    /// Replaces the session's description of how the user authenticated. This change doesn't
+    /// require [`Self::at_version`].
     pub fn proof(proof: Proof) => self.proof = Some(proof);
 });
 
@@ -147,25 +150,25 @@ impl SessionEnded {
     }
 }
 
-/// A session that was created.
+/// The result of [`Tenant::create_session`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionMade {
     /// Position of the creation.
     pub position: Position,
-    /// When the session ends at the latest, in Unix milliseconds.
+    /// The session's absolute expiry time, in Unix milliseconds.
     pub expires_at: UnixMs,
-    /// When the session ends if nobody touches it before, in Unix milliseconds.
+    /// The time at which the session expires unless it is touched, in Unix milliseconds.
     pub idle_expires_at: UnixMs,
 }
 
-/// A session that was touched.
+/// The result of [`Tenant::touch_session`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionUsed {
     /// Position of the touch.
     pub position: Position,
-    /// The session's version, for the next change.
+    /// The session's current version. Pass it to the next conditional change.
     pub version: u64,
-    /// When the session ends if nobody touches it before, in Unix milliseconds.
+    /// The time at which the session expires unless it is touched again, in Unix milliseconds.
     pub idle_expires_at: UnixMs,
 }
 
@@ -174,12 +177,13 @@ pub struct SessionUsed {
 pub struct SessionEnded {
     /// From this position on, the session and everything bound to it are revoked.
     pub position: Position,
-    /// Whether this call ended the session, it had ended before, or it is unknown.
+    /// The call's effect: it ended the session, the session had already ended, or there is no such
+    /// session.
     pub outcome: Revocation,
     /// Clients to notify (OpenID Connect Back-Channel Logout), at most 128.
     pub clients: Vec<ClientId>,
-    /// The page token for the remaining clients, for [`Tenant::list_session_clients`]; `None` if
-    /// there are no more.
+    /// The page token with which [`Tenant::list_session_clients`] returns the remaining clients.
+    /// `None` if `clients` is complete.
     pub next: Option<String>,
 }
 
@@ -187,7 +191,8 @@ pub struct SessionEnded {
 #[deprecated = "is called SessionEnded now"]
 pub type SessionOver = SessionEnded;
 
-/// A query for a subject's sessions: only active ones, unless [`Sessions::include_ended`] is set.
+/// A query for a subject's sessions. It matches only active sessions, unless
+/// [`Sessions::include_ended`] is set.
 #[derive(Debug, Clone)]
 pub struct Sessions {
     checks: Validator,
@@ -209,8 +214,8 @@ impl Sessions {
 }
 
 setters!(self: Sessions {
-    /// Includes revoked and expired sessions, during the 24 hours in which the cluster reports why
-    /// they ended.
+    /// Also matches revoked and expired sessions. The cluster reports an ended session, and the
+    /// reason why it ended, for 24 hours.
     pub fn include_ended() => self.ended = true;
 
     /// Sets the page size, 1 to 1,000. Default 100.
@@ -221,11 +226,12 @@ setters!(self: Sessions {
 });
 
 impl Tenant {
-    /// Creates a session.
+    /// Creates a session. Returns its expiry times and the write's position.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `TenantUnknown`, `Suspended`, `Revoked` (since `authenticated_at`)
-    /// or `AlreadyExists`, and the [common errors](Error#common-errors).
+    /// [`Error::Refused`] with `TenantUnknown`, `Suspended` or `AlreadyExists`, or with `Revoked`
+    /// if a revocation after `authenticated_at` applies to the session. Also fails with the [common
+    /// errors](Error#common-errors).
     pub async fn create_session(
         &self,
         new: NewSession,
@@ -235,7 +241,8 @@ impl Tenant {
         SessionMade::from_outcome(self.mutate(header, &new.into_command()?, deadline).await?)
     }
 
-    /// Reports that a session was used, which restarts its idle lifetime. May also change its data.
+    /// Restarts a session's idle lifetime, and applies `change`. Returns the session's version and
+    /// its new idle expiry time.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NotFound`, `Revoked`, `Expired` or `VersionMismatch`, and the
@@ -251,8 +258,8 @@ impl Tenant {
         SessionUsed::from_outcome(self.mutate(header, &touch, deadline).await?)
     }
 
-    /// Ends a session and everything bound to it in one step. Returns the clients to notify. Events
-    /// and refusals contain the reason, at most 256 bytes.
+    /// Atomically revokes a session and everything bound to it. Returns the OAuth clients to
+    /// notify. `reason` may have up to 256 bytes, and appears in events and refusals.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors). An unknown session is not an error:
@@ -285,9 +292,9 @@ impl Tenant {
         read!(self, GetSession by get_session(&session, consistency), deadline)
     }
 
-    /// Returns a page of a subject's sessions: the first page, or the one after `cursor` (see
-    /// [`Page::next`]). A session that exists during the whole listing appears exactly once. The
-    /// pages contain no payloads.
+    /// Returns a page of a subject's sessions, without their payloads. Pass `None` as `cursor` for
+    /// the first page, and [`Page::next`] for each following page. A session that exists throughout
+    /// the listing appears exactly once.
     ///
     /// # Errors
     /// [`Error::Refused`] with `TenantUnknown`, and the [common errors](Error#common-errors).
@@ -301,6 +308,7 @@ impl Tenant {
         if sessions.page_size == 0 {
             return Err(Error::violation("page_size", "is 0: ask for 1 to 1,000 sessions"));
         }
+
         let Sessions { ref subject, ended, page_size, consistency, .. } = *sessions;
         let page = cursor.unwrap_or_default();
         read!(
@@ -310,9 +318,9 @@ impl Tenant {
         )
     }
 
-    /// Returns a page of the clients for which families were bound to a session: the first page, or
-    /// the one after `cursor` (see [`SessionEnded::next`] and [`Page::next`]). The read is
-    /// linearizable, and a page has at most 1,000 clients.
+    /// Returns a page of up to 1,000 OAuth clients whose families were bound to a session. Pass
+    /// `None` as `cursor` for the first page, and [`SessionEnded::next`] or [`Page::next`] to
+    /// continue. The read is linearizable.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NotFound` or `TenantUnknown`, and the [common
@@ -327,6 +335,7 @@ impl Tenant {
         let max = limits::PAGE_ROWS_MAX;
         let page = cursor.unwrap_or_default();
         let consistency = Consistency::Linearizable;
+
         read!(
             self,
             ListSessionClients by list_session_clients(&session, max, page, consistency),

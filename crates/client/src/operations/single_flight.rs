@@ -27,12 +27,15 @@ use crate::id::IntoId;
 use crate::operations::lease::Lease;
 use crate::operations::lock::{Acquisition, Awaited, NewLease};
 
+/// The format version, which is the first byte of a sealed result.
 const VERSION: u8 = 1;
+/// The HKDF `info` parameter, which ties derived keys to this purpose and format version.
 const INFO: &[u8] = b"jeton/flight/1";
 /// The minimum length of the secret. The cluster could guess a shorter secret.
 const SECRET_BYTES_MIN: usize = 16;
 
-/// The settings of a single flight.
+/// The settings of [`Tenant::single_flight`], which lets concurrent callers share the result of one
+/// piece of work.
 #[derive(Clone)]
 pub struct SingleFlight {
     lease: NewLease,
@@ -63,15 +66,15 @@ impl SingleFlight {
 }
 
 setters!(self: SingleFlight {
-    /// Sets the lease: how long the others wait if the caller that does the work crashes. Default
-    /// 15 s.
+    /// Sets the TTL of the lock's lease. If the caller that does the work crashes, the other
+    /// callers wait up to this long before one of them takes over. Default 15 s.
     pub fn ttl(ttl: Duration) => self.lease = self.lease.ttl(ttl);
 
     /// Sets how long the result is cached for later callers, 1 ms to 1 h. Default 30 s.
     pub fn result_ttl(ttl: Duration) => self.result_ttl = ttl;
 
-    /// Accepts only the result of a later flight than this one. Use it if a flight's result is
-    /// stale. Default: any available result.
+    /// Accepts only results that are newer than the result with this [`Landed::fence`]. Use it when
+    /// that result has become stale. By default, any cached result is accepted.
     pub fn after(fence: Fence) => self.after = fence;
 });
 
@@ -80,7 +83,8 @@ setters!(self: SingleFlight {
 pub struct Landed {
     /// The bytes that the work returned.
     pub result: Zeroizing<Vec<u8>>,
-    /// Identifies the flight. Pass it to [`SingleFlight::after`] when the result has become stale.
+    /// The fence of the lease under which the work ran. Pass it to [`SingleFlight::after`] when the
+    /// result has become stale.
     pub fence: Fence,
     /// Whether another caller did the work.
     pub shared: bool,
@@ -88,11 +92,12 @@ pub struct Landed {
 
 crate::debug::redacted_debug!(Landed: fence, shared);
 
-/// Why a single flight has no result.
+/// The error of [`Tenant::single_flight`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FlightError<E> {
-    /// The work failed. The other callers try in turn.
+    /// This caller's work failed. The lock is released, so that a waiting caller can run its own
+    /// work.
     #[error("the work failed")]
     Work(#[source] E),
     /// The lease was lost before the work was done: another caller may be working now.
@@ -101,14 +106,15 @@ pub enum FlightError<E> {
     /// No caller finished by the deadline.
     #[error("no caller finished the work before the deadline")]
     DeadlineExceeded,
-    /// A call failed, or the result of another caller can't be opened.
+    /// A call to the cluster failed, or another caller's result could not be decrypted.
     #[error(transparent)]
     Call(#[from] Error),
 }
 
-/// A caller waits at least this long for its result to be published.
+/// The minimum time for which the caller that did the work waits for its result to be published,
+/// even if its deadline has passed.
 const PUBLISH_WAIT_MIN: Duration = Duration::from_secs(5);
-/// Publishing continues in the background for this long.
+/// The timeout of the background task that publishes a result.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 impl Tenant {
@@ -129,13 +135,14 @@ impl Tenant {
             let problem = format!("is too short: give at least {SECRET_BYTES_MIN} random bytes");
             self.fail_if_strict(Error::violation("secret", problem), &LOGGED)?;
         }
+
         let lock = &flight.lease.lock;
         let deadline = deadline.into();
         loop {
             match self.acquire(flight.lease.clone(), deadline).await? {
                 Acquisition::Granted(lease) => {
-                    // Another flight may have published its result between the request and the
-                    // grant.
+                    // The lock may be free because its previous holder has already published a
+                    // result. Check for that result before repeating the work.
                     let existing = self.await_result(lock, flight.after, Duration::ZERO, deadline);
                     if let Awaited::Landed { fence, sealed } = existing.await? {
                         // Release the lock in the background, so that the result is not delayed.
@@ -153,6 +160,7 @@ impl Tenant {
                         Awaited::Landed { fence, sealed } => {
                             return Ok(self.open_result(flight, fence, &sealed)?);
                         }
+                        // The holder left without a result, so try to acquire the lock again.
                         Awaited::Grounded if Instant::now() < deadline.at() => {}
                         Awaited::Grounded | Awaited::Flying { .. } => {
                             return Err(FlightError::DeadlineExceeded);
@@ -176,24 +184,32 @@ impl Tenant {
             Ok(Err(error)) => return Err(FlightError::Work(error)),
             Err(_) => return Err(FlightError::Lost),
         };
+
         let fence = lease.fence();
         let nonce = self.client.random()?;
         let sealed = flight.sealer(self.id(), fence).seal_versioned(VERSION, &nonce, &output);
+
+        // Publish in a separate task, which continues if this call stops waiting for it.
         let publishing = tokio::spawn(self.clone().publish(lease, sealed, flight.result_ttl));
         let publish_deadline = deadline.at().max(Instant::now() + PUBLISH_WAIT_MIN);
         if let Ok(Ok(Err(error))) = timeout_at(publish_deadline, publishing).await {
             return Err(error.into());
         }
+
         Ok(Landed { result: output, fence, shared: false })
     }
 
-    /// Publishes the result. Holds the lock until then, or other callers would repeat the work.
+    /// Publishes the result and releases the lock in one write. The lease is held until that write,
+    /// because other callers would otherwise repeat the work.
     async fn publish(self, lease: Lease, sealed: Bytes, ttl: Duration) -> Result<(), Error> {
         match self.publish_result(lease.name().clone(), sealed, ttl, true, PUBLISH_TIMEOUT).await {
+            // The write has released the lock, so discard the lease without another release.
             Ok(true) => drop(lease.into_name()),
-            // No other caller could ever get such a result.
+            // An invalid result, such as an oversized one, can never be shared, so report the
+            // error.
             Err(error @ Error::InvalidArgument { .. }) => return Err(error),
-            // The work is done and its result is good. Only the other callers did not get it.
+            // The remaining failures affect only the other callers. This caller can still use its
+            // result.
             Ok(false) => tracing::debug!("the lease had ended before the result was published"),
             Err(error) => tracing::warn!(?error, "the result was not published"),
         }
@@ -223,10 +239,12 @@ mod tests {
             let flight = SingleFlight::new(lock, secret.as_bytes());
             flight.sealer(&TenantId::new(tenant).unwrap(), Fence(fence))
         };
+
         let matching = sealer("secret", "acme", "refresh", 7);
         let sealed = matching.seal_versioned(VERSION, &[9; NONCE_BYTES], b"result");
         assert_eq!(sealed.len(), b"result".len() + OVERHEAD_BYTES);
         assert_eq!(&matching.open_versioned(VERSION, .., &sealed).unwrap()[..], b"result");
+
         let others = [
             sealer("secreT", "acme", "refresh", 7).open_versioned(VERSION, .., &sealed),
             sealer("secret", "acm", "erefresh", 7).open_versioned(VERSION, .., &sealed),
@@ -235,11 +253,13 @@ mod tests {
             matching.open_versioned(VERSION, .., &[&sealed[..], &[0]].concat()),
         ];
         assert!(others.iter().all(|other| *other == Err(SealError::Authentication)), "{others:?}");
+
         let newer = [&[2][..], &sealed[1..]].concat();
         assert_eq!(
             matching.open_versioned(VERSION, .., &newer),
             Err(SealError::Version { version: 2 })
         );
+
         for short in [&sealed[..0], &sealed[..40]] {
             assert!(matches!(
                 matching.open_versioned(VERSION, .., short),
@@ -254,6 +274,7 @@ mod tests {
         let result = Zeroizing::new(b"the result".to_vec());
         let landed = Landed { result, fence: Fence(7), shared: true };
         let printed = format!("{flight:?} {landed:?}");
+        // `116, 104` is how `Debug` would print the bytes of "th".
         assert!(!printed.contains("the") && !printed.contains("116, 104"), "{printed}");
     }
 }

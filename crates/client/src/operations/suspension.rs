@@ -13,13 +13,14 @@ use crate::id::{IntoId, validate_id};
 pub struct Held {
     /// The position from which the change is in force on every node.
     pub position: Position,
-    /// Whether the state was already the same, so that nothing changed.
+    /// Whether the target was already in the requested state, so that the call changed nothing.
     pub already: bool,
 }
 
 impl Tenant {
-    /// Suspends a subject, OAuth client, family or tenant until [`Tenant::resume`]. Lifetimes keep
-    /// running during a suspension. Events and refusals contain the reason, at most 256 bytes.
+    /// Suspends a subject, OAuth client, family or tenant until [`Tenant::resume`] is called.
+    /// Tokens and sessions can still expire during a suspension. `reason` may have up to 256 bytes,
+    /// and appears in events and refusals.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NotFound`, `Revoked` or `Expired` for a family, and the [common
@@ -36,7 +37,8 @@ impl Tenant {
         Ok(Held { position, already })
     }
 
-    /// Ends a suspension. Everything that was not revoked or expired meanwhile is active again.
+    /// Lifts a suspension. The suspended logins become active again, unless they have been revoked
+    /// or have expired in the meantime.
     ///
     /// # Errors
     /// [`Error::Refused`] with `NotFound`, `Revoked` or `Expired` for a family, and the [common
@@ -52,9 +54,9 @@ impl Tenant {
         Ok(Held { position, already })
     }
 
-    /// Revokes everything from a subject's earlier authentications: sessions, the families bound to
-    /// them, and families that have an `authenticated_at`. Returns the earliest position at which
-    /// an authentication is valid.
+    /// Forces a subject to authenticate again. Revokes the subject's existing sessions, the
+    /// families bound to them, and the families that have an `authenticated_at`. Returns the
+    /// position from which new authentications are valid.
     ///
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).

@@ -44,8 +44,8 @@ use crate::id::{IntoId, validate_id};
 use crate::operations::lease::Lease;
 use step::PreparedStep;
 
-/// A condition of a transaction. If one doesn't hold, the other branch runs. See
-/// `docs/reference/transactions.md`.
+/// A condition of a transaction. If all conditions hold, the `then` steps run. If any condition
+/// fails, the `otherwise` steps run. See `docs/reference/transactions.md`.
 #[derive(Debug, Clone)]
 pub struct When(Result<Comparison, Error>);
 
@@ -119,11 +119,11 @@ pub struct Transaction {
 pub struct Transacted {
     /// Position of the transaction and of everything that it did.
     pub position: Position,
-    /// Index of the first condition that did not hold; then the steps of `otherwise` ran. `None` if
-    /// all conditions held and the steps of `then` ran.
+    /// The index of the first condition that failed, in which case the `otherwise` steps ran.
+    /// `None` if all conditions held and the `then` steps ran.
     pub unmet: Option<usize>,
-    /// The results of the steps, in order. If a step was refused, contains that step, and no step
-    /// took effect.
+    /// The results of the steps, in order. If a step was refused, this is an error that identifies
+    /// the step, and no step took effect.
     pub outcome: Result<Vec<Performed>, Stopped>,
 }
 
@@ -140,10 +140,10 @@ pub struct Stopped {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StoppedBy {
-    /// The step was refused. The refusal's own consequence still took effect: reuse of a spent
-    /// token revokes its family.
+    /// The step was refused. Side effects of the refusal are not rolled back. For example, reuse of
+    /// a spent token still revokes its family.
     Refused(Refusal),
-    /// A sibling already holds a newer token than the one that the step presents.
+    /// The step presented a spent token whose successor a concurrent caller has already rotated.
     Superseded {
         /// Generation of the newest token.
         head: Generation,
@@ -163,16 +163,21 @@ impl Tenant {
 }
 
 crate::builder::setters!(self: Transaction {
-    /// Adds a condition, at most 32. The cluster checks all conditions in order before it changes
-    /// anything.
+    /// Adds a condition. A transaction can have up to 32 conditions, which the cluster checks in
+    /// order before it changes anything.
     pub fn when(condition: When) => self.compare.push(condition);
-    /// Adds a step that runs if all conditions hold, at most 32.
+
+    /// Adds a step that runs if all conditions hold. This branch can have up to 32 steps.
     pub fn then(step: Step) => self.then.push(step);
-    /// Adds a step that runs if a condition does not hold, at most 32.
+
+    /// Adds a step that runs if any condition fails. This branch can have up to 32 steps.
     pub fn otherwise(step: Step) => self.otherwise.push(step);
-    /// Sets the request id of the transaction. By default the client generates one and reuses it
-    /// for retries. Every call mints its tokens anew: if the transaction issues a token, a later
-    /// call is another transaction, even under the same id.
+
+    /// Sets the request id of the transaction. By default, the client generates an id and reuses it
+    /// for retries.
+    ///
+    /// Each call of [`Self::send`] generates new tokens. So if the transaction issues a token, a
+    /// second call is a different transaction rather than a retry, even with the same id.
     pub fn request_id(id: RequestId) => self.request = Some(id);
 });
 
@@ -188,11 +193,14 @@ impl Transaction {
     pub async fn send(self, deadline: impl Into<Deadline>) -> Result<Transacted, Error> {
         let Self { tenant, compare, then, otherwise, request } = self;
         let name = tenant.request_name(request)?;
+
+        // Report invalid conditions and steps with their path, such as `then[1].kind`.
         let compare = compare.into_iter().enumerate();
         let compare = compare.map(|(index, when)| {
             when.0.map_err(|e| e.with_field_prefix(&format!("compare[{index}]")))
         });
         let compare = compare.collect::<Result<Vec<_>, _>>()?;
+
         let prepare = |branch: &str, steps: Vec<Step>| {
             let steps = steps.into_iter().enumerate().map(|(index, step)| {
                 step.prepare(&tenant)
@@ -202,14 +210,18 @@ impl Transaction {
         };
         let then = prepare("then", then)?;
         let otherwise = prepare("otherwise", otherwise)?;
+
         let parts = |steps: &[PreparedStep]| steps.iter().map(|step| step.part.clone()).collect();
         let command = Transact { compare, then: parts(&then), otherwise: parts(&otherwise) };
         if let Err(violation) = command.check() {
             return Err(Error::InvalidArgument { violations: vec![violation] });
         }
+
         let macs: Vec<_> = then.iter().chain(&otherwise).map(|step| step.mac).collect();
         let header = Header::new(tenant.id(), name).part_macs(&macs);
         let (result, position) = into_result(tenant.mutate(header, &command, deadline).await?)?;
+
+        // Decode the responses with the secrets of the branch that ran.
         let unmet = result.unmet.map(|index| index as usize);
         let steps = if unmet.is_none() { then } else { otherwise };
         let outcome = match result.ran {

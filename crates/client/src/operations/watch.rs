@@ -1,14 +1,17 @@
-//! Watches revocations across nodes, without gaps, repetitions or changes of order.
+//! Streams a tenant's revocations. Events are never lost, duplicated or reordered, even when the
+//! watcher fails over to another node.
 //!
 //! ```text
 //!  snapshot ─▶ watch from its cursor ─▶ events …, echoes … ─▶ (broken, silent) ─▶ another node,
 //!                   ▲──────────────────────── from the last cursor received ─────────────────┘
 //! ```
 //!
-//! The watcher sends probes as long as the stream is open. An echo proves that the node had applied
-//! everything that was committed when the probe was sent. The watcher's age is the time since then,
-//! by its own monotonic clock. So neither a node that is cut off nor a watcher that was paused can
-//! look fresh.
+//! While the stream is open, the watcher sends heartbeats. The protocol calls a heartbeat request a
+//! *probe*, and its response an *echo*. An echo proves that the node has applied everything that
+//! was committed when the probe was sent.
+//!
+//! The watcher measures its staleness from that send time, on its own monotonic clock. So it never
+//! appears up to date while its node is partitioned, or after its own process was paused.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -39,12 +42,13 @@ const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 /// The maximum number of times that the backoff doubles while all nodes are down or refuse the
 /// watch.
 const BACKOFF_DOUBLINGS_MAX: u32 = 4;
-/// How long the watch must fail before the first warning. Further warnings follow at an interval.
+/// The time for which a watch must keep failing before the first warning is logged.
 const WARNING_DELAY: Duration = Duration::from_secs(3);
+/// The interval between further warnings while the watch keeps failing.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The timeout for a whole snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The maximum number of unacknowledged probes. At this limit the watcher stops probing.
+/// The maximum number of unacknowledged heartbeats. At this limit, the watcher sends no more.
 const PENDING_PROBES_MAX: usize = 32;
 
 /// The starting point of a watch.
@@ -70,12 +74,13 @@ pub enum Notice {
         /// The cursor at which the snapshot is complete.
         place: FeedPlace,
     },
-    /// The changes of one command.
+    /// A new event, with the changes that one command made to the tenant's revocations.
     Changed(FeedEntry),
-    /// The watcher has returned everything that was committed when a probe was sent. This notice
-    /// pauses while the cluster is still writing the events of a large revocation.
+    /// The node has acknowledged a heartbeat, so the watcher has returned every event that was
+    /// committed before the time `sent`. These notices pause while the cluster is still writing the
+    /// events of a large revocation.
     Fresh {
-        /// When the probe was sent, by this process's monotonic clock.
+        /// The time at which the heartbeat was sent, on this process's monotonic clock.
         sent: Instant,
         /// The cursor from which to resume.
         place: FeedPlace,
@@ -94,28 +99,29 @@ pub struct Watcher {
     uri: Arc<str>,
     /// The endpoint to try next.
     next_endpoint: usize,
-    /// The number of failed nodes since the last message.
+    /// The number of consecutive failed attempts to watch a node. It determines the backoff.
     failures: u32,
-    /// When to log that no node can be watched.
+    /// The time of the next warning that no node can be watched. `None` while the watch works.
     warn_at: Option<Instant>,
     stream: Option<OpenStream>,
     last_error: Option<String>,
-    /// The send time of the latest acknowledged probe, on [`crate::Config::clock`].
+    /// The send time of the latest acknowledged heartbeat, on [`crate::Config::clock`].
     pub(crate) confirmed_at: Duration,
-    /// The horizon in the newest echo.
+    /// The start of the cluster's retained revocation history, from the latest heartbeat response.
     pub(crate) horizon: Horizon,
-    /// When the cluster was formed, from the latest echo. Tokens with an earlier `iat` have
-    /// positions of another cluster.
+    /// The time at which the cluster was formed, from the latest heartbeat response. If a token's
+    /// `iat` is earlier, its position claim refers to another cluster.
     pub(crate) formed_at: UnixMs,
-    /// Whether the newest echo has reported that a sweep has yet to write events.
+    /// Whether the latest heartbeat response reported missing events, which a sweep has not written
+    /// yet.
     pub(crate) is_incomplete: bool,
 }
 
 struct OpenStream {
     requests: mpsc::Sender<v1::WatchRequest>,
     responses: Streaming<v1::WatchResponse>,
-    /// The unacknowledged probes: each nonce, and its send time on tokio's and the configured
-    /// clock.
+    /// The unacknowledged heartbeats, oldest first. Each entry has the nonce, the send time on
+    /// tokio's clock, and the send time on [`crate::Config::clock`].
     pending_probes: VecDeque<(u64, Instant, Duration)>,
     nonce: u64,
     probe_at: Instant,
@@ -124,14 +130,16 @@ struct OpenStream {
 }
 
 impl Tenant {
-    /// Watches revocations, starting at `begin`. The client sends a probe every `probe_every`. If a
-    /// node sends nothing for `silence_max`, the client switches to another one.
+    /// Returns a watcher for the tenant's revocations, starting at `begin`. The watcher sends a
+    /// heartbeat every `probe_interval`. If its node sends nothing for `read_timeout`, it switches
+    /// to another node.
     #[must_use]
     pub fn watch(&self, begin: Begin, probe_interval: Duration, read_timeout: Duration) -> Watcher {
         let place = match begin {
             Begin::At(place) => Some(place),
             Begin::Snapshot | Begin::Now => None,
         };
+
         Watcher {
             tenant: self.clone(),
             place,
@@ -179,8 +187,8 @@ impl Watcher {
     /// safe.
     ///
     /// # Errors
-    /// [`Error::Failed`] with the reason `TENANT_UNKNOWN`, and [`Error::Denied`]. Another call
-    /// tries again.
+    /// [`Error::Failed`] with the reason `TENANT_UNKNOWN`, and [`Error::Denied`]. The watcher
+    /// remains usable, and the next call reconnects.
     pub async fn try_next(&mut self) -> Result<Notice, Error> {
         loop {
             let notice = self.receive().await?;
@@ -190,7 +198,8 @@ impl Watcher {
         }
     }
 
-    /// Returns the next notice, including a [`Notice::Fresh`] for an incomplete echo.
+    /// Returns the next notice. Unlike [`Self::try_next`], this also returns [`Notice::Fresh`]
+    /// while the events of a sweep are still missing, so the caller must check `is_incomplete`.
     pub(crate) async fn receive(&mut self) -> Result<Notice, Error> {
         loop {
             let result = match self.stream {
@@ -199,6 +208,8 @@ impl Watcher {
             };
             match result {
                 Ok(Some(notice)) => {
+                    // A snapshot doesn't prove that the event stream works, so it doesn't reset the
+                    // backoff.
                     if !matches!(notice, Notice::Snapshot { .. }) {
                         self.failures = 0;
                         self.warn_at = None;
@@ -211,31 +222,35 @@ impl Watcher {
         }
     }
 
-    /// Closes the failed stream and backs off. Returns an error if every node would fail the same
-    /// way.
+    /// Closes the failed stream, and sleeps for the backoff. Returns an error if switching nodes
+    /// can't help, because the tenant is unknown or access is denied.
     async fn handle_failure(&mut self, failure: Failure) -> Result<(), Error> {
         let router = &self.tenant.client.router;
         if self.stream.take().is_some() {
             router.log_failover(&self.uri, &failure.message);
         }
+
         // If the node can't resume from the cursor, the next stream starts with a snapshot.
         self.needs_snapshot |=
             [reason::COMPACTED, reason::WRONG_CLUSTER].contains(&&*failure.reason);
+
         let node = self.tenant.client.config().with_actual_scheme(&self.uri);
         let why = format!("{node}: {}", failure.message);
         tracing::debug!(?why, "the watch moves to another node");
         let now = Instant::now();
         if now >= *self.warn_at.get_or_insert(now + WARNING_DELAY) {
-            tracing::warn!(?why, "no node can be watched for revocations: trying on");
+            tracing::warn!(?why, "no node can be watched for revocations: retrying");
             self.warn_at = Some(now + WARNING_INTERVAL);
         }
         self.last_error = Some(why);
+
         let rounds = self.failures / router.hints.endpoints().len() as u32;
         self.failures = self.failures.saturating_add(1);
         let bound = RECONNECT_BACKOFF * (1 << rounds.min(BACKOFF_DOUBLINGS_MAX));
         // Add jitter, so that the watchers of a failed node don't reconnect all at once.
         let jitter = entropy::random_below(&*router.config().entropy, bound.as_micros() as u64 / 2);
         tokio::time::sleep(bound / 2 + Duration::from_micros(jitter)).await;
+
         match failure.code {
             Code::NotFound => Err(Error::caller_fault("TENANT_UNKNOWN", failure.message.into())),
             _ if is_denied(&failure) => Err(Error::Denied { message: failure.message.into() }),
@@ -243,8 +258,8 @@ impl Watcher {
         }
     }
 
-    /// Tries the next endpoint. Returns a snapshot if one was needed: the watch begins after it, at
-    /// the same node if possible.
+    /// Connects to the next endpoint, and opens the event stream. If a snapshot is needed,
+    /// downloads and returns the snapshot instead. The following call then opens the stream.
     async fn reopen(&mut self) -> Result<Option<Notice>, Status> {
         let router = Arc::clone(&self.tenant.client.router);
         let config = router.config();
@@ -252,20 +267,24 @@ impl Watcher {
         let index = self.next_endpoint % endpoints.len();
         self.uri = Arc::clone(&endpoints[index]);
         self.next_endpoint = index + 1;
+
         let channel = timeout(config.connect_timeout, node::channel(&self.uri, config)).await;
-        let channel = channel.map_err(|_| Status::unavailable("it did not answer in time"))?;
+        let channel = channel.map_err(|_| Status::unavailable("it did not respond in time"))?;
         let mut client = WatchServiceClient::new(channel.map_err(Status::unavailable)?);
+
         if self.needs_snapshot {
             let (entries, place) = timeout(SNAPSHOT_TIMEOUT, self.take_snapshot(&mut client))
                 .await
-                .map_err(|_| Status::unavailable("the snapshot did not come in time"))??;
+                .map_err(|_| Status::unavailable("the snapshot timed out"))??;
             self.place = Some(place);
             self.needs_snapshot = false;
+            // Open the stream on the node that sent the snapshot.
             self.next_endpoint = index;
             return Ok(Some(Notice::Snapshot { entries, place }));
         }
+
         let stream = timeout(self.read_timeout, self.start(&mut client)).await;
-        self.stream = Some(stream.map_err(|_| Status::unavailable("it did not begin in time"))??);
+        self.stream = Some(stream.map_err(|_| Status::unavailable("stream setup timed out"))??);
         router.start_discovery();
         Ok(None)
     }
@@ -277,6 +296,7 @@ impl Watcher {
         let tenant = self.tenant.tenant.as_str().to_owned();
         let request = v1::SnapshotRevocationsRequest { tenant };
         let mut parts = client.snapshot_revocations(request).await?.into_inner();
+
         let mut entries = Vec::new();
         while let Some(part) = parts.message().await? {
             for event in part.events {
@@ -289,6 +309,7 @@ impl Watcher {
                 ));
             }
         }
+
         Err(Status::unavailable("the snapshot was cut off"))
     }
 
@@ -296,18 +317,21 @@ impl Watcher {
         &mut self,
         client: &mut WatchServiceClient<KeyedChannel>,
     ) -> Result<OpenStream, Status> {
+        // The channel has capacity for the start request and all pending heartbeats.
         let (requests, queued) = mpsc::channel(PENDING_PROBES_MAX + 1);
         let tenant = self.tenant.tenant.as_str().to_owned();
         let from = self.place.as_ref().map(wire::encode_cursor);
         let start = v1::watch_request::Request::Start(v1::WatchStart { tenant, from });
         // This can't fail: the channel is empty, and its receiver still exists.
         let _ = requests.try_send(v1::WatchRequest { request: Some(start) });
+
         let mut responses = client.watch(ReceiverStream::new(queued)).await?.into_inner();
         let first = responses.message().await?.and_then(|message| message.response);
         let Some(Response::Started(place)) = first else {
-            return Err(Status::internal("the node began with something else than a place"));
+            return Err(Status::internal("the stream's first message is not a start cursor"));
         };
         self.place = Some(wire::decode_cursor("started", &place).map_err(protocol_error)?);
+
         let now = Instant::now();
         let pending_probes = VecDeque::new();
         Ok(OpenStream {
@@ -320,7 +344,8 @@ impl Watcher {
         })
     }
 
-    /// Waits for the next message, and sends probes meanwhile.
+    /// Sends a heartbeat if one is due, and waits for the next message. Returns `None` if the next
+    /// heartbeat becomes due first, or if the message yields no notice.
     async fn listen(&mut self) -> Result<Option<Notice>, Status> {
         let probe_interval = self.probe_interval;
         let read_timeout = self.read_timeout;
@@ -328,6 +353,7 @@ impl Watcher {
         if Instant::now() >= stream.probe_at {
             stream.probe(probe_interval, (self.tenant.client.config().clock)());
         }
+
         let read_deadline = stream.last_message_at + read_timeout;
         let message = tokio::select! {
             biased;
@@ -336,6 +362,7 @@ impl Watcher {
         };
         let silent = |_| Status::unavailable(format!("it sent nothing for {read_timeout:?}"));
         let message = message.map_err(silent)??;
+
         match message.ok_or_else(|| Status::unavailable("it ended the stream"))?.response {
             Some(Response::Event(event)) => {
                 let (cluster, entry) = wire::decode_event(event).map_err(protocol_error)?;
@@ -346,12 +373,14 @@ impl Watcher {
                 Ok(Some(Notice::Changed(entry)))
             }
             Some(Response::Echo(echo)) => {
-                let place = echo.at.ok_or_else(|| Status::internal("an echo without a place"))?;
+                let place = echo.at.ok_or_else(|| Status::internal("heartbeat without cursor"))?;
                 let place = wire::decode_cursor("echo.at", &place).map_err(protocol_error)?;
                 self.place = Some(place);
+
                 let Some((_, sent, clock)) = stream.acknowledge_probe(echo.nonce) else {
                     return Ok(None);
                 };
+
                 self.confirmed_at = clock;
                 self.is_incomplete = echo.incomplete;
                 self.formed_at = UnixMs(echo.formed_unix_ms);
@@ -371,13 +400,14 @@ fn protocol_error(violation: Violation) -> Status {
 }
 
 impl OpenStream {
-    /// Sends a probe, unless too many are unacknowledged.
+    /// Sends a heartbeat, unless too many are unacknowledged, and schedules the next one.
     fn probe(&mut self, interval: Duration, clock: Duration) {
         let now = Instant::now();
         self.probe_at = now + interval;
         if self.pending_probes.len() >= PENDING_PROBES_MAX {
             return;
         }
+
         self.nonce += 1;
         let probe = v1::watch_request::Request::Probe(v1::WatchProbe { nonce: self.nonce });
         if self.requests.try_send(v1::WatchRequest { request: Some(probe) }).is_ok() {
@@ -385,7 +415,8 @@ impl OpenStream {
         }
     }
 
-    /// Removes the probe with `nonce` and all earlier probes. Returns the acknowledged probe.
+    /// Removes and returns the pending heartbeat with `nonce`. Also discards all earlier
+    /// heartbeats.
     fn acknowledge_probe(&mut self, nonce: u64) -> Option<(u64, Instant, Duration)> {
         self.last_message_at = Instant::now();
         let found = self.pending_probes.iter().position(|(sent, ..)| *sent == nonce)?;

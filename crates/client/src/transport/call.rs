@@ -11,9 +11,9 @@ use tokio::time::Instant;
 /// The start time of an operation, and the deadline of its current attempt.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Attempt {
-    /// Start of the first attempt. The operation's age counts from it.
+    /// The start time of the first attempt. The operation's age is the time since then.
     pub started_at: Instant,
-    /// End of this attempt.
+    /// The time at which this attempt times out.
     pub deadline: Instant,
 }
 
@@ -32,15 +32,17 @@ impl Attempt {
         }
     }
 
-    /// Writes the age into the request, if it has a request id. Returns the remaining milliseconds,
-    /// at least one; `None` if the time is over.
+    /// Writes the operation's age into the request, if the request has a request id. Returns the
+    /// milliseconds until the attempt's deadline, at least 1, or `None` if the deadline has passed.
     pub fn stamp(&self, request: &mut Request, now: Instant) -> Option<u64> {
         if now >= self.deadline {
             return None;
         }
+
         if let Some(Some(name)) = operation::name(request) {
             name.age_ms = self.age_ms(now);
         }
+
         let remaining = self.deadline.saturating_duration_since(now).as_millis();
         Some(u64::try_from(remaining).unwrap_or(u64::MAX).max(1))
     }
@@ -51,7 +53,7 @@ impl Attempt {
 pub(crate) struct AttemptTiming {
     /// Time since the first attempt began.
     pub age_ms: u64,
-    /// Time until this attempt ends.
+    /// The time until this attempt's deadline.
     pub remaining: Duration,
 }
 
@@ -65,7 +67,7 @@ pub(crate) enum CallError {
     #[error("{0}")]
     ConnectionLost(Arc<str>),
     /// The attempt timed out.
-    #[error("no answer in time")]
+    #[error("no response in time")]
     TimedOut {
         /// Whether the operation was sent.
         sent: bool,
@@ -73,7 +75,7 @@ pub(crate) enum CallError {
     /// Too many operations are outstanding to send another one.
     #[error("{max} operations are outstanding")]
     Full {
-        /// The limit.
+        /// The maximum number of outstanding operations.
         max: usize,
     },
     /// The cluster responded with a failure.

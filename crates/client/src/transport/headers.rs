@@ -14,9 +14,10 @@ pub(crate) type KeyedChannel = InterceptedService<Channel, Headers>;
 
 #[derive(Clone)]
 pub(crate) struct Headers {
+    /// The `authorization` header with the API key, if there is a key.
     pub key: Option<AsciiMetadataValue>,
-    /// The expected cluster id. Only set for a discovered address, which another cluster may have
-    /// taken over.
+    /// The expected cluster id, which lets a node of another cluster reject the request. It is set
+    /// only for discovered addresses, because another cluster may have taken over such an address.
     pub cluster: Option<KnownCluster>,
 }
 

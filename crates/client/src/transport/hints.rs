@@ -1,9 +1,10 @@
 //! Caches the leader's address, and decides which leader hints the client may follow.
 //!
-//! A failure names the leader (`ErrorInfo.metadata["leader"]`), but an attacker between client and
-//! node could forge a failure. So a hint alone opens no connection. Its address must be configured,
-//! or must be a member's address in the status of a node that the client already uses.
-//! [`Reach::Configured`] forbids the latter, too.
+//! A *leader hint* is the leader's address in an error response (`ErrorInfo.metadata["leader"]`).
+//! An attacker between client and node could forge such a response, so the client verifies the
+//! address before it connects. The address must be configured, or be listed as a member in the
+//! status of a node that the client already uses. [`Reach::Configured`] allows only configured
+//! addresses.
 //!
 //! The client drops a hint when it expires, when the client fails over from that node, or when the
 //! node is unreachable. Behind NAT, the members' own addresses may be unreachable. The client then
@@ -23,7 +24,7 @@ pub(crate) const UNREACHABLE_BACKOFF: Duration = Duration::from_secs(5);
 /// The minimum interval between status requests that verify an unknown address.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether to follow a hint.
+/// The decision whether to connect to the leader address that an error response contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HintDecision {
     /// Follow the hint.
@@ -34,9 +35,10 @@ pub(crate) enum HintDecision {
     Ignore,
 }
 
-/// The last known leader, and the addresses that the client may follow, as URIs.
+/// The cached address of the leader, and the endpoints to which the client may connect. All
+/// addresses are URIs.
 pub(crate) struct LeaderHints {
-    /// How many of the endpoints are configured.
+    /// The number of configured addresses at the start of [`State::endpoints`].
     configured_count: usize,
     reach: Reach,
     lifetime: Duration,
@@ -45,9 +47,10 @@ pub(crate) struct LeaderHints {
 
 #[derive(Default)]
 struct State {
-    /// The configured addresses, and then those of the other members in the newest status.
+    /// The configured addresses, followed by the other members' addresses from the latest cluster
+    /// status.
     endpoints: Vec<Arc<str>>,
-    /// When the client last asked for a status because of a hint.
+    /// The last time that the client requested the cluster status to verify a leader hint.
     verified_at: Option<Instant>,
     leader: Option<KnownLeader>,
     /// The addresses that were recently unreachable.
@@ -66,7 +69,7 @@ struct ConnectFailure {
 }
 
 impl LeaderHints {
-    /// Starts without any hint.
+    /// Creates a cache with the configured endpoints and no known leader.
     pub fn new(config: &Config) -> Self {
         let endpoints = config.endpoints.iter().map(|uri| uri.as_str().into()).collect();
         Self {
@@ -87,11 +90,13 @@ impl LeaderHints {
         if state.endpoints.iter().any(|known| **known == *uri) {
             return HintDecision::Follow;
         }
+
         let verified_recently =
             state.verified_at.is_some_and(|at| now.saturating_duration_since(at) < VERIFY_INTERVAL);
         if self.reach == Reach::Configured || verified_recently {
             return HintDecision::Ignore;
         }
+
         state.verified_at = Some(now);
         HintDecision::Verify
     }
@@ -101,8 +106,8 @@ impl LeaderHints {
         self.state.lock().endpoints.clone()
     }
 
-    /// Replaces the members' addresses with those of a new status. Forgets the leader if it is not
-    /// among them.
+    /// Replaces the discovered endpoints with the members' addresses from a new cluster status.
+    /// Clears the cached leader if its address is no longer an endpoint.
     pub fn set_members(&self, uris: impl Iterator<Item = String>) {
         let mut state = self.state.lock();
         let State { endpoints, leader, .. } = &mut *state;
@@ -112,6 +117,7 @@ impl LeaderHints {
                 endpoints.push(uri);
             }
         }
+
         leader.take_if(|known| !endpoints.contains(&known.uri));
     }
 
@@ -171,18 +177,21 @@ mod tests {
     fn only_hints_to_configured_addresses_and_members_are_followed() {
         let hints = hints(Reach::Members);
         let now = Instant::now();
+
         assert_eq!(hints.check_hint(CONFIGURED, now), HintDecision::Follow);
         assert_eq!(hints.check_hint(OTHER, now), HintDecision::Verify);
         assert_eq!(
             hints.check_hint(OTHER, now),
             HintDecision::Ignore,
-            "it was asked for a moment ago"
+            "verification is rate limited"
         );
         assert_eq!(hints.check_hint(OTHER, now + VERIFY_INTERVAL), HintDecision::Verify);
+
         hints.set_members([OTHER.to_owned()].into_iter());
         assert_eq!(hints.check_hint(OTHER, now), HintDecision::Follow);
+
         hints.set_members(std::iter::empty());
-        assert_eq!(hints.check_hint(OTHER, now), HintDecision::Ignore, "it is no longer a member");
+        assert_eq!(hints.check_hint(OTHER, now), HintDecision::Ignore, "the member was removed");
     }
 
     #[test]
@@ -200,9 +209,11 @@ mod tests {
         let now = Instant::now();
         let configured: Arc<str> = CONFIGURED.into();
         let other: Arc<str> = OTHER.into();
+
         hints.set_leader(&configured, now);
         assert_eq!(hints.leader(now + SECOND * 2), Some(Arc::clone(&configured)));
         assert_eq!(hints.leader(now + SECOND * 3), None);
+
         hints.set_leader(&configured, now);
         hints.clear_leader(&other);
         assert_eq!(hints.leader(now), Some(Arc::clone(&configured)));
@@ -218,11 +229,13 @@ mod tests {
         hints.set_leader(&OTHER.into(), now);
         assert_eq!(hints.endpoints(), [CONFIGURED, OTHER].map(Arc::<str>::from));
         assert!(hints.leader(now).is_some());
+
         hints.set_members(std::iter::empty());
         assert!(hints.endpoints() == [Arc::<str>::from(CONFIGURED)] && hints.leader(now).is_none());
+
         hints.set_leader(&CONFIGURED.into(), now);
         hints.set_members(std::iter::empty());
-        assert!(hints.leader(now).is_some(), "it was configured");
+        assert!(hints.leader(now).is_some(), "a leader at a configured address stays cached");
     }
 
     #[test]
@@ -231,10 +244,12 @@ mod tests {
         let now = Instant::now();
         let configured: Arc<str> = CONFIGURED.into();
         hints.set_leader(&configured, now);
+
         hints.mark_unreachable(&configured, "refused".to_owned(), now);
         assert_eq!(hints.leader(now), None);
         assert_eq!(hints.check_hint(CONFIGURED, now), HintDecision::Ignore);
         assert!(hints.unreachable_reason(now).is_some_and(|reason| reason.ends_with(": refused")));
+
         assert_eq!(hints.check_hint(CONFIGURED, now + UNREACHABLE_BACKOFF), HintDecision::Follow);
         assert_eq!(hints.unreachable_reason(now + UNREACHABLE_BACKOFF), None);
     }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use super::node;
 use crate::config::Config;
 
-/// An endpoint within this margin of the lowest latency counts as equally near.
+/// The client doesn't switch endpoints to gain this much latency or less.
 const LATENCY_TOLERANCE: Duration = Duration::from_millis(5);
 /// The number of calls per measurement. The fastest call gives the latency.
 const SAMPLE_COUNT: u32 = 3;
@@ -32,11 +32,12 @@ type Measurement = (Option<Duration>, Instant);
 pub(super) struct Latencies(Mutex<BTreeMap<Arc<str>, Measurement>>);
 
 impl Latencies {
-    /// Measures the endpoints that are due.
+    /// Measures the latency of every configured endpoint whose next measurement is due.
     pub async fn update(&self, config: &Config) {
         let is_due = |uri: &&String| {
             self.0.lock().get(uri.as_str()).is_none_or(|entry| entry.1 <= Instant::now())
         };
+
         let measured = config.endpoints.iter().filter(is_due).map(async |uri| {
             let latency =
                 timeout(config.connect_timeout * SAMPLE_COUNT, measure(uri, config)).await;
@@ -52,11 +53,13 @@ impl Latencies {
         self.0.lock().insert(uri.into(), (latency, due));
     }
 
-    /// Returns the nearest endpoint, unless `current` is about as near.
+    /// Returns the endpoint with the lowest latency, or `None` if `current` is within
+    /// [`LATENCY_TOLERANCE`] of that latency.
     pub fn nearer_than(&self, current: &str) -> Option<Arc<str>> {
         let measurements = self.0.lock();
         let (lowest, nearest) =
             measurements.iter().filter_map(|(uri, entry)| Some((entry.0?, uri))).min()?;
+
         let current_latency = measurements.get(current).and_then(|entry| entry.0);
         current_latency
             .is_none_or(|current_latency| current_latency > lowest + LATENCY_TOLERANCE)
@@ -64,8 +67,11 @@ impl Latencies {
     }
 }
 
+/// Returns the fastest round trip of several status requests, or `None` if the node is unreachable
+/// or not ready.
 async fn measure(uri: &str, config: &Config) -> Option<Duration> {
     let mut cluster = ClusterServiceClient::new(node::channel(uri, config).await.ok()?);
+
     let mut lowest = Duration::MAX;
     for _ in 0..SAMPLE_COUNT {
         let sent_at = Instant::now();

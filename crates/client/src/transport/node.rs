@@ -28,7 +28,7 @@ use crate::config::Config;
 /// Largest message that the client accepts. Nodes send at most about one megabyte.
 const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// The text by which a TLS-only port's response to a plaintext request is recognised.
+/// A TLS-only port includes this text in its response to a plaintext request.
 const TLS_ONLY_MARKER: &str = "speaks TLS only";
 /// The error message for a plaintext connection to a TLS-only port.
 const TLS_REQUIRED_MESSAGE: &str = "it speaks TLS only: turn TLS on here, too";
@@ -37,19 +37,19 @@ const TLS_REQUIRED_MESSAGE: &str = "it speaks TLS only: turn TLS on here, too";
 pub(crate) struct Node {
     /// The node's address.
     pub uri: Arc<str>,
-    /// For operations that are sent as separate calls.
+    /// The gRPC channel for unary calls.
     pub channel: KeyedChannel,
     route: Route,
 }
 
-/// How operations reach the node.
+/// The way in which operations are sent to the node.
 enum Route {
     /// Each operation is a separate call.
     Unary,
     /// All operations share one stream.
     Piped(PipeConnection),
-    /// The node accepts no operations: it waits for its cluster, has its maximum number of clients,
-    /// or rejects this client. It still responds to administration calls.
+    /// The node rejected the operation stream, because it is waiting for its cluster, is at its
+    /// connection limit, or denies access to this client. Administration calls can still be sent.
     Closed(Failure),
 }
 
@@ -72,7 +72,7 @@ impl Node {
     pub async fn connect(uri: &Arc<str>, config: &Config) -> Result<Self, String> {
         let connecting = Self::connect_without_timeout(uri, config);
         let connected = tokio::time::timeout(config.connect_timeout, connecting).await;
-        connected.map_err(|_| format!("no answer within {:?}", config.connect_timeout))?
+        connected.map_err(|_| format!("no response within {:?}", config.connect_timeout))?
     }
 
     async fn connect_without_timeout(uri: &Arc<str>, config: &Config) -> Result<Self, String> {
@@ -82,8 +82,8 @@ impl Node {
         } else {
             match PipeConnection::open(channel.clone()).await {
                 Ok(piped) => Route::Piped(piped),
-                // If the port closes the connection before the stream starts, the status has no
-                // cause.
+                // A TLS-only port may close the connection before the stream starts. The status
+                // then lacks the cause, so test for TLS with a separate request.
                 Err(status)
                     if status.code() == Code::Cancelled && requires_tls(uri, config).await =>
                 {
@@ -97,6 +97,7 @@ impl Node {
                 },
             }
         };
+
         Ok(Self { uri: Arc::clone(uri), channel, route })
     }
 
@@ -110,7 +111,7 @@ impl Node {
         }
     }
 
-    /// Returns whether the node accepted no operations when the client connected.
+    /// Returns whether the node rejected the operation stream when the client connected.
     pub fn rejects_operations(&self) -> bool {
         matches!(self.route, Route::Closed(_))
     }
@@ -134,8 +135,8 @@ impl Node {
 }
 
 impl PipeConnection {
-    /// Opens the stream, and waits until the node has accepted it: a stopped process accepts
-    /// connections, too.
+    /// Opens the operation stream, and waits until the node has accepted it. A TCP connection alone
+    /// proves nothing, because the kernel also accepts connections for a paused process.
     async fn open(channel: KeyedChannel) -> Result<Self, Status> {
         let (pipe, outbox, inbox) = Pipe::new();
         let responses = PipelineServiceClient::new(channel)
@@ -157,7 +158,7 @@ fn handle_rejection(status: &Status) -> Result<Route, String> {
         | reason::UNAUTHENTICATED
         | reason::PERMISSION_DENIED
         | reason::OVERLOADED => Ok(Route::Closed(failure)),
-        // The port's response to callers without TLS.
+        // The client sent plaintext to a port that requires TLS.
         _ if error_chain(status).contains(TLS_ONLY_MARKER) => Err(TLS_REQUIRED_MESSAGE.to_owned()),
         _ => Err(format!("{:?}: {}", status.code(), status.message())),
     }
@@ -166,12 +167,14 @@ fn handle_rejection(status: &Status) -> Result<Route, String> {
 /// Returns whether a port requires TLS, by sending it a plaintext HTTP request.
 async fn requires_tls(uri: &str, config: &Config) -> bool {
     let Ok(uri) = uri.parse::<Uri>() else { return false };
+    // The check applies only to real TCP connections of a client that doesn't use TLS.
     let (Some(host), Some(port), None) = (uri.host(), uri.port_u16(), &config.client_tls) else {
         return false;
     };
     if config.network.is_some() {
         return false;
     }
+
     let probe = async {
         let mut port = addresses::connect(host.trim_matches(['[', ']']), port).await?;
         port.write_all(b"GET / HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").await?;
@@ -179,6 +182,7 @@ async fn requires_tls(uri: &str, config: &Config) -> bool {
         port.take(1_024).read_to_end(&mut response).await?;
         std::io::Result::Ok(response)
     };
+
     let response = probe.await.unwrap_or_default();
     String::from_utf8_lossy(&response).contains(TLS_ONLY_MARKER)
 }
@@ -188,12 +192,15 @@ async fn requires_tls(uri: &str, config: &Config) -> bool {
 async fn certificate_rejection(uri: &str, config: &Config) -> Option<String> {
     let tls = config.client_tls.clone().filter(|_| config.network.is_none())?;
     let mut port = Dialer::servers(tls).call(uri.parse().ok()?).await.ok()?.into_inner();
-    // A port that accepts the certificate then closes the connection, too.
+
+    // Close the sending side. A node that accepts the certificate then closes the connection, so
+    // the read below doesn't block.
     let _ = port.shutdown().await;
     let error = port.read_u8().await.err()?;
     (error.kind() == std::io::ErrorKind::PermissionDenied).then(|| error.to_string())
 }
 
+/// Passes responses to the inbox until the stream ends, and then closes the pipe.
 async fn read_responses(inbox: Inbox, mut responses: Streaming<PipelineResponse>) {
     let end = loop {
         match responses.message().await {
@@ -209,6 +216,7 @@ async fn read_responses(inbox: Inbox, mut responses: Streaming<PipelineResponse>
             }
         }
     };
+
     inbox.close(&end);
 }
 
@@ -224,9 +232,12 @@ pub(crate) async fn channel(uri: &str, config: &Config) -> Result<KeyedChannel, 
         .connect_timeout(config.connect_timeout)
         .http2_keep_alive_interval(config.keep_alive)
         .keep_alive_timeout(config.keep_alive);
+
     let dial = dial(endpoint.uri(), config, key.is_some())?;
     let connected = endpoint.connect_with_connector(dial).await;
     let channel = connected.map_err(|error| error_chain(&error))?;
+
+    // A discovered address may now belong to another cluster, so send the expected cluster id.
     let cluster = (!config.has_endpoint(uri)).then(|| Arc::clone(&config.cluster));
     Ok(InterceptedService::new(channel, Headers { key, cluster }))
 }
@@ -239,6 +250,7 @@ pub(crate) fn dial(uri: &Uri, config: &Config, with_key: bool) -> Result<Dialer,
                 .to_owned(),
         );
     }
+
     Ok(match (&config.network, &config.client_tls) {
         (Some(network), _) => Dialer::simulated(Arc::clone(network)),
         (None, Some(tls)) => Dialer::servers(Arc::clone(tls)),
@@ -270,6 +282,7 @@ mod tests {
                 caller.read_buf(&mut Vec::with_capacity(256)).await.unwrap();
                 caller.write_all(response.as_bytes()).await.unwrap();
             });
+
             assert_eq!(requires_tls(&uri, &Config::new([&*uri])).await, expected);
             serving.await.unwrap();
         }
@@ -279,11 +292,13 @@ mod tests {
     async fn api_key_is_not_sent_in_plaintext_to_remote_hosts() {
         let key = crate::ApiKey::new("jkey_abc").unwrap();
         let config = Config::new(["near"]).api_key(key);
+
         for remote in ["http://auth.example:7400", "http://[2001:db8::1]:7400", "http://10.0.0.1:1"]
         {
             let error = channel(remote, &config).await.map(drop).unwrap_err();
             assert!(error.contains("was not sent"), "{remote}: {error}");
         }
+
         for local in ["http://localhost:1", "http://127.9.9.9:1", "http://[::1]:1"] {
             let error = channel(local, &config).await.map(drop).unwrap_err();
             assert!(!error.contains("TLS"), "{local}: {error}");

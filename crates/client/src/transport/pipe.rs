@@ -1,21 +1,22 @@
 //! Sends many operations on one stream and receives their responses in any order.
 //!
 //! ```text
-//! call ── submit ─▶ queue ── outbox: all that waits, one message ─▶ stream
-//!      ◀─ oneshot ─ slots ◀─ reader: all that came, one lock ────── stream
+//! call ── submit ─▶ queue ── outbox: batches the queued requests ──▶ stream
+//!      ◀─ oneshot ─ slots ◀─ inbox: matches responses by their tag ── stream
 //! ```
 //!
-//! There is no timer. The stream asks the outbox for the next message when it can take one, and the
-//! outbox puts all waiting operations into it. When the first operation wakes the outbox, it first
-//! lets every other ready task run once. So callers whose responses arrived together also send
-//! together.
+//! Batching needs no timer. The stream polls the outbox whenever it can send a message, and the
+//! outbox puts all queued operations into that message. When an operation wakes an idle outbox, the
+//! outbox first yields to the scheduler once. Callers whose responses arrived together can then
+//! queue their next requests for the same batch.
 //!
-//! The client writes an operation's age and remaining time into it when it is sent, so that the
-//! wait here counts.
+//! An operation's age and remaining time are set when it leaves the queue, so that they account for
+//! the time spent in the queue.
 //!
-//! If a node rejects a message, the stream ends for all operations on it. So the client checks a
-//! large operation before it sends it, as the node would. If the stream ends because a message was
-//! too large, only the largest operation fails for good; the others are sent again.
+//! If a node rejects a message, the stream closes, which affects all of its operations. To avoid
+//! that, the client validates large operations by the node's rules before sending them. If the
+//! stream still closes because a message was too large, only the largest operation fails
+//! permanently. The other operations are retried.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
@@ -39,7 +40,8 @@ use super::trace;
 /// The maximum number of operations in flight on one connection.
 pub(crate) const OUTSTANDING_MAX: usize = 65_536;
 
-/// The message size that every node accepts.
+/// Every node accepts messages up to this size, so a smaller operation is never treated as too
+/// large.
 const SAFE_MESSAGE_BYTES: usize = 128 * 1024;
 /// The size above which the client validates an operation before sending it.
 const VALIDATION_THRESHOLD_BYTES: usize = 64 * 1024;
@@ -55,10 +57,12 @@ pub(crate) struct Pipe {
 struct Shared(Mutex<State>);
 
 struct State {
+    /// The tag of the next operation. The node repeats an operation's tag in its response.
     next_tag: u64,
     queue: VecDeque<OutgoingRequest>,
+    /// The operations that await a response, by tag.
     slots: HashMap<u64, Slot>,
-    /// Wakes the outbox after it found nothing to send.
+    /// The waker of the outbox, set while the outbox is waiting for an operation to send.
     outbox_waker: Option<Waker>,
     /// The reason why the stream is closed, or `None` while it is open.
     close_reason: Option<Arc<str>>,
@@ -68,13 +72,14 @@ struct OutgoingRequest {
     tag: u64,
     request: Request,
     attempt: Attempt,
-    /// The caller's span.
+    /// The `traceparent` header of the caller's span, or empty if there is no span.
     traceparent: String,
 }
 
+/// An operation that is queued or in flight.
 struct Slot {
     response_tx: oneshot::Sender<PipeResult>,
-    /// The operation's size in bytes, once it was sent.
+    /// The operation's encoded size in bytes, or `None` if it has not been sent yet.
     sent_bytes: Option<usize>,
 }
 
@@ -87,7 +92,8 @@ pub(crate) enum CloseCause {
 }
 
 impl Pipe {
-    /// Creates a pipe, the outbox with the messages to send, and the inbox for received ones.
+    /// Creates a pipe with its two halves: the outbox yields the messages to send, and the inbox
+    /// delivers received responses.
     pub fn new() -> (Self, Outbox, Inbox) {
         let shared = Arc::new(Shared(Mutex::new(State {
             next_tag: 1,
@@ -117,7 +123,8 @@ impl Pipe {
             Ok(Err(_)) => Err(CallError::ConnectionLost("the runtime is shutting down".into())),
             Err(_) => match guard.cancel() {
                 Some(sent) => Err(CallError::TimedOut { sent }),
-                // The response arrived just when the time ran out.
+                // The slot is already gone, so the response arrived at the same time as the
+                // timeout.
                 None => receiver.try_recv().unwrap_or(Err(CallError::TimedOut { sent: true })),
             },
         }
@@ -131,6 +138,7 @@ impl Drop for Pipe {
 }
 
 impl Shared {
+    /// Queues an operation. Returns a guard for its slot, and the receiver of its result.
     fn submit(
         self: &Arc<Self>,
         request: Request,
@@ -138,6 +146,7 @@ impl Shared {
     ) -> Result<(SlotGuard, oneshot::Receiver<PipeResult>), CallError> {
         let (sender, receiver) = oneshot::channel();
         let traceparent = trace::parent();
+
         let mut state = self.0.lock();
         if let Some(reason) = &state.close_reason {
             return Err(CallError::NotSent(Arc::clone(reason)));
@@ -145,10 +154,12 @@ impl Shared {
         if state.slots.len() >= OUTSTANDING_MAX {
             return Err(CallError::Full { max: OUTSTANDING_MAX });
         }
+
         let tag = state.next_tag;
         state.next_tag += 1;
         state.slots.insert(tag, Slot { response_tx: sender, sent_bytes: None });
         state.queue.push_back(OutgoingRequest { tag, request, attempt, traceparent });
+
         let outbox = state.outbox_waker.take();
         drop(state);
         if let Some(outbox) = outbox {
@@ -163,6 +174,7 @@ impl Shared {
             CloseCause::Broken(reason) => Arc::clone(reason),
             CloseCause::TooLarge(failure) => failure.message.as_ref().into(),
         };
+
         let mut state = self.0.lock();
         if state.close_reason.is_some() {
             return;
@@ -172,6 +184,8 @@ impl Shared {
         let slots = std::mem::take(&mut state.slots);
         let outbox = state.outbox_waker.take();
         drop(state);
+
+        // The node doesn't report which operation was too large, so assume that it was the largest.
         let largest = slots
             .values()
             .filter_map(|slot| slot.sent_bytes)
@@ -185,9 +199,10 @@ impl Shared {
                 }
                 (Some(_), _) => CallError::ConnectionLost(Arc::clone(&reason)),
             };
-            // The call may have been cancelled.
+            // Sending fails only if the call was cancelled, so ignore the error.
             let _ = slot.response_tx.send(Err(error));
         }
+
         if let Some(outbox) = outbox {
             outbox.wake();
         }
@@ -214,7 +229,7 @@ impl Drop for SlotGuard {
     }
 }
 
-/// The messages to send, in order. Ends when the pipe is closed.
+/// The stream of request batches that gRPC sends to the node. It ends when the pipe is closed.
 pub(crate) struct Outbox {
     shared: Arc<Shared>,
     should_yield: bool,
@@ -234,12 +249,16 @@ impl Stream for Outbox {
             state.outbox_waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
+
+        // After being idle, let other tasks run once, so that they can add to the batch.
         if self.should_yield {
             self.should_yield = false;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         let operations = state.take_batch(Instant::now());
+        // The batch is empty if all queued operations were cancelled, expired or invalid.
         if operations.is_empty() {
             self.should_yield = true;
             state.outbox_waker = Some(cx.waker().clone());
@@ -262,18 +281,22 @@ impl State {
                 // The attempt expired in the queue. The caller's timeout is about to fire.
                 continue;
             };
+
             let OutgoingRequest { tag, request, traceparent, .. } = outgoing;
             let operation = Operation { tag, deadline_ms, traceparent, request: Some(request) };
             let size = encoded_len(&operation);
+
+            // Reject an invalid large operation here, before it can make the node close the stream.
             if size > VALIDATION_THRESHOLD_BYTES
                 && let Err(violation) = operation::decode(operation.request.clone())
             {
                 if let Some(slot) = self.slots.remove(&tag) {
-                    // The call may have been cancelled.
+                    // Sending fails only if the call was cancelled, so ignore the error.
                     let _ = slot.response_tx.send(Err(CallError::Failed(violation.into())));
                 }
                 continue;
             }
+
             slot.sent_bytes = Some(size);
             bytes += size;
             operations.push(operation);
@@ -282,7 +305,8 @@ impl State {
     }
 }
 
-/// Receives the responses. Dropping it breaks the pipe.
+/// The receiving half of a pipe, which passes responses to their callers. Dropping it closes the
+/// pipe.
 pub(crate) struct Inbox {
     shared: Arc<Shared>,
 }
@@ -298,13 +322,14 @@ impl Inbox {
             }
         }
         drop(state);
+
         for (caller, response) in completed {
             let result = match response {
                 Some(Response::Failure(failure)) => Err(CallError::Failed(failure.into())),
                 Some(response) => Ok(response),
-                None => Err(CallError::Malformed("the node sent an empty answer".into())),
+                None => Err(CallError::Malformed("the node sent an empty response".into())),
             };
-            // The call may have been cancelled.
+            // Sending fails only if the call was cancelled, so ignore the error.
             let _ = caller.send(result);
         }
     }

@@ -16,10 +16,11 @@
 //! retry at once. If the cluster requests a delay (`RetryInfo`), the client waits at least that
 //! long.
 //!
-//! If a failure names the leader, the client follows the redirect at once, since backoff only
-//! protects the node that failed. Leaders change, so that node may redirect again. Further
-//! redirects use the normal backoff, and after [`REDIRECTS_MAX`] the client returns to trying the
-//! endpoints in order. So two nodes that redirect to each other cause no tight loop.
+//! If an error response contains the leader's address, the client follows the first such redirect
+//! at once, because backoff only protects the node that failed. The leader may have changed, so the
+//! next node may redirect again. Further redirects use the normal backoff, and after
+//! [`REDIRECTS_MAX`] the client returns to trying the endpoints in order. This prevents a tight
+//! loop between two nodes that redirect to each other.
 
 use std::time::Duration;
 
@@ -52,19 +53,19 @@ const RETRY_TIME_MIN: Duration = Duration::from_millis(50);
 /// The action to take after a failed attempt.
 #[derive(Debug)]
 pub(crate) struct RetryDecision {
-    /// The leader to try next, if the client may go there.
+    /// A redirect to the leader. The client follows it only if it may connect to that address.
     pub redirect: Option<Redirect>,
     /// The action to take if no redirect is followed.
     pub next: RetryAction,
-    /// Whether to fail over if no redirect is followed. After the last attempt, this helps the next
-    /// call.
+    /// Whether to switch to another node if no redirect is followed. This applies even after the
+    /// last attempt, so that the next call avoids the failed node.
     pub fail_over: bool,
 }
 
-/// A redirect to the leader that a failure named.
+/// A redirect to the leader, whose address an error response contained.
 #[derive(Debug)]
 pub(crate) struct Redirect {
-    /// The leader's client address, as the failure names it.
+    /// The leader's client address from the error response. It has not been verified yet.
     pub address: String,
     /// The delay before following the redirect.
     pub delay: Duration,
@@ -128,9 +129,11 @@ impl<'a> RetryState<'a> {
 
     /// Starts an attempt, and returns its deadline.
     pub fn start_attempt(&mut self, now: Instant) -> Instant {
-        // Double the timeout only after a timeout. If quick failures raised it, an unresponsive
-        // node could use up the time in which another node would respond.
+        // The timeout doubles only for attempts that timed out. If quick failures also doubled it,
+        // a single unresponsive node could use up the whole deadline before a healthy node is
+        // tried.
         let limit = self.attempt_timeout.saturating_mul(1 << self.timeouts.min(16));
+
         self.attempts += 1;
         self.attempt_deadline =
             now.checked_add(limit).map_or(self.deadline, |end| end.min(self.deadline));
@@ -144,10 +147,12 @@ impl<'a> RetryState<'a> {
 
     /// Decides whether and how to retry an attempt that failed at `now`.
     pub fn decide_retry(&mut self, error: CallError, now: Instant) -> RetryDecision {
-        // A node reports a timeout slightly before the attempt's deadline.
+        // A node may report a timeout slightly before the attempt's local deadline, so count that
+        // as a timeout, too.
         let timed_out =
             matches!(&error, CallError::Failed(failure) if failure.code == Code::DeadlineExceeded);
         self.timeouts += u32::from(timed_out || now >= self.attempt_deadline);
+
         let message = error.to_string();
         let fail_over = !matches!(error, CallError::Full { .. });
         let next = match error {
@@ -163,6 +168,7 @@ impl<'a> RetryState<'a> {
             CallError::Full { max } if !self.outcome_unknown => {
                 RetryAction::Stop(Error::TooManyOutstanding { max })
             }
+            // `TooManyOutstanding` would imply no effect, but an earlier attempt may have had one.
             CallError::Full { .. } => self.schedule_retry(None, message, now),
             CallError::Malformed(what) => RetryAction::Stop(Error::Protocol { what }),
             CallError::Failed(failure) => return self.evaluate_failure(failure, now),
@@ -170,31 +176,38 @@ impl<'a> RetryState<'a> {
         RetryDecision { redirect: None, next, fail_over }
     }
 
+    /// Decides whether and how to retry after an error response from the cluster.
     fn evaluate_failure(&mut self, mut failure: Failure, now: Instant) -> RetryDecision {
         self.reached_node = true;
         let overloaded =
             failure.code == Code::ResourceExhausted && failure.reason != reason::RATE_LIMITED;
         let is_transient =
             matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled);
+
         if !failure.not_executed && (is_transient || overloaded || failure.code == Code::Internal) {
             self.mark_outcome_unknown();
         }
+
+        // A rate-limited call is retried only to learn the outcome of an earlier attempt.
         let limited = failure.reason == reason::RATE_LIMITED;
         if is_transient || overloaded || (limited && self.outcome_unknown) {
             let leader = failure.metadata.remove(LEADER).filter(|_| is_transient);
             let fail_over = failure.reason != reason::NOT_LEADER;
-            // Another node may succeed where this node failed, but limits are the same on all
-            // nodes.
+
             let message = failure.message.into_owned();
-            // Keep the earlier message if this attempt merely started too late.
+            // If this attempt merely ran out of time before it was executed, keep the earlier error
+            // message, which is more informative.
             let timed_out = failure.not_executed && failure.code == Code::DeadlineExceeded;
             if !timed_out || self.last_server_error.is_none() {
                 self.last_server_error = Some(message.clone());
             }
+
             let next = self.schedule_retry(failure.retry_after, message, now);
             let redirect = leader.and_then(|address| self.redirect(address, fail_over, &next, now));
+            // Fail over only for transient errors, because limits are the same on all nodes.
             return RetryDecision { redirect, next, fail_over: is_transient };
         }
+
         RetryDecision {
             redirect: None,
             next: RetryAction::Stop(self.convert_failure(failure)),
@@ -214,6 +227,7 @@ impl<'a> RetryState<'a> {
         if !repeatable || self.redirects >= REDIRECTS_MAX || now >= self.deadline {
             return None;
         }
+
         let delay = match next {
             _ if self.redirects == 0 => Duration::ZERO,
             RetryAction::RetryAfter(delay) => *delay,
@@ -222,6 +236,8 @@ impl<'a> RetryState<'a> {
         Some(Redirect { address, delay, fail_over })
     }
 
+    /// Returns the delay before the next attempt, or the final error if the policy or the deadline
+    /// rules out a retry.
     fn schedule_retry(
         &self,
         min_delay: Option<Duration>,
@@ -231,8 +247,10 @@ impl<'a> RetryState<'a> {
         if self.policy == RetryPolicy::Never && self.outcome_unknown {
             return RetryAction::Stop(self.final_error(Some(message)));
         }
+
         let delay = self.backoff(min_delay);
-        // The cluster's own message helps the caller more than a last attempt without enough time.
+        // Skip a last attempt that would have almost no time. It would only time out, and the
+        // cluster's previous error is more useful to the caller.
         let spare = if self.last_server_error.is_some() && !self.outcome_unknown {
             RETRY_TIME_MIN
         } else {
@@ -244,8 +262,8 @@ impl<'a> RetryState<'a> {
         }
     }
 
-    /// Adds the cluster's earlier message, so that a last attempt that was too short doesn't hide
-    /// it.
+    /// Appends the cluster's previous error to `message`, so that a timeout of the last attempt
+    /// doesn't hide the original cause.
     fn with_previous_error(&self, message: String) -> String {
         match &self.last_server_error {
             Some(last_server_error) if *last_server_error != message => {
@@ -255,6 +273,7 @@ impl<'a> RetryState<'a> {
         }
     }
 
+    /// Returns `min_delay` plus a random delay, whose upper bound doubles with each attempt.
     fn backoff(&self, min_delay: Option<Duration>) -> Duration {
         let doublings = self.attempts.saturating_sub(1).min(16);
         let bound =
@@ -285,7 +304,8 @@ impl<'a> RetryState<'a> {
         let message = failure.message.into_owned();
         let code = failure.code;
         match code {
-            // An earlier attempt may have taken effect, so "nothing happened" could be wrong.
+            // The specific errors below imply that the call had no effect. An earlier attempt may
+            // have had one, so fall through to `Error::Failed`.
             _ if self.outcome_unknown => {}
             Code::InvalidArgument if !failure.violations.is_empty() => {
                 return Error::InvalidArgument { violations: failure.violations };
@@ -296,6 +316,7 @@ impl<'a> RetryState<'a> {
             Code::PermissionDenied | Code::Unauthenticated => return Error::Denied { message },
             _ => {}
         }
+
         Error::Failed {
             code: code_name(code),
             reason: failure.reason.into_owned(),

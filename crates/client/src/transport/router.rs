@@ -42,7 +42,7 @@ const FAILOVER_LOG_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) enum Target {
     /// The current node.
     Any,
-    /// The leader, if it is known: other nodes reject the call.
+    /// The leader, if its address is known. This is for calls that other nodes reject.
     Leader,
 }
 
@@ -72,7 +72,8 @@ impl Router {
     /// # Errors
     /// Returns the connection errors of all endpoints.
     pub async fn connect(mut config: Config) -> Result<Arc<Self>, String> {
-        // Other clients may have a clone of this configuration.
+        // Other clients may share this configuration's cached cluster id, so start with a separate
+        // cache.
         config.cluster = Arc::default();
         let next = entropy::random_below(&*config.entropy, config.endpoints.len() as u64) as usize;
         let router = Arc::new(Self {
@@ -84,6 +85,7 @@ impl Router {
             discovery: Once::new(),
             warned_at: parking_lot::Mutex::default(),
         });
+
         router.switch().await?;
         if router.config.prefer_leader {
             router.start_discovery();
@@ -112,7 +114,7 @@ impl Router {
             return Ok(node);
         }
         let switched = tokio::time::timeout_at(deadline, self.switch()).await;
-        switched.map_err(|_| "no endpoint answered in time".to_owned())?
+        switched.map_err(|_| "no endpoint responded in time".to_owned())?
     }
 
     /// Returns the leader's address, if the first attempt should go there and it is known.
@@ -134,14 +136,15 @@ impl Router {
         match tokio::time::timeout_at(leader_deadline, self.open_leader(leader)).await {
             Ok(Some(node)) => return Ok(node),
             Ok(None) => {}
-            // A timeout says nothing about the leader: the pool records real failures.
+            // The caller may just have had little time left, so don't mark the leader as
+            // unreachable. `open_leader` records actual connection failures.
             Err(_) => {}
         }
         self.node(deadline).await
     }
 
-    /// Validates a leader hint that the node `from` sent. Returns the leader's URI if it may be
-    /// followed.
+    /// Validates the leader `address` that the node `from` sent in a redirect. If the client may
+    /// connect there, caches and returns the leader's URI.
     pub async fn follow_hint(
         &self,
         address: &str,
@@ -149,10 +152,12 @@ impl Router {
         deadline: Instant,
     ) -> Option<Arc<str>> {
         let leader: Arc<str> = uri(address).ok()?.into();
-        // A node that names itself may be about to step down: wait before asking it again.
+        // A node that redirects to itself may be about to step down. Ignore the hint, so that the
+        // retry waits for the normal backoff.
         if leader == from.uri {
             return None;
         }
+
         let mut decision = self.hints.check_hint(&leader, Instant::now());
         if decision == HintDecision::Verify {
             self.fetch_status(from, deadline).await?;
@@ -162,13 +167,14 @@ impl Router {
             tracing::debug!(%leader, from = %from.uri, "not connecting there: see Config::reach");
             return None;
         }
+
         tracing::debug!(%leader, from = %from.uri, "connecting to the leader");
         self.hints.set_leader(&leader, Instant::now());
         Some(leader)
     }
 
-    /// Appends the reason why the leader is unreachable to an operation's final error. The leader's
-    /// address alone would not help the caller.
+    /// If the call timed out while the leader was unreachable, appends the connection error to
+    /// `error`. Otherwise the message would contain only the leader's address, and not the cause.
     pub fn add_leader_error(&self, mut error: Error) -> Error {
         if let Error::DeadlineExceeded { last: Some(last), .. } = &mut error
             && let Some(reason) = self.hints.unreachable_reason(Instant::now())
@@ -178,7 +184,8 @@ impl Router {
         error
     }
 
-    /// Switches to another node, if `node` is still the current one.
+    /// Stops using `node`, so that the next operation switches to another endpoint. Keeps the
+    /// current node if another task has already switched.
     pub fn fail_over(&self, node: &Arc<Node>, reason: &str) {
         self.hints.clear_leader(&node.uri);
         self.latencies.record(&node.uri, None);
@@ -199,28 +206,33 @@ impl Router {
         }
     }
 
+    /// Returns the current node, unless its connection is closed.
     fn usable_current(&self) -> Option<Arc<Node>> {
         self.current.read().as_ref().filter(|node| node.close_reason().is_none()).cloned()
     }
 
-    /// Makes the next endpoint that responds the current one. A node that waits for its cluster is
-    /// used only if there is nothing better, and doesn't become current.
+    /// Tries the endpoints in turn, and makes the first that accepts operations the current node. A
+    /// node that rejects operations, for example while it waits for its cluster, is returned only
+    /// as a last resort, and doesn't become current.
     async fn switch(&self) -> Result<Arc<Node>, String> {
         let mut pool = self.pool.lock().await;
         // The task that held the lock before may have switched already.
         if let Some(node) = self.usable_current() {
             return Ok(node);
         }
+
         if let Some(broken) = self.current.write().take() {
             self.latencies.record(&broken.uri, None);
             self.log_failover(&broken.uri, &broken.close_reason().unwrap_or_default());
         }
+
         if self.config.prefer_leader
             && let Some(leader) = self.hints.leader(Instant::now())
             && let Some(node) = self.open_leader_locked(&mut pool, &leader).await
         {
             return Ok(node);
         }
+
         let endpoints = self.hints.endpoints();
         pool.nodes.retain(|uri, _| endpoints.contains(uri));
         let mut errors = Vec::new();
@@ -240,10 +252,12 @@ impl Router {
                 }
             }
         }
+
         fallback.ok_or_else(|| errors.join("; "))
     }
 
-    /// Returns the node at `leader`. Makes it the current one if the client prefers leaders.
+    /// Connects to the node at `leader`, and makes it the current node if `prefer_leader` is set.
+    /// Returns `None` if it is unreachable or not allowed.
     async fn open_leader(&self, leader: &Arc<str>) -> Option<Arc<Node>> {
         let mut pool = self.pool.lock().await;
         // The task that held the lock before may have found the leader unreachable.
@@ -263,12 +277,14 @@ impl Router {
                 Ok(node)
             }
         });
+
         let node = opened
             .map_err(|why| {
-                tracing::debug!(%leader, ?why, "the leader that was named can't be reached");
+                tracing::debug!(%leader, ?why, "the reported leader can't be reached");
                 self.hints.mark_unreachable(leader, why, Instant::now());
             })
             .ok()?;
+
         if self.config.prefer_leader {
             *self.current.write() = Some(Arc::clone(&node));
         }
@@ -283,27 +299,33 @@ impl Router {
         request.set_timeout(status_deadline.saturating_duration_since(Instant::now()));
         let response = tokio::time::timeout_at(status_deadline, cluster.get_status(request)).await;
         let status = response.ok()?.ok()?.into_inner();
+
+        // Configured endpoints determine the expected cluster id. Ignore the status of a discovered
+        // node that belongs to another cluster.
         let cluster = jeton_types::text::hex::encode(&status.cluster_id).parse().ok();
         if self.config.has_endpoint(&node.uri) {
             *self.config.cluster.write() = cluster;
         } else if *self.config.cluster.read() != cluster {
             return None;
         }
+
         self.hints.set_members(
             status.members.iter().filter_map(|member| uri(&member.client_address).ok()),
         );
         Some(status)
     }
 
-    /// Makes the nearest endpoint the current one, if it is clearly nearer.
+    /// Makes the endpoint with the lowest latency the current node, unless the gain is negligible.
     async fn switch_to_nearest(&self) {
         let is_only = |node: &Arc<Node>| self.config.endpoints == [&*node.uri];
         if self.usable_current().is_none_or(|node| is_only(&node)) {
             return;
         }
+
         self.latencies.update(&self.config).await;
         let Some(from) = self.usable_current() else { return };
         let Some(uri) = self.latencies.nearer_than(&from.uri) else { return };
+
         // Operations in flight on the previous node still get their responses.
         let mut pool = self.pool.lock().await;
         match pool.open(&uri, &self.config).await {
@@ -312,7 +334,8 @@ impl Router {
         }
     }
 
-    /// Asks the current node for the members. Switches to the leader if the client prefers it.
+    /// Fetches the member list from the current node. With `prefer_leader`, also switches to the
+    /// leader.
     async fn refresh_members(&self) {
         let connect_deadline = || Instant::now() + self.config.connect_timeout;
         // A node that waits for its cluster knows no members.
@@ -321,8 +344,11 @@ impl Router {
         else {
             return;
         };
+
         let deadline = connect_deadline();
         let Some(status) = self.fetch_status(&node, deadline).await else { return };
+
+        // Stay on this node if the leader is unknown (id 0), or if this node is the leader.
         if !self.config.prefer_leader || [0, status.node_id].contains(&status.leader_id) {
             return;
         }
@@ -330,18 +356,19 @@ impl Router {
         if let Some(leader) = leader
             && let Some(uri) = self.follow_hint(&leader.client_address, &node, deadline).await
         {
-            // If the leader doesn't respond, the current node stays.
+            // If the leader doesn't respond, the client keeps using the current node.
             self.open_leader(&uri).await;
         }
     }
 }
 
 impl Pool {
-    /// Returns the connection to `uri`, and makes one if necessary.
+    /// Returns the pooled connection to `uri`, or opens a new connection if there is no usable one.
     async fn open(&mut self, uri: &Arc<str>, config: &Config) -> Result<Arc<Node>, String> {
         if let Some(node) = self.nodes.get(uri).filter(|node| node.close_reason().is_none()) {
             return Ok(Arc::clone(node));
         }
+
         self.nodes.remove(uri);
         let node = Arc::new(Node::connect(uri, config).await?);
         self.nodes.insert(Arc::clone(uri), Arc::clone(&node));
@@ -349,7 +376,8 @@ impl Pool {
     }
 }
 
-/// Tracks the members, and the leader or the nearest endpoint, until the client is dropped.
+/// Runs the discovery task until the client is dropped. The task refreshes the member list, and
+/// switches to the leader or to the nearest endpoint.
 async fn run_discovery(router: Weak<Router>) {
     let mut refresh_interval = DISCOVERY_INTERVAL;
     let mut refresh_at = Instant::now();
@@ -363,6 +391,8 @@ async fn run_discovery(router: Weak<Router>) {
         if !prefer_leader {
             router.switch_to_nearest().await;
         }
+
+        // Don't keep the router alive while sleeping.
         drop(router);
         tokio::time::sleep(DISCOVERY_INTERVAL).await;
     }

@@ -1,5 +1,5 @@
-//! Sends operations as separate calls, for comparison with the pipe and for proxies that break
-//! streams.
+//! Sends each operation as a separate unary gRPC call. This is for benchmarks against the
+//! multiplexed stream, and for proxies that break streams.
 
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ pub(crate) async fn call(
     let Some(timeout_ms) = attempt.stamp(&mut request, Instant::now()) else {
         return Err(CallError::TimedOut { sent: false });
     };
+
     let kind = Kind::from_request(&request);
     let timeout = Duration::from_millis(timeout_ms);
     let message = operation::request_bytes(&request);
@@ -40,8 +41,8 @@ pub(crate) async fn call(
 /// Calls a method with an encoded request, and returns the encoded response.
 ///
 /// # Errors
-/// [`CallError`] if the attempt fails. A request that was passed to the channel counts as sent,
-/// since the client can't know whether it was.
+/// [`CallError`] if the attempt fails. Once a request has been passed to the channel, it counts as
+/// sent, because the client can't tell whether it reached the network.
 pub(crate) async fn call_raw(
     channel: &KeyedChannel,
     path: &'static str,
@@ -57,6 +58,7 @@ pub(crate) async fn call_raw(
     {
         request.metadata_mut().insert("traceparent", parent);
     }
+
     let pending = RpcClient::new(channel.clone()).send(PathAndQuery::from_static(path), request);
     match tokio::time::timeout_at(attempt.deadline, pending).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
@@ -65,7 +67,8 @@ pub(crate) async fn call_raw(
     }
 }
 
-/// Converts a status: it is either the cluster's own failure or a broken connection.
+/// Converts a gRPC status to a [`CallError`], distinguishing a broken connection from an error
+/// response of the cluster.
 pub(crate) fn convert_status(status: &Status) -> CallError {
     let failure = Failure::from(status);
     let broken = matches!(

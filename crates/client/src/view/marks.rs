@@ -1,5 +1,5 @@
-//! An in-memory index of the revocations in force. Each revocation is one mark, looked up by a
-//! keyed hash of its ids.
+//! An in-memory index of the revocations in force. Each revocation has one entry, called a *mark*,
+//! which is looked up by a keyed hash of the revoked ids.
 //!
 //! A mark stores 72 bits of the hash instead of the ids, and each process has its own hash key.
 //! With a million marks, one in 10¹⁵ checks is a false positive.
@@ -19,13 +19,15 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::table::{Row, Table};
 
-/// Expired marks are pruned once they make up this fraction (1/n) of all marks.
+/// The table is rebuilt without its expired entries once their number reaches the total divided by
+/// this number.
 const PRUNE_THRESHOLD_DIVISOR: usize = 8;
 
 /// The multiplier that makes a key depend on the order of its ids. It is odd, so no bits are lost.
 const HASH_MULTIPLIER: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
-/// The type of the object that a mark is about.
+/// The type of a revocation. It is part of the hash key, so that different types with equal ids
+/// don't collide.
 #[derive(Clone, Copy)]
 #[repr(u8)]
 enum Kind {
@@ -37,33 +39,39 @@ enum Kind {
     ClientSuspended = 6,
     TenantSuspended = 7,
     Reauthentication = 8,
-    /// A cutoff: this value plus the mask of its keys.
+    /// The base value for cutoffs. A bit mask is added, which has one bit each for subject, client,
+    /// device and session, set if the cutoff has that id.
     Cutoff = 16,
 }
 
-/// A mark for each revocation in force. One task writes them, any task reads them.
+/// The index of all revocations in force. One task writes it, and any number of tasks read it.
 pub(super) struct Marks {
     seed: u64,
     table: Table,
-    /// The masks of all cutoffs so far.
+    /// A bit set of the id combinations that cutoffs have used so far. Checks skip all other
+    /// combinations.
     masks: AtomicU16,
-    /// The kinds of all suspensions and required reauthentications so far, as bits.
+    /// A bit set of the suspension and reauthentication kinds that have occurred so far. Checks
+    /// skip all other such kinds.
     kinds: AtomicU16,
-    /// The exceptions of cutoffs, by the cutoffs' keys. Few cutoffs have any.
+    /// The exempted families and sessions of each cutoff, by the cutoff's hash key. Most cutoffs
+    /// have no exceptions.
     exceptions: ArcSwap<HashMap<u128, CutoffExceptions>>,
-    /// The cluster time. Marks that have expired by this time are ignored even before they are
-    /// pruned.
+    /// The cluster's time in Unix milliseconds. Lookups ignore entries that have expired by this
+    /// time, even before they are pruned.
     clock: AtomicU64,
-    /// The parts of the [`Horizon`]. Both are [`NO_HORIZON`] until the first echo.
+    /// The start of the retained revocation history ([`Horizon`]), as a time and as a position.
+    /// Both are [`NO_HORIZON`] until the first heartbeat response.
     horizon_unix_ms: AtomicU64,
     horizon_position: AtomicU64,
-    /// A token that was issued before this time has its position from another cluster.
+    /// The time at which the cluster was formed. The position claim of an older token refers to
+    /// another cluster.
     formed_unix_ms: AtomicU64,
 }
 
 const NO_HORIZON: u64 = u64::MAX;
 
-/// The exceptions of the cutoff at a position.
+/// The families and sessions that are exempt from the cutoff at `position`.
 #[derive(Clone)]
 struct CutoffExceptions {
     position: Position,
@@ -90,16 +98,18 @@ impl Marks {
         }
     }
 
-    /// Stores the horizon from an echo. Call this before passing the echo's time to
-    /// [`Self::prune`].
+    /// Stores the start of the retained revocation history, from a heartbeat response. Call this
+    /// before passing that response's time to [`Self::prune`]. Otherwise, an old token could be
+    /// accepted because its revocation was just pruned.
     pub(super) fn set_horizon(&self, horizon: Horizon, formed_at: UnixMs) {
         self.formed_unix_ms.store(formed_at.0, Ordering::Release);
         self.horizon_position.store(horizon.position.0, Ordering::Release);
         self.horizon_unix_ms.store(horizon.issued_at.0, Ordering::Release);
     }
 
-    /// Returns whether the absence of a mark proves that a token is active: the marks are loaded,
-    /// and the token is not older than their horizon. Call this after the lookup.
+    /// Returns whether the index reaches back far enough to contain every revocation of this token.
+    /// Only then does a missing entry prove that the token is active. Call this after the lookup,
+    /// so that concurrent pruning is taken into account.
     pub(super) fn covers(&self, claims: &Claims<'_>) -> bool {
         let horizon_unix_ms = self.horizon_unix_ms.load(Ordering::Acquire);
         match (claims.issued_at, claims.position) {
@@ -113,7 +123,7 @@ impl Marks {
         }
     }
 
-    /// Builds the marks of a whole snapshot.
+    /// Builds the index from a complete snapshot.
     pub(super) fn from_snapshot(seed: u64, entries: &[FeedEntry]) -> Self {
         let changes = entries.iter().map(|entry| entry.changes.len()).sum();
         let marks = Self::with_table(seed, Table::with_capacity(changes));
@@ -130,22 +140,27 @@ impl Marks {
             self.for_each_row(entry, |row| self.table.set(row));
             return None;
         }
+
         let grown = self.clone_with_table(self.table.rebuild(changes, |_| true));
         grown.for_each_row(entry, |row| grown.table.set(row));
         Some(grown)
     }
 
-    /// Returns a copy without the expired marks, or `None` if too few have expired.
+    /// Advances the index's time to `clock`. Returns a copy without the expired entries, or `None`
+    /// if too few have expired to justify a rebuild.
     #[must_use]
     pub(super) fn prune(&self, clock: UnixMs) -> Option<Self> {
         self.clock.store(clock.0, Ordering::Release);
-        // An exception must outlast its mark, whose end is rounded up to a second.
+
+        // The table rounds a cutoff's expiry up to a full second. Keep its exceptions for one more
+        // second, so that the cutoff never applies without them.
         let is_expired = |exceptions: &CutoffExceptions| {
             exceptions.expires_at.plus(DurationMs::from_secs(1)) < clock
         };
         if self.exceptions.load().values().any(is_expired) {
             self.update_exceptions(|map| map.retain(|_, exceptions| !is_expired(exceptions)));
         }
+
         let expired = self.table.rows().filter(|row| row.expires_at <= clock).count();
         let total = usize::try_from(self.len()).unwrap_or(usize::MAX);
         let should_rebuild = expired > 0 && expired >= total / PRUNE_THRESHOLD_DIVISOR;
@@ -159,6 +174,7 @@ impl Marks {
         let kinds = copy(&self.kinds);
         let exceptions = ArcSwap::new(self.exceptions.load_full());
         let number = |number: &AtomicU64| AtomicU64::new(number.load(Ordering::Acquire));
+
         Self {
             seed: self.seed,
             table,
@@ -180,7 +196,7 @@ impl Marks {
         self.table.bytes()
     }
 
-    /// Calls `visit` for every mark that an entry sets or removes, in order.
+    /// Converts each change in `entry` to a table row, and passes the rows to `visit` in order.
     fn for_each_row(&self, entry: &FeedEntry, mut visit: impl FnMut(Row)) {
         for change in &entry.changes {
             let (key, cause) = match change {
@@ -198,10 +214,13 @@ impl Marks {
                         device.as_ref().map(|id| id.as_str()),
                         session.as_ref().map(|id| id.as_str()),
                     ];
+
+                    // The mask has one bit for each id that the cutoff specifies.
                     let bits =
                         names.iter().enumerate().map(|(bit, n)| u8::from(n.is_some()) << bit);
                     let mask: u8 = bits.sum();
                     self.masks.fetch_or(1 << mask, Ordering::Release);
+
                     let key = self.key(Kind::Cutoff as u8 + mask, &names);
                     if *except != Except::default() {
                         self.record_exceptions(key, entry, except);
@@ -221,11 +240,13 @@ impl Marks {
                     (self.root_key(what), Some(RevocationCause::Suspension))
                 }
                 Change::Resumed { what } => (self.root_key(what), None),
-                // Decoding rejects changes that are newer than this file.
+                // Unknown kinds of changes never get here, because decoding has rejected them.
                 _ => continue,
             };
-            // A suspension lasts until it is lifted. A family's mark can expire, because the family
-            // gets no new access tokens and its existing ones have expired by `entry.until`.
+
+            // A suspension lasts until it is lifted, so its row never expires. A suspended family
+            // is the exception: it gets no new access tokens, and its existing ones expire by
+            // `entry.until`.
             let is_indefinite = match change {
                 Change::Suspended { what } => !matches!(what, Suspendable::Family(_)),
                 _ => false,
@@ -235,13 +256,14 @@ impl Marks {
         }
     }
 
-    /// Records the exceptions of a cutoff. This must precede setting its mark, or an exempt token
-    /// would briefly be denied. The exceptions don't apply to later cutoffs.
+    /// Records the exceptions of a cutoff. Call this before inserting the cutoff's row, or an
+    /// exempt token would briefly be denied. The exceptions don't apply to later cutoffs.
     fn record_exceptions(&self, key: u128, entry: &FeedEntry, except: &Except) {
         let position = entry.position;
         let expires_at = entry.until;
         let exceptions =
             CutoffExceptions { position, expires_at, except: Arc::new(except.clone()) };
+
         self.update_exceptions(|map| {
             if map.get(&key).is_none_or(|known| known.position <= position) {
                 map.insert(key, exceptions);
@@ -263,6 +285,7 @@ impl Marks {
         else {
             return false;
         };
+
         let Except { families, sessions } = &*exceptions.except;
         claims.family.is_some_and(|family| families.contains(&family))
             || claims.session.is_some_and(|name| sessions.iter().any(|id| id.as_str() == name))
@@ -272,7 +295,7 @@ impl Marks {
     /// order.
     fn key(&self, kind: u8, names: &[Option<&str>]) -> u128 {
         let mut seed = self.seed ^ (u64::from(kind) << 32);
-        // Keys of different kinds differ even without any names.
+        // Start from the kind, so that different kinds get different keys even if there are no ids.
         let mut key = u128::from(kind).wrapping_mul(HASH_MULTIPLIER);
         for name in names {
             seed = seed.wrapping_add(1);
@@ -288,8 +311,8 @@ impl Marks {
         xxh3_128_with_seed(&family.0, self.seed ^ ((kind as u64) << 32))
     }
 
-    /// Returns the key for a rare kind, and records that the kind is in use. Checks skip unused
-    /// kinds.
+    /// Returns the table key of a suspension or reauthentication, and records that its kind is in
+    /// use. These kinds are rare, so checks skip the lookup for a kind that has never occurred.
     fn register_rare_key(&self, kind: Kind, name: Option<&str>) -> u128 {
         self.kinds.fetch_or(1 << kind as u16, Ordering::Release);
         self.key(kind as u8, &[name])
@@ -395,6 +418,8 @@ mod tests {
             }],
         };
         let marks = Marks::from_snapshot(7, &(1..=100).map(ended).collect::<Vec<_>>());
+
+        // Only session 1 of 100 has expired, which is too few for a rebuild.
         assert!(marks.prune(UnixMs(15_000)).is_none());
         assert_eq!(["1", "2"].map(|name| marks.session(name).unwrap().is_some()), [false, true]);
     }

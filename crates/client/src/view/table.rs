@@ -1,13 +1,14 @@
 //! A hash table that one task writes while any number of others read. Readers never wait.
 //!
 //! ```text
-//!   tags   a byte of hash for each slot, eight in a word: small enough to stay in a cache
-//!   rows   the key and its value, half a cache line each, written once
+//!   tags   one byte of the hash per slot, eight per `u64`; small enough for the CPU cache
+//!   rows   one key and value per slot; each takes half a cache line, and is written only once
 //! ```
 //!
-//! Looking up an absent key causes no cache miss, and a present key causes one. An update writes a
-//! new row after the old row and then clears the old tag, so a reader sees one of the two. The
-//! slots of old rows are reclaimed when the table is full and gets rebuilt.
+//! Looking up an absent key causes no CPU cache miss, and looking up a present key causes one. An
+//! update writes a new row later in the probe sequence, and then marks the old row as replaced. So
+//! a concurrent reader always finds either the old or the new row. The slots of replaced rows are
+//! reclaimed when the table is full and gets rebuilt.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +17,7 @@ use jeton_types::access::Mark;
 use jeton_types::ids::{Position, UnixMs};
 use jeton_types::reply::RevocationCause;
 
-/// The number of slots whose tags share a word.
+/// The number of slots in a group. The one-byte hash tags of a group share one `u64`.
 const GROUP_SIZE: usize = 8;
 /// The denominator of the maximum load factor, which keeps probe sequences short.
 const LOAD_FACTOR_DENOMINATOR: usize = 16;
@@ -27,7 +28,7 @@ const FREE: u8 = 0;
 /// The tag of a slot whose row was replaced.
 const REPLACED: u8 = 1;
 
-/// The entry of one key.
+/// A table entry: the latest revocation for one key.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Row {
     /// The key's hash, of which only the top 72 bits are stored.
@@ -46,11 +47,12 @@ impl Row {
     }
 }
 
-/// A row in 28 bytes. The smaller the table, the more of it fits into a cache.
+/// A [`Row`] packed into 28 bytes, so that more of the table fits into the CPU cache.
 struct PackedRow {
     key: [u8; 9],
     cause: Option<RevocationCause>,
-    /// All 64 bits: a restored cluster continues from a far higher position.
+    /// The position needs all 64 bits, because a restored cluster continues from a far higher
+    /// position.
     position: [u8; 8],
     at: [u8; 6],
     expires_at: UnixSeconds,
@@ -125,7 +127,7 @@ pub(super) struct Table {
     rows: Box<[AlignedRow]>,
     /// The number of occupied slots, including those of replaced rows.
     occupied: AtomicU64,
-    /// The number of marks in force.
+    /// The number of revocations in force.
     len: AtomicU64,
 }
 
@@ -142,8 +144,8 @@ impl Table {
         }
     }
 
-    /// Builds a new table with the rows in force that `keep` selects, and capacity for `additional`
-    /// rows.
+    /// Builds a new table with spare capacity for `additional` rows. It contains the rows for which
+    /// `keep` returns true, except for lifted suspensions.
     pub(super) fn rebuild(&self, additional: usize, keep: impl Fn(&Row) -> bool) -> Self {
         let retained = || self.rows().filter(|row| row.cause.is_some() && keep(row));
         let table = Self::with_capacity(retained().count() + additional);
@@ -170,27 +172,33 @@ impl Table {
             <= self.rows.len() * LOAD_FACTOR_NUMERATOR / LOAD_FACTOR_DENOMINATOR
     }
 
-    /// Sets a key's row, unless the table has a newer one. Requires a single writer and free
-    /// capacity.
+    /// Inserts or replaces a key's row, unless the stored row has a higher position. Only one task
+    /// may call this, and the table must have free capacity.
     pub(super) fn set(&self, row: Row) {
         let existing = self.seek(row.key);
         if existing.is_some_and(|(_, existing)| existing.position > row.position) {
             return;
         }
+
         debug_assert!(self.has_capacity(1));
         let free = self.groups(row.key).find_map(|(group, tags)| {
             let offset = tags.to_le_bytes().into_iter().position(|tag| tag == FREE)?;
             Some(group * GROUP_SIZE + offset)
         });
         let Some(free) = free else { return };
+
         // This can't fail: there is one writer, and each slot is written once.
         let _ = self.rows[free].0.set(PackedRow::pack(&row));
         self.tag(free, tag(row.key));
         self.occupied.fetch_add(1, Ordering::Relaxed);
+
+        // Retire the old row only after the new row is visible, so that readers always find a row.
         let was_in_force = existing.is_some_and(|(_, existing)| existing.cause.is_some());
         if let Some((slot, _)) = existing {
             self.tag(slot, REPLACED);
         }
+
+        // The difference is -1, 0 or 1. Adding the wrapped -1 decrements the counter.
         let delta = u64::from(row.cause.is_some()).wrapping_sub(u64::from(was_in_force));
         self.len.fetch_add(delta, Ordering::Relaxed);
     }
@@ -202,14 +210,14 @@ impl Table {
         group.store(u64::from_le_bytes(tags), Ordering::Release);
     }
 
-    /// Returns the mark in force for a key at this time.
+    /// Returns the revocation for `key`, unless it was lifted or has expired by the time `clock`.
     pub(super) fn find(&self, key: u128, clock: UnixMs) -> Option<Mark> {
         self.seek(key).filter(|(_, row)| clock < row.expires_at).and_then(|(_, row)| row.mark())
     }
 
-    /// Returns the groups that may contain a key, in the order in which they are filled.
+    /// Returns the index and the tags of each group, in the linear probing order for `key`.
     fn groups(&self, key: u128) -> impl Iterator<Item = (usize, u64)> {
-        // Map the key's high word proportionally onto the groups.
+        // Scale the key's upper 64 bits to a group index, which avoids a division.
         let count = self.tags.len();
         let first = (((key >> 64) * count as u128) >> 64) as usize;
         let groups = (first..count).chain(0..first);
@@ -219,7 +227,9 @@ impl Table {
     /// Returns a key's slot index and row.
     fn seek(&self, key: u128) -> Option<(usize, Row)> {
         let stored_key = truncate_key(key);
+        // Repeat the key's tag in all eight bytes. XOR then turns every matching tag into zero.
         let wanted = LOW_BITS * u64::from(tag(key));
+
         for (group, tags) in self.groups(key) {
             let mut candidates = zero_byte_mask(tags ^ wanted);
             while candidates != 0 {
@@ -229,8 +239,11 @@ impl Table {
                 {
                     return Some((slot, row.unpack()));
                 }
+                // Clear the lowest set bit, to move on to the next candidate.
                 candidates &= candidates - 1;
             }
+
+            // This group has a free slot, so the key can't have overflowed into a later group.
             if zero_byte_mask(tags) != 0 {
                 return None;
             }
@@ -238,7 +251,7 @@ impl Table {
         None
     }
 
-    /// Returns the number of marks in force.
+    /// Returns the number of revocations in force.
     pub(super) fn len(&self) -> u64 {
         self.len.load(Ordering::Relaxed)
     }
@@ -249,11 +262,12 @@ impl Table {
     }
 }
 
-/// A one in each byte of a word.
+/// A `u64` in which every byte has the value 1.
 const LOW_BITS: u64 = u64::from_le_bytes([1; GROUP_SIZE]);
 
-/// Returns the top bit of each byte that is zero. A byte above a zero may be reported wrongly, so
-/// callers check the row, or ask only whether there is any zero.
+/// Returns a mask that has the top bit set for each zero byte of `word`. Bytes above a zero byte
+/// can be false positives. So callers either verify each match, or test only whether the mask is
+/// nonzero.
 fn zero_byte_mask(word: u64) -> u64 {
     word.wrapping_sub(LOW_BITS) & !word & (LOW_BITS << 7)
 }
@@ -285,10 +299,13 @@ mod tests {
         let mut table = Table::with_capacity(0);
         let mut map = HashMap::new();
         let mut random = 7_u64;
+
         for position in 1..5_000 {
+            // A linear congruential generator keeps the test deterministic.
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let key = keys[(random >> 33) as usize % keys.len()];
             let in_force = random >> 63 == 0;
+
             if !table.has_capacity(1) {
                 table = table.rebuild(1, |_| true);
             }
@@ -300,6 +317,7 @@ mod tests {
             };
             assert_eq!(table.len(), map.len() as u64);
         }
+
         for key in keys {
             let found = table.find(key, UnixMs(0)).map(|mark| mark.position.0);
             assert_eq!(found, map.get(&key).copied());
@@ -309,12 +327,13 @@ mod tests {
     #[test]
     fn row_round_trips_with_its_expiry_rounded_up() {
         let table = Table::with_capacity(0);
-        // As high as positions get in a cluster that was restored a few times.
+        // Positions can get this high in a cluster that has been restored a few times.
         let position = Position(u64::MAX - 1);
         let at = UnixMs(1_792_000_000_123);
         let cause = Some(RevocationCause::Cutoff);
         let ends = UnixMs(1_792_000_000_999);
         let second = UnixMs(1_792_000_001_000);
+
         for (key, expires_at, expected) in
             [(1 << 56, UnixMs(u64::MAX), UnixMs(u64::MAX)), (2 << 56, ends, second)]
         {
@@ -334,6 +353,7 @@ mod tests {
         table.set(row(key, 9, false));
         table.set(row(key, 8, true));
         assert!(table.find(key, UnixMs(0)).is_none());
+
         table.set(row(key, 10, true));
         table.set(row(key, 9, false));
         assert_eq!(table.find(key, UnixMs(0)).map(|mark| mark.position), Some(Position(10)));

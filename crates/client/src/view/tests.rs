@@ -39,9 +39,9 @@ enum WatcherAction {
     Reconnect,
     /// The watcher's node applies a few more entries, and sends a few rows.
     Receive,
-    /// The watcher receives a probe's echo, after all committed events.
+    /// The watcher receives all committed events, followed by a heartbeat response.
     Echo,
-    /// The watcher prunes expired marks.
+    /// The watcher prunes expired revocations.
     Prune,
     /// The watcher restarts with an empty state.
     Restart,
@@ -82,8 +82,8 @@ fn steps(len: usize) -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step(), len / 2..len)
 }
 
-/// A resource server. It watches one node after the other, with the server's feed and the resume
-/// rules of [`crate::Watcher`], and updates its marks from that.
+/// A simulated resource server. It reads the revocation feed from one node at a time, resumes by
+/// the same rules as [`crate::Watcher`], and applies the events to its revocation index.
 #[derive(Default)]
 struct Viewer {
     node: usize,
@@ -97,7 +97,7 @@ struct Viewer {
     snapshots: usize,
 }
 
-/// A snapshot that is being received in parts, while other things happen.
+/// A snapshot that is being received in parts, while the cluster continues to apply writes.
 struct PartialSnapshot {
     snapshot: feed::Snapshot,
     since: UnixMs,
@@ -153,17 +153,21 @@ impl Viewer {
         }
     }
 
-    /// Receives a part of the feed. Returns `true` if the node had no more.
+    /// Receives up to `rows_max` rows of the feed or of a snapshot. Returns `true` if the node has
+    /// no more rows to send.
     fn receive(&mut self, node: &Replica, rows_max: usize) -> bool {
         let meta = node.machine.meta();
         let Some((position, at)) = self.cursor else {
             return self.receive_snapshot_part(node, rows_max);
         };
+
         let found = feed::entries(&node.tables, &tenant(), position, rows_max).unwrap();
+        // If the cursor is older than the feed's retention period, start over with a snapshot.
         if !feed::reaches_back_to(at, meta.clock) {
             self.cursor = None;
             return false;
         }
+
         let is_complete = found.len() < rows_max;
         for entry in found {
             let entry = wire_round_trip(entry);
@@ -173,13 +177,14 @@ impl Viewer {
             let grown = self.marks.as_ref().unwrap().apply(&entry);
             self.marks = grown.or_else(|| self.marks.take());
         }
+
         if is_complete {
             self.cursor = Some((meta.position.max(position), meta.clock.max(at)));
         }
         is_complete
     }
 
-    /// Receives the next part of a snapshot.
+    /// Receives the next part of a snapshot. Returns `true` if it was the last part.
     fn receive_snapshot_part(&mut self, node: &Replica, rows_max: usize) -> bool {
         let meta = node.machine.meta();
         // Abandon a snapshot that has taken longer than the feed's retention period.
@@ -192,9 +197,11 @@ impl Viewer {
             since: meta.clock,
             entries: Vec::new(),
         });
+
         let part = partial.snapshot.next_part(&node.tables, meta, &tenant(), rows_max);
         let (found, last) = part.unwrap();
         partial.entries.extend(found.into_iter().map(wire_round_trip));
+
         if last {
             let entries = std::mem::take(&mut partial.entries);
             self.partial = None;
@@ -233,11 +240,13 @@ fn compare_verdicts(
     if !viewer.is_caught_up(node) {
         return Vec::new();
     }
+
     let meta = node.machine.meta();
     let clock = meta.clock;
     let unexpired = tokens
         .iter()
         .filter(|token| token.issued_position <= meta.position && clock < token.expires_at);
+
     let verdicts = unexpired.map(|Token { claims, .. }| {
         let cluster =
             read::check_access(&node.tables, clock, &tenant(), std::slice::from_ref(claims));
@@ -252,6 +261,7 @@ fn mask_claims(claims: &AccessClaims, mask: u8) -> AccessClaims {
     fn keep<T: Clone>(claim: &Option<T>, mask: u8, bit: u8) -> Option<T> {
         claim.clone().filter(|_| mask & (1 << bit) != 0)
     }
+
     let client = keep(&claims.client, mask, 0);
     AccessClaims {
         // A `jti` is always checked together with its client.
@@ -321,8 +331,8 @@ proptest! {
         }
     }
 
-    /// For tokens with missing claims, a view differs from `CheckAccess` only where the cluster
-    /// uses the rows of families and sessions.
+    /// If a token lacks some claims, a view may differ from `CheckAccess`. That is allowed only if
+    /// the token has a family or session, whose stored row gives the cluster more information.
     #[test]
     fn missing_claims_cause_only_documented_differences(
         steps in steps(60),
@@ -337,26 +347,31 @@ proptest! {
                 Token { claims, ..token.clone() }
             });
             let tokens: Vec<_> = lacking.collect();
+
             for (claims, cluster, view) in run.verdicts(&tokens) {
                 let basis = |access| match access {
                     Access::Denied(denied) => Some(denied.basis),
                     Access::Active => None,
                 };
+                // The cluster found a revocation through the row of the family or session.
                 let by_roots = matches!(basis(cluster), Some(Basis::Family | Basis::Session))
                     && matches!(basis(view), None | Some(Basis::IssuedAt));
+                // Without a position, the view must compare `iat`, and may deny a token that is
+                // active.
                 let by_seconds = claims.position.is_none()
                     && cluster == Access::Active
                     && basis(view) == Some(Basis::IssuedAt);
+
                 let rows = claims.family.is_some() || claims.session.is_some();
                 prop_assert!(
                     cluster == view || (rows && (by_roots || by_seconds)),
-                    "{:?}: {:?}, and the view says {:?}", claims, cluster, view
+                    "{:?}: {:?}, but the view returns {:?}", claims, cluster, view
                 );
             }
         }
     }
 
-    /// A watcher that is cut off at random, and continues at another node, receives every event
+    /// A watcher that is disconnected at random, and resumes at another node, receives every event
     /// once and in order.
     #[test]
     fn a_watcher_receives_every_event_once(steps in steps(120)) {
@@ -365,6 +380,7 @@ proptest! {
             run.step(step);
             prop_assert!(run.viewers.iter().all(|viewer| viewer.received_all(&run.history)));
         }
+
         for viewer in &mut run.viewers {
             viewer.perform(WatcherAction::Echo, 2, &mut run.nodes, &run.history);
             prop_assert!(viewer.received_all(&run.history));
@@ -379,6 +395,7 @@ fn random_histories_cover_every_verdict() {
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     let mut snapshots = 0;
     let mut received = 0;
+
     for _ in 0..150 {
         let mut run = Run::new();
         for step in steps(60).new_tree(&mut runner).unwrap().current() {
@@ -394,6 +411,7 @@ fn random_histories_cover_every_verdict() {
         snapshots += run.viewers.iter().map(|viewer| viewer.snapshots).sum::<usize>();
         received += run.viewers.iter().map(|viewer| viewer.received.len()).sum::<usize>();
     }
+
     let expected = [
         "Family Evicted",
         "Family Family",
@@ -407,7 +425,7 @@ fn random_histories_cover_every_verdict() {
         "active",
     ];
     let missing: Vec<_> = expected.iter().filter(|verdict| !seen.contains_key(**verdict)).collect();
-    assert!(missing.is_empty(), "never answered: {missing:?} of {seen:?}");
+    assert!(missing.is_empty(), "these verdicts never occurred: {missing:?}; counts: {seen:?}");
     assert!(
         seen["active"] > 1_000 && snapshots > 300 && received > 1_000,
         "{snapshots} snapshots, {received} events, {seen:?}"

@@ -18,15 +18,18 @@ async fn accept_tunnel(proxy: &TcpListener, collector: &str) -> TcpStream {
     while !head.ends_with("\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap().into());
     }
+
     assert!(head.starts_with(&format!("CONNECT {collector} ")), "{head}");
+    // `YTpi` is the proxy's credentials, `a:b`, in Base64.
     assert!(head.contains("Proxy-Authorization: Basic YTpi"), "{head}");
     stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
     stream
 }
 
-/// Makes a call that is part of a trace.
+/// Sends a request with a sampled `traceparent` header, so that the node records spans.
 async fn make_spans(node: &Node) {
     assert_eq!(code(&jeton("tenant create acme", &node.address).await), 0);
+
     let body = r#"{"tenant":"acme","session":"s","subject":"alice"}"#;
     let request = format!(
         "POST /v1/SessionService/CreateSession HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\
@@ -46,6 +49,8 @@ async fn span_export_uses_otel_variables_retries_and_counts_lost_spans() {
     let [certificate, key] = ["node/cert.pem", "node/key.pem"].map(|file| dir.path().join(file));
     let files = Files { certificate, key, ..Files::default() };
     let tls = Port::open(Mode::Require, Oldest::V1_2, Callers::Clients, files).unwrap();
+
+    // Every secret begins with `hush`, so that the test can search the log for leaks.
     let collector = free_address().unwrap().to_string();
     let variables = format!(
         "HTTPS_PROXY=a:b@{} OTEL_EXPORTER_OTLP_ENDPOINT=https://me:hush1@{collector}/hush2 \
@@ -56,6 +61,7 @@ async fn span_export_uses_otel_variables_retries_and_counts_lost_spans() {
     let node = Node::start(dir.path(), "", &variables).await;
     make_spans(&node).await;
 
+    // The collector fails the first export with 503. It accepts the retry, but rejects two spans.
     let partial_success =
         r#"{"partialSuccess":{"rejectedSpans":"2","errorMessage":"hush1, hush3: old"}}"#;
     for (status, response) in [(503, ""), (200, partial_success)] {
@@ -63,7 +69,9 @@ async fn span_export_uses_otel_variables_retries_and_counts_lost_spans() {
             .await
             .unwrap()
             .unwrap();
+
         let host = format!("host: {collector}");
+        // This is `me:hush1` in Base64, in lowercase like all of `call.head`.
         let basic = "authorization: basic bwu6ahvzade=";
         for line in ["post /hush2/v1/traces ", &host, basic, "x-key: hush3"] {
             assert!(call.head.contains(line), "{line} is not in {}", call.head);
@@ -73,6 +81,7 @@ async fn span_export_uses_otel_variables_retries_and_counts_lost_spans() {
         }
         call.respond(status, response).await.unwrap();
     }
+
     node.wait_for_metric("jeton_trace_spans_lost_total 2").await;
     let log = read_log(dir.path());
     assert!(log.contains(&format!("https://{collector}")) && !log.contains("hush"), "{log}");
@@ -87,11 +96,14 @@ async fn proxy_authentication_failure_is_logged() {
     let variables = format!("HTTP_PROXY={address} OTEL_EXPORTER_OTLP_ENDPOINT=http://{collector}");
     let node = Node::start(dir.path(), "", &variables).await;
     make_spans(&node).await;
+
+    // The proxy rejects every request with 407 Proxy Authentication Required.
     tokio::spawn(async move {
         while let Ok((stream, _)) = proxy.accept().await {
             Call::receive(stream).await.unwrap().unwrap().respond(407, "").await.unwrap();
         }
     });
+
     let expected = format!("the proxy http://{address} needs other credentials");
     wait_until("the log names the proxy", async || read_log(dir.path()).contains(&expected)).await;
 }

@@ -37,6 +37,7 @@ impl NewFamily {
         let mut checks = Validator::default();
         let subject = checks.required("subject", subject);
         let client = checks.required("client", client);
+        // These zeros are placeholders, which `into_command` replaces.
         let family = FamilyId([0; 16]);
         let digest = SecretDigest([0; 16]);
         let create = CreateFamily::new(family, digest, subject, client);
@@ -73,12 +74,12 @@ setters!(self: NewFamily {
     /// §3.1).
     pub fn x5t_s256(thumbprint: &str) => self.create.binding.x5t_s256 = Some(thumbprint.into());
 
-    /// Sets the address that the request came from.
+    /// Sets the IP address from which the user logged in.
     pub fn ip(ip: &str) => self.create.ip = Some(ip.into());
 
-    /// Sets when the other store issued the token, for an
-    /// [import](crate::Tenant::import_opaque_family). The family is refused if a later revocation
-    /// applies to it. Pass `UnixMs(0)` if the time is unknown.
+    /// For an [import](crate::Tenant::import_opaque_family), sets the time at which your previous
+    /// token store issued the token. The import is refused if a revocation after that time applies
+    /// to the family. Pass `UnixMs(0)` if the time is unknown.
     pub fn issued_at(at: UnixMs) => self.create.issued_at = Some(at);
 
     /// Sets the absolute lifetime. The tenant's maximum is both the default and the upper limit.
@@ -97,22 +98,24 @@ setters!(self: NewFamily {
     );
 
     /// Extends the grace of the last spent token until its successor is first used, without a time
-    /// limit. Use this for apps that may be killed before they receive a response. A thief who
-    /// refreshes in step with the owner goes undetected, so bind such families to a key.
-    /// [`Self::grace`] applies as well, here with a default of 30 seconds.
+    /// limit. Use this for apps that may be killed before they receive a response.
+    ///
+    /// A thief who replays each token before the owner uses its successor goes undetected, so bind
+    /// such families to a key. The timed [`Self::grace`] still applies, and defaults to 30 seconds
+    /// with this option.
     pub fn grace_until_used() =>
         self.create.grace = Grace::from_fields(self.create.grace.map(Grace::time), true);
 
-    /// Sets the position that was read when the user's credentials were checked. Revocations since
-    /// then apply to the family.
+    /// Sets the cluster position that you read when you checked the user's credentials. Revocations
+    /// after that position apply to the family, even if they precede its creation.
     pub fn authenticated_at(position: Position) => self.create.authenticated_at = Some(position);
 
     /// Limits how many families may be active at once, including this one. The cluster checks the
     /// cap atomically with the creation.
     pub fn cap(cap: FamilyCap) => self.create.cap = Some(cap);
 
-    /// Binds the family to a session of its subject; it ends with that session at the latest.
-    /// Default: none, and the family outlives every session ("offline access").
+    /// Binds the family to one of its subject's sessions, so that ending the session also ends the
+    /// family. By default, a family is independent of sessions ("offline access").
     pub fn session(session: impl IntoId<SessionId>) =>
         self.create.session = self.checks.id("session", session);
 
@@ -125,7 +128,8 @@ setters!(self: NewFamily {
     /// ends, for any reason. A chain of exchanges is at most 64 deep.
     pub fn parent(family: FamilyId) => self.create.parent = Some(family);
 
-    /// Consumes this code in the same command. If that fails, no family is created.
+    /// Consumes an authorization code atomically with the creation. If the code can't be consumed,
+    /// no family is created.
     pub fn code(code: Consumption) => self.code = Some(code);
 });
 
@@ -163,8 +167,9 @@ impl RotateContext {
 }
 
 setters!(self: RotateContext {
-    /// If another call rotates first, accepts the successor of this call as well. Only for opaque
-    /// tokens, for frameworks that mint before the store responds.
+    /// Makes this call's successor valid as well if a concurrent call rotates the token first. This
+    /// works only for opaque tokens. It is meant for frameworks that commit to a new token before
+    /// the cluster responds.
     pub fn adopt() => self.losers = Losers::Adopt;
 
     /// Sets the device that presents the token. It appears in events, and does not affect the
@@ -172,12 +177,13 @@ setters!(self: RotateContext {
     pub fn device(device: impl IntoId<DeviceId>) =>
         self.origin.device = self.checks.id("origin.device", device);
 
-    /// Sets the address that the token comes from. It appears in events, and does not affect the
-    /// result.
+    /// Sets the IP address from which the token was presented. It appears in events, and does not
+    /// affect the result.
     pub fn ip(ip: &str) => self.origin.ip = Some(ip.into());
 
-    /// Sets the request id. Use the same one to continue a rotation with an unknown outcome, for
-    /// example after a crash. By default the client generates one and reuses it for retries.
+    /// Sets the request id. To retry a rotation whose outcome is unknown, for example after a
+    /// crash, pass the same id again. By default, the client generates an id and reuses it for
+    /// retries.
     pub fn request_id(id: RequestId) => self.request = Some(id);
 });
 
@@ -242,8 +248,8 @@ impl FamilyUpdate {
 }
 
 setters!(self: FamilyUpdate {
-    /// Sets the grace window; at most one hour. Ends [`Self::grace_until_used`], unless that is set
-    /// as well.
+    /// Sets the grace period, at most one hour. This turns off [`Self::grace_until_used`] for the
+    /// family, unless the same update sets that option, too.
     pub fn grace(grace: Duration) => self.grace = Some(millis(grace));
 
     /// Extends the grace until the successor is first used. See [`NewFamily::grace_until_used`].

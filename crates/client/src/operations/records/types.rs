@@ -34,16 +34,18 @@ fn truncate_digest(bytes: &[u8]) -> KeyDigest {
     KeyDigest(*half)
 }
 
-/// A secret that all authorization servers share and that the cluster never sees. It goes into the
-/// digests of keys that could be guessed, so that nobody can search a dump of the store for them.
+/// A secret that all of your authorization servers share, and that the cluster never receives. It
+/// is mixed into the digests of guessable keys, so that an attacker with a copy of the cluster's
+/// data can't find those keys by brute force.
 #[derive(Clone)]
 pub struct Pepper(Zeroizing<Vec<u8>>);
 
 impl Pepper {
-    /// Wraps a secret of at least 16 random bytes. All servers of a tenant must use the same one.
+    /// Creates a pepper from at least 16 random bytes. All servers of a tenant must use the same
+    /// pepper.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the secret is shorter.
+    /// [`Error::InvalidArgument`] if the secret has fewer than 16 bytes.
     pub fn new(secret: impl AsRef<[u8]>) -> Result<Self, Error> {
         let secret = secret.as_ref();
         if secret.len() < 16 {
@@ -109,10 +111,10 @@ impl NewRecord {
 }
 
 setters!(self: NewRecord {
-    /// Fails if the record exists already.
+    /// Makes the write fail if a record with this key already exists.
     pub fn create_only() => self.put.when = PutWhen::Absent;
 
-    /// Replaces the record only if it is still at the version that was read.
+    /// Replaces the record only if its current version equals `version`.
     pub fn at_version(version: u64) => self.put.when = PutWhen::Version(version);
 
     /// Replaces the record only if it was created at this position (see
@@ -123,8 +125,8 @@ setters!(self: NewRecord {
     /// Sets the value, at most 256 KiB. Seal it first: see [`crate::Tenant::seal_value`].
     pub fn value(value: impl Into<Bytes>) => self.put.value = value.into();
 
-    /// Sets the lifetime, at most 400 days. Default: unlimited, which only records without roots
-    /// may have.
+    /// Sets the lifetime, at most 400 days. By default, the record never expires. That default is
+    /// allowed only for records without roots, such as a subject or a session.
     pub fn lifetime(lifetime: Duration) => self.put.lifetime = Some(millis(lifetime));
 
     /// Sets when the record expires, instead of [`Self::lifetime`]: at most 400 days ahead.
@@ -142,38 +144,39 @@ setters!(self: NewRecord {
     pub fn grant(grant: impl IntoId<GrantId>) =>
         self.put.roots.grant = self.checks.id("roots.grant", grant);
 
-    /// Sets the record's user. The record ends when everything of this user is revoked.
+    /// Sets the record's subject. Revoking that subject also revokes the record.
     pub fn subject(subject: impl IntoId<SubjectId>) =>
         self.put.roots.subject = self.checks.id("roots.subject", subject);
 
-    /// Sets the record's OAuth client. The record ends when everything of this client is revoked.
+    /// Sets the record's OAuth client. Revoking that client also revokes the record.
     pub fn client(client: impl IntoId<ClientId>) =>
         self.put.roots.client = self.checks.id("roots.client", client);
 
-    /// Sets the record's session. The record ends with it.
+    /// Sets the record's session. The record becomes invalid when that session ends.
     pub fn session(session: impl IntoId<SessionId>) =>
         self.put.roots.session = self.checks.id("roots.session", session);
 
-    /// Sets the record's device. The record ends when everything on this device is revoked.
+    /// Sets the record's device. Revoking that device also revokes the record.
     pub fn device(device: impl IntoId<DeviceId>) =>
         self.put.roots.device = self.checks.id("roots.device", device);
 
-    /// Sets the family that the record depends on. The record ends when that family is revoked or
-    /// ends.
+    /// Sets the family that the record depends on. The record becomes invalid when that family is
+    /// revoked or expires.
     pub fn family_root(family: FamilyId) => self.put.roots.family = Some(family);
 
-    /// Associates the record with a family. Unlike [`Self::family_root`], this doesn't end the
-    /// record with the family.
+    /// Associates the record with a family. Unlike with [`Self::family_root`], the record stays
+    /// valid when the family ends.
     pub fn family(family: FamilyId) => self.put.family = Some(family);
 
-    /// Adds a value that the consumer must present: the client, the redirect URI, the PKCE
-    /// challenge. At most 8.
+    /// Adds a named value that a caller must present to consume the record, such as the client id,
+    /// the redirect URI or the PKCE challenge. A record can have at most 8 preconditions.
     pub fn precondition(name: &str, value: impl AsRef<[u8]>) =>
         self.put.preconditions.push(precondition(name, value.as_ref()));
 
-    /// Sets the position that was read when the user's credentials were checked. Revocations since
-    /// then apply to the record.
+    /// Sets the cluster position that you read when you checked the user's credentials. Revocations
+    /// after that position apply to the record, even if they precede its creation.
     pub fn authenticated_at(position: Position) => self.put.authenticated_at = Some(position);
+
     /// Sets the source record, such as an authorization code, which may already be consumed.
     /// Revocations since the source was created also apply to the new record. The new record
     /// inherits the source's grant unless it sets its own.
@@ -213,7 +216,7 @@ impl RecordUpdate {
 }
 
 setters!(self: RecordUpdate {
-    /// Changes the record only if it is still at the version that was read.
+    /// Changes the record only if its current version equals `version`.
     pub fn at_version(version: u64) => self.update.version = Some(version);
 
     /// Changes the record only if it was created at this position (see
@@ -277,35 +280,37 @@ impl Consumption {
 }
 
 setters!(self: Consumption {
-    /// Presents a value for a precondition. All preconditions of the record must be met, and no
-    /// others presented.
+    /// Presents the value of a precondition. The presented preconditions must match the record's
+    /// preconditions exactly, with none missing and none extra.
     pub fn precondition(name: &str, value: impl AsRef<[u8]>) =>
         self.consume.preconditions.push(precondition(name, value.as_ref()));
 
-    /// Identifies the requester, for example by session or address, in kinds that count misses.
+    /// Identifies the requester, for example by session or IP address. This is for record kinds
+    /// that limit failed look-ups.
     pub fn guesser(guesser: impl AsRef<[u8]>) => self.consume.guesser = Some(digest(guesser));
 
     /// Sets the family that will be made from the record. The cluster stores it with the
     /// consumption.
     pub fn family(family: FamilyId) => self.consume.family = Some(family);
 
-    /// If the record was consumed before, revokes in the same command what was made from it: its
-    /// family, access tokens that name that family even if it was never created, and everything
-    /// that belongs to the record's grant.
+    /// Treats a second consumption of the record as theft. The same command then revokes the family
+    /// that was created from the record, and everything that belongs to the record's grant. Access
+    /// tokens with that family's id are revoked even if the family was never created.
     pub fn revoke_on_replay() => self.consume.revoke_on_replay = true;
 
     /// Keeps the value readable after the consumption, along with the time of consumption.
     pub fn keep_value() => self.consume.keep_value = true;
 
-    /// Sets the request id. Use the same one to continue a call with an unknown outcome: then the
-    /// winner gets the value again. By default the client generates one and reuses it for retries.
+    /// Sets the request id. To retry a call whose outcome is unknown, pass the same id again. If
+    /// the earlier call consumed the record, the retry receives the value again. By default, the
+    /// client generates an id and reuses it for retries.
     pub fn request_id(id: RequestId) => self.request = Some(id);
 });
 
 /// The result of a consumption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Consumed {
-    /// This call was first. Only this caller gets the value.
+    /// This call consumed the record. No other caller receives its value.
     First {
         /// The record as it was put.
         record: Box<ConsumedRecord>,
@@ -316,7 +321,7 @@ pub enum Consumed {
     Refused(Refusal),
 }
 
-/// Whether a proof was presented for the first time.
+/// The result of a replay check for a client assertion or a DPoP proof.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seen {
     /// The proof was never presented before.
@@ -339,8 +344,8 @@ pub struct RecordPage {
 /// The result of [`Tenant::collect_expired`](crate::Tenant::collect_expired).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Collected {
-    /// How many records were deleted.
+    /// The number of deleted records.
     pub count: u64,
-    /// Whether the deadline passed before all were deleted.
+    /// Whether expired records may remain, because the deadline passed or a request failed.
     pub more: bool,
 }

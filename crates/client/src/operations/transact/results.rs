@@ -20,19 +20,19 @@ use crate::token::Issued;
 pub enum Performed {
     /// The record was created or replaced.
     RecordPut {
-        /// The record's version, for the next change.
+        /// The record's new version. Pass it to the next conditional update.
         version: u64,
     },
-    /// The record doesn't exist any more.
+    /// The record was deleted, or did not exist.
     RecordDeleted {
-        /// Whether it existed.
+        /// Whether the record existed before the step.
         existed: bool,
     },
     /// All records that had the index key were deleted.
     RecordsDeleted,
     /// The record was consumed. Only this caller gets its value.
     Consumed(Box<ConsumedRecord>),
-    /// The proof was never presented before.
+    /// The client assertion or DPoP proof was presented for the first time.
     Fresh,
     /// The family was created, and this is its first token.
     FamilyCreated(Box<Issued>),
@@ -47,14 +47,14 @@ pub enum Performed {
     Touched,
     /// The family was changed.
     FamilyUpdated {
-        /// The family's version, for the next change.
+        /// The family's new version. Pass it to the next update.
         version: u64,
     },
     /// The family was revoked. The value reports whether this step revoked it.
     FamilyRevoked(Revocation),
     /// The session was created.
     SessionCreated(SessionMade),
-    /// The session was used.
+    /// The session's idle lifetime was restarted, and any changes were applied.
     SessionTouched(SessionUsed),
     /// The session has ended. Contains the clients to notify.
     SessionEnded(Box<SessionEnded>),
@@ -67,8 +67,9 @@ pub(super) fn decode_steps(
     responses: Vec<PartAnswer>,
 ) -> Result<Vec<Performed>, Error> {
     if steps.len() != responses.len() {
-        return Err(Error::protocol("there are not as many answers as steps"));
+        return Err(Error::protocol("the numbers of responses and steps differ"));
     }
+
     let pairs = steps.into_iter().zip(responses);
     pairs.map(|(step, response)| decode_step(tenant, step.response_context, response)).collect()
 }
@@ -108,13 +109,13 @@ fn decode_step(
             }
         }
         (ResponseContext::Plain, response) => decode_plain_step(response)?,
-        _ => return Err(Error::protocol("the answer to a step belongs to another step")),
+        _ => return Err(Error::protocol("the response to a step belongs to another step")),
     })
 }
 
 /// Returns the protocol error for a refused step in a committed transaction.
 fn unexpected_refusal() -> Error {
-    Error::protocol("a transaction was done although a step of it was refused")
+    Error::protocol("a transaction was committed although one of its steps was refused")
 }
 
 fn decode_plain_step(response: PartAnswer) -> Result<Performed, Error> {
@@ -141,12 +142,12 @@ fn decode_plain_step(response: PartAnswer) -> Result<Performed, Error> {
             Performed::SessionEnded(Box::new(SessionEnded::from_outcome(write)?))
         }
         PartAnswer::Rotate(_) | PartAnswer::CreateFamily(_) => {
-            return Err(Error::protocol("the answer to a step belongs to another step"));
+            return Err(Error::protocol("the response to a step belongs to another step"));
         }
     })
 }
 
-/// Returns why a step stopped its transaction.
+/// Decodes the response of the step that aborted its transaction, and returns the reason.
 pub(super) fn decode_stop_reason(response: PartAnswer) -> Result<StoppedBy, Error> {
     let refusal = match response {
         PartAnswer::Rotate(write) => match write.outcome {
@@ -156,6 +157,7 @@ pub(super) fn decode_stop_reason(response: PartAnswer) -> Result<StoppedBy, Erro
         PartAnswer::CreateFamily(write) => write.outcome.err(),
         other => decode_plain_step(other).err().and_then(|error| error.refusal().cloned()),
     };
-    let refusal = refusal.ok_or_else(|| Error::protocol("a step that took effect stopped others"));
+
+    let refusal = refusal.ok_or_else(|| Error::protocol("the aborting step was not refused"));
     refusal.map(StoppedBy::Refused)
 }

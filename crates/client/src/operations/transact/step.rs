@@ -25,7 +25,8 @@ pub struct Step(Result<Kind, Error>);
 
 #[derive(Clone)]
 enum Kind {
-    /// The step needs no secrets.
+    /// A step for which the client generates no secret. Contains the command, and the MAC of the
+    /// native token that it presents, if any.
     Plain(Part, Option<Mac>),
     CreateFamily(Box<NewFamily>),
     CreateOpaqueFamily(Box<NewFamily>, OpaqueToken),
@@ -83,7 +84,7 @@ impl Step {
         Self::plain(update.map(|update| Part::UpdateRecord(Box::new(update))))
     }
 
-    /// Deletes a record. If `version` is given, the record must still be at it.
+    /// Deletes a record. If `version` is given, it must equal the record's current version.
     pub fn delete_record(
         kind: impl IntoId<RecordKind>,
         key: KeyDigest,
@@ -93,8 +94,8 @@ impl Step {
         Self::plain(validate_id("kind", kind).map(delete).map(Part::DeleteRecord))
     }
 
-    /// Deletes the record that was created at this position. A later record under the same key
-    /// stays.
+    /// Deletes a record only if it was created at the position `created`. A newer record with the
+    /// same key is not deleted.
     pub fn delete_record_created_at(
         kind: impl IntoId<RecordKind>,
         key: KeyDigest,
@@ -104,8 +105,8 @@ impl Step {
         Self::plain(validate_id("kind", kind).map(delete).map(Part::DeleteRecord))
     }
 
-    /// Deletes all records that had an index key before the transaction. Must come before steps
-    /// that put a record with this key.
+    /// Deletes all records that had the index key `index` before the transaction. This step must
+    /// precede any step that writes a record with that index key.
     pub fn delete_records(kind: impl IntoId<RecordKind>, index: KeyDigest) -> Self {
         let kind = validate_id("kind", kind);
         Self::plain(kind.map(|kind| Part::DeleteRecords(DeleteRecords { kind, index })))
@@ -119,7 +120,8 @@ impl Step {
         Self::plain(consume.map(Part::from))
     }
 
-    /// Stops the transaction if a proof was presented before.
+    /// Records a client assertion or DPoP proof, and aborts the transaction if it was presented
+    /// before. `proof` is its `jti` claim, and `expires_at` is its `exp` claim.
     pub fn seen_once(
         kind: impl IntoId<RecordKind>,
         issuer: impl IntoId<IssuerId>,
@@ -129,8 +131,9 @@ impl Step {
         Self::present_proof(kind, issuer, proof, None, expires_at)
     }
 
-    /// Stops the transaction if a proof was presented before. `issued_at` is the proof's `iat`,
-    /// which lets a restored cluster recognise new proofs.
+    /// Records a client assertion or DPoP proof, and aborts the transaction if it was presented
+    /// before. `issued_at` is its `iat` claim, by which a cluster that was restored from a backup
+    /// recognises proofs that were issued after the restore.
     pub fn seen_once_issued(
         kind: impl IntoId<RecordKind>,
         issuer: impl IntoId<IssuerId>,
@@ -168,14 +171,15 @@ impl Step {
         Self(Ok(Kind::CreateOpaqueFamily(Box::new(new), first.clone())))
     }
 
-    /// Exchanges a token for its successor. At most once for each family.
+    /// Exchanges a token for its successor. A transaction can rotate each family at most once.
     #[must_use]
     pub fn rotate(token: &RefreshToken, context: RotateContext) -> Self {
         let validation = reject_request_id(context.request);
         Self(validation.map(|()| Kind::Rotate(token.clone(), Box::new(context))))
     }
 
-    /// Exchanges an opaque token for `successor`. At most once for each family.
+    /// Exchanges an opaque token for `successor`. A transaction can rotate each family at most
+    /// once.
     #[must_use]
     pub fn rotate_opaque(
         token: &OpaqueToken,
@@ -194,7 +198,7 @@ impl Step {
         Self(Ok(Kind::Plain(Part::Touch(Touch { token }), mac)))
     }
 
-    /// Changes a family if it is still at the version that was read.
+    /// Changes a family, if its version still equals the version in `update`.
     #[must_use]
     pub fn update_family(family: FamilyId, update: FamilyUpdate) -> Self {
         let validation = reject_request_id(update.request);
@@ -202,7 +206,7 @@ impl Step {
         Self::plain(validation.map(|()| Part::UpdateFamily(Box::new(update))))
     }
 
-    /// Revokes one family. Events and refusals contain the reason, at most 256 bytes.
+    /// Revokes one family. `reason` may have up to 256 bytes, and appears in events and refusals.
     #[must_use]
     pub fn revoke_family(family: FamilyId, reason: Option<&str>) -> Self {
         let revoke = RevokeFamily { family, reason: reason.map(Into::into) };
@@ -216,7 +220,7 @@ impl Step {
         Self::plain(create.map(Part::from))
     }
 
-    /// Reports that a session was used. May also change its data.
+    /// Restarts a session's idle lifetime, and applies `change`.
     pub fn touch_session(session: impl IntoId<SessionId>, change: SessionChange) -> Self {
         let session =
             reject_request_id(change.request).and_then(|()| validate_id("session", session));
@@ -229,7 +233,7 @@ impl Step {
         Self::plain(validate_id("session", session).map(end).map(Part::EndSession))
     }
 
-    /// Mints the secrets of the step.
+    /// Builds the step's command, and generates the token secrets that it needs.
     pub(super) fn prepare(self, tenant: &Tenant) -> Result<PreparedStep, Error> {
         Ok(match self.0? {
             Kind::Plain(part, mac) => {
@@ -265,10 +269,10 @@ impl Step {
     }
 }
 
-/// Rejects a step with a request id: only the transaction has one.
+/// Fails if a step has its own request id, because only the whole transaction may have one.
 fn reject_request_id(request: Option<RequestId>) -> Result<(), Error> {
     match request {
-        Some(_) => Err(Error::violation("request_id", "is named: name the transaction instead")),
+        Some(_) => Err(Error::violation("request_id", "is set on a step: set it on the transaction")),
         None => Ok(()),
     }
 }

@@ -1,5 +1,5 @@
-//! Ends logins in random ways, and compares fresh views with `CheckAccess`. The tokens name no
-//! device, and are still presented after `access_ttl_max`.
+//! Revokes logins in random ways, and checks that up-to-date views agree with `CheckAccess`. The
+//! access tokens have no device claim, and are still checked after `access_ttl_max` has passed.
 //!
 //! For a longer run: `JETON_VIEW_SEEDS=5000 cargo test --lib view::tests::agreement`.
 
@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::history::{Action, History, Token, tenant};
 use super::{Marks, wire_round_trip};
 
-/// How often each situation has occurred.
+/// The number of times that each comparison outcome has occurred.
 type Coverage = BTreeMap<&'static str, usize>;
 
 struct Scenario {
@@ -36,6 +36,8 @@ impl Scenario {
         let known = self.history.tokens.len();
         let reply = self.history.commit(vec![operation.clone()]).remove(0);
         self.history.record_reply(operation, &reply);
+
+        // Remove the device claim from the newly issued tokens, and give them the current lifetime.
         for token in &mut self.history.tokens[known..] {
             token.claims.device = None;
             token.expires_at = reply.at.plus(self.access_ttl);
@@ -73,12 +75,14 @@ impl Scenario {
         self.apply(Operation::CreateFamily(login));
     }
 
-    /// Creates more child families than one revocation can report in a single command.
+    /// Creates so many child families that revoking their parent produces more events than one
+    /// command can write.
     fn exchange_many(&mut self) {
         let parent = self.recent_family();
         for number in 0..270 {
             let Operation::CreateFamily(login) = self.operation(2) else { unreachable!() };
             let login = CreateFamily { parent, cap: None, session: None, ..*login }.into();
+            // Track access tokens for only every 30th child.
             if number % 30 == 29 {
                 self.apply(login);
             } else {
@@ -87,7 +91,7 @@ impl Scenario {
         }
     }
 
-    /// Takes one step of the sweep of revocations. Returns whether one was due.
+    /// Runs one batch of a revocation's sweep. Returns `false` if no sweep was due.
     fn sweep(&mut self) -> bool {
         let due = read::next_revocation_sweep(&self.history.tables, None).unwrap();
         let Some(read::DueSweep { tenant, revocation, .. }) = due else { return false };
@@ -126,11 +130,14 @@ impl Scenario {
                 Operation::Resume(Resume { what: suspended.swap_remove(index) })
             }
             _ => {
+                // These are the numbers of `History::operation`. Repeating a number raises its
+                // weight.
                 let kinds = [0, 0, 0, 7, 9, 10, 11, 12, 12, 12, 14, 15, 17, 17, 19];
                 let kind = kinds[self.random_below(kinds.len() as u64) as usize];
                 self.operation(kind)
             }
         };
+
         if let Operation::Suspend(suspend) = &operation {
             suspended.push(suspend.what.clone());
         }
@@ -144,7 +151,7 @@ impl Scenario {
     }
 }
 
-/// A view that receives what a node's watcher would send.
+/// A view that reads the revocation feed directly from the state machine, as a node would send it.
 struct SimulatedView {
     marks: Marks,
     position: Position,
@@ -166,6 +173,7 @@ impl SimulatedView {
         }
     }
 
+    /// Applies all new events, and then simulates a heartbeat response.
     fn echo(&mut self, history: &History) {
         let meta = history.machine.meta();
         for entry in feed::entries(&history.tables, &tenant(), self.position, 10_000).unwrap() {
@@ -174,6 +182,7 @@ impl SimulatedView {
             }
         }
         self.position = meta.position;
+
         let now = FeedClock::load(&history.tables, meta).unwrap().confirmed_now();
         let horizon = self.horizon.advance(&history.tables, meta, &tenant(), now).unwrap();
         self.marks.set_horizon(horizon, UnixMs(0));
@@ -182,7 +191,8 @@ impl SimulatedView {
         }
     }
 
-    /// Compares the view with the cluster, and returns the situation.
+    /// Checks a token in both the view and the cluster, and panics if they disagree. Returns a
+    /// label for the outcome, for the coverage counts.
     fn compare(&self, scenario: &Scenario, token: &Token, claims: AccessClaims) -> &'static str {
         let Scenario { seed, history, .. } = scenario;
         let now = history.machine.meta().clock;
@@ -190,14 +200,16 @@ impl SimulatedView {
         let cluster = read::check_access(&history.tables, now, &tenant(), &claims).unwrap()[0];
         let claims = claims[0].as_claims();
         let Ok(view) = access::check_claims(&self.marks, &claims);
+
         match (view, cluster) {
             (Access::Denied(_), Access::Denied(_)) => "denied",
             (Access::Denied(_), Access::Active) if token.expires_at <= now => "expired",
-            // An ancestor's expiry can hide another ancestor's suspension from the cluster.
+            // If one ancestor family has expired, the cluster may overlook the suspension of
+            // another ancestor, whereas the view still denies the token.
             (Access::Denied(_), Access::Active) if has_ended(history, claims.family) => "expired",
             (Access::Active, _) if !self.marks.covers(&claims) => {
-                assert!(token.expires_at <= now, "seed {seed}: {claims:?} is behind the horizon");
-                if cluster == Access::Active { "expired" } else { "revoked behind the horizon" }
+                assert!(token.expires_at <= now, "seed {seed}: {claims:?} predates the history");
+                if cluster == Access::Active { "expired" } else { "revoked, then pruned" }
             }
             (Access::Active, Access::Active) => "active",
             _ => panic!("seed {seed}: {claims:?}: the view has {view:?}, the cluster {cluster:?}"),
@@ -218,11 +230,14 @@ fn run(seed: u64, coverage: &mut Coverage) {
     scenario.apply(scenario.ttl_change());
     scenario.apply(Operation::RaiseLevel(Level::RELEASE_0_3));
     let mut running = SimulatedView::load(&scenario.history);
+
+    // For some seeds, write part of the history before the upgrade to the newest level.
     if seed % 3 == 1 {
         (0..20).for_each(|_| scenario.step(&mut suspended));
     }
     scenario.apply(Operation::RaiseLevel(Level::KNOWN));
     while scenario.sweep() {}
+
     for step in 0..80 {
         if seed % 8 == 2 && step == 12 {
             scenario.exchange_many();
@@ -230,15 +245,21 @@ fn run(seed: u64, coverage: &mut Coverage) {
         scenario.step(&mut suspended);
         while scenario.random_below(2) == 0 && scenario.sweep() {}
         running.echo(&scenario.history);
+
+        // The view doesn't count as fresh while a sweep still has events to write.
         if feed::is_incomplete(&scenario.history.tables, &tenant()).unwrap() {
             *coverage.entry("incomplete").or_default() += 1;
             continue;
         }
+
+        // Occasionally replace the view with a new one that starts from a snapshot.
         if scenario.random_below(20) == 0 {
             running = SimulatedView::load(&scenario.history);
             running.echo(&scenario.history);
         }
+
         for (number, token) in scenario.history.tokens.iter().enumerate() {
+            // Every fourth token has no `iat` claim.
             let issued_at = token.claims.issued_at.filter(|_| number % 4 != 3);
             let claims = AccessClaims { issued_at, ..token.claims.clone() };
             *coverage.entry(running.compare(&scenario, token, claims)).or_default() += 1;
@@ -251,7 +272,8 @@ fn fresh_view_accepts_exactly_the_tokens_that_the_cluster_accepts() {
     let seeds = std::env::var("JETON_VIEW_SEEDS").map_or(32, |seeds| seeds.parse().unwrap());
     let mut coverage = Coverage::new();
     (0..seeds).for_each(|seed| run(seed, &mut coverage));
-    for situation in ["active", "denied", "incomplete", "revoked behind the horizon"] {
+
+    for situation in ["active", "denied", "incomplete", "revoked, then pruned"] {
         assert!(coverage.get(situation) > Some(&20), "too few of {situation}: {coverage:?}");
     }
 }
