@@ -1,7 +1,8 @@
-//! Encodes rows and log entries. Only this module uses bincode. The rows of families, which every
-//! rotation reads and writes, are encoded without it ([`plain`]).
+//! Encodes and decodes rows and log entries. Only this module uses bincode. Family rows, which
+//! every rotation reads and writes, bypass bincode and use the [`plain`] layout.
 //!
-//! Every value begins with the number of its form:
+//! Every encoded value begins with one byte that identifies its *form*, the version of the
+//! encoding:
 //!
 //! | form | how a structure is encoded | used |
 //! |---|---|---|
@@ -12,12 +13,13 @@
 //!
 //! Form 3 omits fields at the end that have their default value.
 //!
-//! So a value always has the same bytes, in every release that can encode it. Replicas with two
-//! releases agree, and digests of requests never change. A release refuses a value with a field
-//! that it doesn't know. To add a field, see [`since`].
+//! The form depends only on the value, so every release that can encode a value produces the same
+//! bytes. Replicas that run different releases therefore store identical rows, and the digest of a
+//! request never changes. Decoding fails if the value has a field that this release doesn't know.
+//! To add a field, see [`since`].
 //!
-//! Input from the network or from a disk is decoded with a size limit. If it isn't exactly one
-//! value, the result is an error with an explanation: never a panic, never an unlimited allocation.
+//! Input from the network or from a disk is decoded with a size limit. Input that isn't exactly one
+//! value results in a descriptive error. It never causes a panic or an unbounded allocation.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -42,13 +44,15 @@ use output::ByteCounter;
 pub use plain::PlainError;
 use plain::{Plain, Reader, Writer};
 
-/// The number of the first form. A value without content consists of this byte alone.
+/// The leading byte of a value in form 1. An empty value, such as that of an index entry, consists
+/// of this byte alone.
 pub const FORMAT: u8 = Form::First as u8;
 
-/// The number of form 4, which uses varints. Only plain layouts have it.
+/// The leading byte of a value in form 4, which uses varints. Only rows with a [`plain`] layout use
+/// this form.
 pub(crate) const COMPACT_FORM: u8 = 4;
 
-/// The form of an encoded value.
+/// The version of a value's encoding. The module documentation has a table of all forms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Form {
@@ -76,7 +80,7 @@ pub enum FormError {
     /// The value has a field or a variant that this release doesn't know.
     #[error("it contains a field or variant that this release doesn't know")]
     UnknownField,
-    /// The value uses a field that the first form can't encode.
+    /// The value sets a field that forms 1 and 2 can't represent, so it must be encoded in form 3.
     #[error("it uses a field that this form can't encode")]
     NeedsCountedForm,
 }
@@ -103,7 +107,7 @@ pub enum DecodeError {
     /// The bytes were written by a later release, or not by this program.
     #[error("format version {found} is not known: this release reads 1 to 3")]
     Format {
-        /// The version found.
+        /// The version in the input's first byte.
         found: u8,
     },
     /// The input exceeds the size limit.
@@ -136,6 +140,7 @@ pub enum DecodeError {
 /// Encodes `value`, starting with the number of its form.
 #[must_use]
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
+    // Reserve one byte for the form, which is known only after encoding.
     let mut encoded = write::write::<Vec<u8>>(value, 1);
     encoded.bytes[0] = encoded.form as u8;
     encoded.bytes
@@ -155,7 +160,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], bytes_max: usize) -> Result<T, 
     reject_trailing(value, excess)
 }
 
-/// Returns the number of the form, and the remaining bytes.
+/// Checks the size limit, and splits `bytes` into the leading form number and the body.
 fn split_form(bytes: &[u8], bytes_max: usize) -> Result<(u8, &[u8]), DecodeError> {
     if bytes.len() > bytes_max {
         return Err(DecodeError::TooLarge { len: bytes.len(), max: bytes_max });
@@ -170,12 +175,12 @@ fn reject_trailing<T>(value: T, excess: usize) -> Result<T, DecodeError> {
     }
 }
 
-/// The space in an entry and the level that a command requires.
+/// The size of a command within a log entry, and the level that the cluster needs to apply it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommandRequirements {
-    /// The command's encoded size. It may grow by a few bytes: for the request's age, and for the
-    /// field counts of form 3 if another command of the entry needs that form. Batches reserve
-    /// space for both.
+    /// The command's encoded size. The size within an entry may be a few bytes larger: the
+    /// request's age may grow, and another command may force the entry into form 3, which adds
+    /// field counts. Batches reserve space for both cases.
     pub bytes: usize,
     /// The level that must be in force before the command may be proposed.
     pub level: Level,
@@ -237,8 +242,7 @@ pub fn decode_entry(bytes: &[u8]) -> Result<Entry, DecodeError> {
     decode(bytes, limits::ENTRY_BYTES_MAX)
 }
 
-/// Decodes the value of a row that this machine wrote. An error means that the row store is
-/// damaged.
+/// Decodes a row that the state machine wrote. An error means that the row store is corrupt.
 pub(crate) fn decode_row<T: DeserializeOwned>(bytes: &[u8]) -> RowsResult<T> {
     decode(bytes, limits::ROW_BYTES_MAX).map_err(|error| TablesError(Box::new(error)))
 }
@@ -251,8 +255,8 @@ pub(crate) fn read_row<T: DeserializeOwned>(
     tables.get(key)?.map(|row| decode_row(&row)).transpose()
 }
 
-/// Reads and decodes up to `rows_max` rows between two keys. Each value comes with the name that
-/// `parse_key` extracts from its key. Rows without a name are omitted.
+/// Reads and decodes up to `rows_max` rows in `range`. Returns each value together with the result
+/// of `parse_key` for its key. Skips rows for which `parse_key` returns `None`.
 pub(crate) fn read_rows<N, T: DeserializeOwned>(
     tables: &dyn ReadTables,
     range: KeyRange,
@@ -264,7 +268,8 @@ pub(crate) fn read_rows<N, T: DeserializeOwned>(
     named_rows.map(|(name, row)| Ok((name, decode_row(row)?))).collect()
 }
 
-/// Encodes a row with a plain layout, and the fields that were added later.
+/// Encodes `row` in the plain layout, followed by `added_fields`: the fields that newer releases
+/// have added to the row. They are omitted if all of them have their default values.
 pub(crate) fn encode_plain<T: Plain, L: Plain + Serialize + Default + PartialEq>(
     row: &T,
     later: &L,
@@ -276,10 +281,13 @@ pub(crate) fn encode_plain<T: Plain, L: Plain + Serialize + Default + PartialEq>
         None => Form::First as u8,
         Some(form) => (Form::Extended as u8).max(*form),
     };
-    // Large enough for most rows.
+
+    // Most rows fit into 512 bytes, so the buffer rarely has to grow.
     let mut writer = Writer::new(Vec::with_capacity(512), is_compact);
     writer.bytes.push(form);
     row.write(&mut writer);
+
+    // Form 2 stores the added fields in the plain layout. Forms 3 and 4 store their serde encoding.
     if form == Form::Extended as u8 {
         later.write(&mut writer)
     } else {
@@ -288,7 +296,8 @@ pub(crate) fn encode_plain<T: Plain, L: Plain + Serialize + Default + PartialEq>
     writer.bytes
 }
 
-/// Decodes a row with a plain layout that this machine wrote, and the fields that were added later.
+/// Decodes the output of [`encode_plain`]. Returns the row, and the fields that newer releases have
+/// added to it.
 pub(crate) fn decode_plain<T: Plain, L: Plain + DeserializeOwned + Default>(
     bytes: &[u8],
 ) -> RowsResult<(T, L)> {
@@ -296,6 +305,8 @@ pub(crate) fn decode_plain<T: Plain, L: Plain + DeserializeOwned + Default>(
         let (found, body) = split_form(bytes, limits::ROW_BYTES_MAX)?;
         let mut reader = Reader::new(body, found == COMPACT_FORM);
         let row = T::read(&mut reader).map_err(DecodeError::Plain)?;
+
+        // A compact row has added fields only if bytes remain. They are then encoded as in form 3.
         let form = match found {
             COMPACT_FORM if reader.rest.is_empty() => Form::First,
             COMPACT_FORM => Form::Counted,
@@ -308,5 +319,6 @@ pub(crate) fn decode_plain<T: Plain, L: Plain + DeserializeOwned + Default>(
         };
         reject_trailing((row, later), reader.rest.len())
     };
+
     read().map_err(|error| TablesError(Box::new(error)))
 }

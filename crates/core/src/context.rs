@@ -1,8 +1,8 @@
 //! The context of one command: its position, and its access to the rows.
 //!
-//! Every change of a row goes through here, so that the digest of all rows stays correct. A crash
-//! leaves nothing behind: the store writes all changes of an entry together with the machine's
-//! counters, or none of them.
+//! All row changes go through [`Context`], which keeps the digest of all rows up to date. A crash
+//! never leaves a partial change: the store writes all changes of an entry and the machine's
+//! counters atomically.
 
 pub mod clock;
 pub(crate) mod expiry;
@@ -27,13 +27,13 @@ use crate::tables::digest::row_digest;
 use crate::tables::{RowsResult, Tables, unmetered};
 use crate::tenant::{Tenant, TenantRows};
 
-/// A cache of decoded tenants. At most [`crate::limits::TENANTS_MAX`].
+/// A cache of decoded tenants. It holds at most [`crate::limits::TENANTS_MAX`] entries.
 pub(crate) type TenantCache = BTreeMap<TenantId, Arc<Tenant>>;
 
 /// The context of one command.
 pub(crate) struct Context<'a> {
-    /// The rows. Only [`Context::put`], [`Context::delete`] and the commit of a draft may write
-    /// them.
+    /// The row store. To keep the digest correct, only [`Context::put`], [`Context::delete`] and
+    /// the commit of a draft (buffered writes) may write to it.
     pub(crate) tables: &'a mut dyn Tables,
     /// Receives replies and events.
     pub(crate) replies: &'a mut dyn Replies,
@@ -43,7 +43,7 @@ pub(crate) struct Context<'a> {
     pub(crate) rows_digest: &'a mut u128,
     /// The machine's clock.
     pub(crate) now: UnixMs,
-    /// Lease time, as of this entry.
+    /// The time of the separate clock that lock leases use, as of this entry.
     pub(crate) lease_now: LeaseMs,
     /// The level in force, which decides what may be written and which rules apply.
     pub(crate) level: Level,
@@ -51,7 +51,7 @@ pub(crate) struct Context<'a> {
     pub(crate) position: Position,
     /// Whether the current events are part of a subject's erasure.
     pub(crate) is_erasure: bool,
-    /// Changes for watchers of revocations, written at the end of the command.
+    /// The changes that this command appends to the revocation feed when it finishes.
     pub(crate) changes: Vec<(TenantId, Change)>,
 }
 
@@ -67,6 +67,7 @@ impl Context<'_> {
     pub(crate) fn put(&mut self, key: Vec<u8>, old: Option<&Bytes>, value: Vec<u8>) {
         self.check_old(&key, old);
         self.tables.spend(Work::rows(1) + Work::written(key.len() + value.len()));
+
         if let Some(old) = old {
             *self.rows_digest = self.rows_digest.wrapping_sub(row_digest(&key, old));
         }
@@ -82,7 +83,7 @@ impl Context<'_> {
         self.tables.delete(key);
     }
 
-    /// Writes a row, whether or not it exists.
+    /// Encodes and writes a row, replacing any existing row with this key.
     pub(crate) fn write(&mut self, key: Vec<u8>, row: &impl Serialize) -> RowsResult<()> {
         let old = self.tables.get(&key)?;
         self.put(key, old.as_ref(), encode(row));
@@ -102,13 +103,13 @@ impl Context<'_> {
         RevokedBy { cause, position: self.position, at: self.now, reason }
     }
 
-    /// Asserts in debug builds that `old` is the row's value. A wrong value would corrupt the
-    /// digest.
+    /// Asserts in debug builds that `old` equals the stored value of the row. If it didn't, the
+    /// digest of all rows would become incorrect.
     fn check_old(&self, key: &[u8], old: Option<&Bytes>) {
         if cfg!(debug_assertions)
             && let Ok(stored) = unmetered(self.tables, |tables| tables.get(key))
         {
-            assert!(stored.as_ref() == old, "the value given as old is not the row's");
+            assert!(stored.as_ref() == old, "`old` differs from the row's stored value");
         }
     }
 
@@ -117,6 +118,8 @@ impl Context<'_> {
         if let Some(tenant) = self.tenants.get(id) {
             return Ok(Some(Arc::clone(tenant)));
         }
+
+        // Replicas may have different cache contents, so a miss must not count against the budget.
         let loaded = unmetered(self.tables, |tables| Tenant::load(tables, id))?;
         let Some(tenant) = loaded else { return Ok(None) };
         let tenant = Arc::new(tenant);
@@ -129,6 +132,7 @@ impl Context<'_> {
         let position = self.position;
         let at = self.now;
         let erases = self.is_erasure;
+
         self.changes
             .extend(Change::from_event(family, &kind).map(|change| (tenant.clone(), change)));
         self.replies.event(Event { position, at, tenant: tenant.clone(), family, kind, erases });

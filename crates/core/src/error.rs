@@ -1,20 +1,20 @@
-//! Errors of rules and reads.
+//! The error type of the state machine's commands and reads.
 
 use crate::command::Violation;
 use crate::reply::{Done, Refusal};
 use crate::tables::TablesError;
 
-/// The result of a rule.
+/// The result of applying a command.
 pub(crate) type Outcome = Result<Done, Error>;
 
 /// A refusal or a storage failure. `?` propagates both. The code that creates the reply separates
 /// them with [`Error::refusal`].
 ///
-/// An error undoes nothing: rows that were already written stay. So a rule that refuses must only
-/// write what its refusal should leave behind.
+/// Returning an error doesn't roll back earlier writes. A rule must therefore make its checks
+/// before it writes, except for writes that should persist despite a refusal.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The rules refused the command: a regular reply.
+    /// The command was refused. The caller receives the refusal as a normal reply.
     #[error("refused: {0:?}")]
     Refused(Refusal),
     /// The rows can't be read, so there is no reply.
@@ -26,7 +26,7 @@ impl Error {
     /// Returns the refusal for the reply.
     ///
     /// # Errors
-    /// [`TablesError`] if it is a failure.
+    /// [`TablesError`] if this error is a storage failure.
     pub fn refusal(self) -> Result<Refusal, TablesError> {
         match self {
             Self::Refused(refusal) => Ok(refusal),

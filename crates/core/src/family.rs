@@ -1,9 +1,10 @@
 //! Families: the chain of refresh tokens of one authorization.
 //!
 //! [`row`] defines the stored data, `liveness` decides whether a family is active, and `rotate` is
-//! the central rule. Each operation changes one family in one entry, so a crash leaves it either
-//! unchanged or completely changed. If the caller retries under the same request id, it gets the
-//! remembered reply (from `request`, the row's ring, or its `trail`).
+//! the central rule. Each operation changes one family in one entry, so it is atomic even in a
+//! crash. A retry with the same request id takes no second effect. It is recognized by the reply
+//! cache (`request`), by the row's ring of recently spent tokens, or by the older request ids in
+//! its `trail`.
 
 pub(crate) mod cap;
 pub(crate) mod create;
@@ -50,7 +51,8 @@ impl LoadedFamily {
         liveness(self.row.expires_at, self.row.idle_expires_at, self.revoked.as_ref(), now, at)
     }
 
-    /// Returns the family with any suspension ignored.
+    /// Clears a suspension from `revoked`, so that only a permanent revocation affects the
+    /// liveness.
     pub(crate) fn without_suspension(self) -> Self {
         Self { revoked: self.revoked.filter(RevokedBy::is_permanent), ..self }
     }
@@ -67,6 +69,7 @@ pub(crate) fn is_open(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<bool
 pub(crate) fn read(tenant: &Tenant, family: FamilyId, bytes: &Bytes) -> RowsResult<Box<FamilyRow>> {
     let mut row = Box::new(FamilyRow::decode(bytes)?);
     row.check();
+
     if row.dead.is_none()
         && !tenant.active_predicates.is_empty()
         && let Some(by) =
@@ -77,7 +80,8 @@ pub(crate) fn read(tenant: &Tenant, family: FamilyId, bytes: &Bytes) -> RowsResu
     Ok(row)
 }
 
-/// Reads a family and the state of its roots. `None` if it never existed or is forgotten.
+/// Reads a family, and checks whether it or one of its roots is revoked or suspended. Returns
+/// `None` if the family doesn't exist, or is so old that the sweep may remove its row.
 pub(crate) fn load(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<LoadedFamily>> {
     let key = keys::family(rows.id(), family);
     let Some(bytes) = rows.tables.get(&key)? else { return Ok(None) };
@@ -85,21 +89,25 @@ pub(crate) fn load(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<
     if rows.now >= row.forgotten_at() {
         return Ok(None);
     }
+
     let direct = row.dead.clone().or(row.suspended.clone().map(Suspended::by));
     let revoked = roots::earliest(direct, roots::revoked_by(rows, &row.roots(family))?);
     Ok(Some(LoadedFamily { key, bytes, row, revoked }))
 }
 
-/// Returns the revocation of a family or of one of its roots, however old. An expiry does not
-/// count, but a revocation before the expiry does.
+/// Returns the earliest revocation of a family or of one of its roots, including its parents. An
+/// expiry is not a revocation, but a revocation is still returned after the family has expired.
 pub(crate) fn find_revocation(
     rows: TenantRows<'_>,
     family: FamilyId,
 ) -> RowsResult<Option<RevokedBy>> {
     let mut revoked = None;
+    // Follow the chain of parents. Each parent comes with the position at which its child was
+    // created.
     let mut next = Some((family, None));
     while let Some((family, bound_at)) = next.take() {
         let Some(bytes) = rows.tables.get(&keys::family(rows.id(), family))? else {
+            // The row is gone, but a denial may still record that the family was revoked.
             let denial =
                 denial::in_force(rows, &keys::denied_root(rows.id(), Root::Family(family)))?;
             revoked = roots::earliest(
@@ -108,11 +116,13 @@ pub(crate) fn find_revocation(
             );
             break;
         };
+
         let row = read(rows.tenant, family, &bytes)?;
         // A parent that is newer than its child is a different family with the same id.
         if bound_at.is_some_and(|bound_at| row.created > bound_at) {
             break;
         }
+
         revoked = roots::earliest(revoked, row.dead.clone());
         revoked = roots::earliest(revoked, revocation::find_cutoff(rows, &row.roots(family))?);
         if let Some(session) = &row.session {
@@ -121,6 +131,7 @@ pub(crate) fn find_revocation(
                 session::permanent_revocation(rows, session, row.created)?,
             );
         }
+
         next = row.links.parent.map(|parent| (parent, Some(row.created)));
     }
     Ok(revoked)

@@ -23,8 +23,9 @@
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
 
-// Modules are in layers, and import only from their own and earlier ones. `tests/house/layers.rs`
-// reads the layers from here: a blank line begins the next one.
+// The modules form layers. A module may import only from its own layer and from the layers listed
+// above it. `tests/house/layers.rs` enforces this, and treats each blank line here as a layer
+// boundary.
 
 // Basic values.
 pub mod planted;
@@ -40,7 +41,7 @@ pub mod error;
 pub mod codec;
 mod rows;
 
-// The rules that depend on each other.
+// The core rules, which share one layer because they depend on each other.
 mod context;
 mod family;
 mod record;
@@ -63,7 +64,8 @@ mod maintenance;
 pub mod machine;
 pub mod read;
 
-// These folders contain rules, which only `machine` may call. Other crates use these parts.
+// These modules are private, because only `machine` may call their rules. Re-export the parts that
+// other crates need.
 pub use admin::{audit, identity, local_checks, member_name, oauth_client};
 pub use context::{clock, level, outages};
 pub use maintenance::{backup, inspect, personal_data};

@@ -1,23 +1,26 @@
-//! Leases: locks that expire, their queues, and the results of single flights.
+//! Locks with expiring leases, their wait queues, and single flights. In a single flight, the
+//! holder of a lock does some work once, and publishes the result for all other callers.
 //!
 //! ```text
-//!  LOCK          its holder, fence and end · the number of waiters
+//!  LOCK          its holder, fence and expiry · the number of waiters
 //!  LOCK_WAITER   one row for each waiter, in the order of arrival
 //!  LOCK_RESULT   the published result of the last single flight
-//!  LEASE_DUE     when lease time ends one of these
+//!  LEASE_DUE     an index of the rows above, by the lease time at which they expire
 //! ```
 //!
-//! All of this uses **lease time**: a counter that each entry advances by the milliseconds on its
-//! leader's monotonic clock. It is never faster than real time, and stops while there is no leader.
-//! So a failover takes no lock away. A holder that measures a slightly shorter time on its own
-//! clock stops before the cluster grants the lock to the next one.
+//! All expiries use **lease time**: a counter that each entry advances by the milliseconds that
+//! have passed on the leader's monotonic clock. It never runs faster than real time, and stops
+//! while there is no leader, so a failover doesn't expire any lease. A holder that assumes a
+//! slightly shorter lease on its own clock stops before the cluster grants the lock to another
+//! caller.
 //!
-//! Apply grants locks: whenever a command finds a lock free, it grants the lock to the first waiter
-//! at once. This may be an expiry that the leader proposes, or the next command for the lock. One
-//! command grants a lock at most once, so that its position is the fence of only one grant.
+//! Whenever a command finds a lock free, it immediately grants the lock to the first waiter. That
+//! command may be an expiry that the leader proposes, or any other command for the lock. The
+//! command's position becomes the fence. To keep fences unique, a command grants each lock at most
+//! once.
 //!
-//! The rules must never use the holder's clock or guess what the holder does. A holder that is
-//! disconnected receives no notice: it must stop by its own clock.
+//! The rules must never depend on the holder's clock or behaviour. A disconnected holder is not
+//! notified when its lease expires, so it must track the expiry with its own clock.
 
 pub(crate) mod acquire;
 pub(crate) mod expire;
@@ -48,13 +51,14 @@ pub(crate) fn is_held(
     Ok(held.is_some_and(|held| held.fence == fence && held.expires > lease_now))
 }
 
-/// Schedules a visit to the row `target` when lease time reaches `due`.
+/// Adds an entry to the lease index, so that `ExpireLeases` visits the row with the key `target`
+/// when lease time reaches `due`.
 fn schedule(ctx: &mut Context<'_>, due: LeaseMs, target: &[u8]) {
     ctx.put(keys::lease_due(due, target), None, vec![FORMAT]);
     ctx.replies.lease_due(due);
 }
 
-/// Undoes [`schedule`].
+/// Removes the lease index entry that [`schedule`] has added for `due` and `target`.
 fn unschedule(ctx: &mut Context<'_>, due: LeaseMs, target: &[u8]) {
     ctx.delete(&keys::lease_due(due, target), &bytes::Bytes::from_static(&[FORMAT]));
 }
@@ -96,6 +100,7 @@ mod tests {
         let wait = DurationMs(0);
         let acquire = Acquire { lock: lock.clone(), holder, ttl, wait };
         let operations = [Operation::CreateTenant(create), Operation::Acquire(acquire)];
+
         let mut machine = Machine::new();
         let mut tables = MemTables::new();
         for (index, operation) in (1..).zip(operations) {
@@ -107,10 +112,12 @@ mod tests {
             let index = LogIndex(u64::from(index));
             machine.apply(&mut tables, index, &entry, &mut NoReplies).unwrap();
         }
+
+        // The second entry granted the lock at lease time 10, so the lease expires at 1,010.
         let fence = Fence::from(Position::new(0, LogIndex(2), 0));
         let held = |fence, now| is_held(&tables, &tenant, &lock, fence, LeaseMs(now)).unwrap();
         assert!(held(fence, 10) && held(fence, 1_009));
-        assert!(!held(fence, 1_010), "it has ended");
+        assert!(!held(fence, 1_010), "the lease must have expired");
         assert!(!held(Fence(fence.0 - 1), 10) && !held(Fence(fence.0 + 1), 10));
     }
 }

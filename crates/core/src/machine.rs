@@ -24,14 +24,15 @@ use crate::{limits, record, redis, session, transact};
 
 pub use crate::rows::meta::Meta;
 
-/// The clock's maximum (year 9999), so that a wrong stamp can't make sums overflow.
+/// The upper bound of the clock (the end of year 9999). It prevents an invalid timestamp from
+/// causing overflows in time arithmetic.
 const CLOCK_MAX: UnixMs = UnixMs(253_402_300_799_999);
 
 /// Why an entry was not applied. The node must stop applying.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ApplyError {
-    /// The row store failed, or contains bytes that this machine never wrote.
+    /// The row store failed, or contains a corrupt row.
     #[error(transparent)]
     Tables(#[from] TablesError),
     /// The cluster now uses features that this release doesn't support.
@@ -94,8 +95,8 @@ impl Machine {
 
     /// Applies the entry at `index`, and passes the reply to each of its commands to `replies`.
     ///
-    /// An entry ends early once its commands have done [`Work::ENTRY`]. The remaining ones have no
-    /// effect and get no reply: the leader proposes them again.
+    /// Stops early once the entry's commands have exceeded the work limit [`Work::ENTRY`]. The
+    /// remaining commands have no effect and get no reply, and the leader proposes them again.
     ///
     /// # Errors
     /// [`ApplyError`]. The entry may then be partly applied: use neither the rows nor this machine
@@ -116,9 +117,12 @@ impl Machine {
         };
         level.check_supported(self.supported_level)?;
         self.level = Some(level);
+
         let first = Position::new(self.meta.base, index, 0);
         let is_initial = self.meta.position == Position::default();
         assert!(is_initial || first > self.meta.position, "entry {} was applied before", index.0);
+
+        // Advance both clocks before the first command, and record a clock jump or an outage.
         self.meta.lease_clock = self.meta.lease_clock.plus(entry.lease_advance);
         self.meta.position = first;
         let mut ctx = self.ctx(tables, replies);
@@ -126,12 +130,14 @@ impl Machine {
         clock::advance(&mut ctx, entry.stamp.min(CLOCK_MAX))?;
         outages::record_gap(&mut ctx, previous)?;
         self.meta.clock = ctx.now;
+
         let has_budgets = level >= Level::OF_BUDGETS;
         let mut spent = Work::NONE;
         for (offset, command) in entry.commands.iter().enumerate() {
             if has_budgets && spent > Work::ENTRY {
                 break;
             }
+
             let max = if has_budgets { command.operation.budget() } else { Work::UNLIMITED };
             let budget = Budget::new(max);
             let reply = if offset < limits::BATCH_COMMANDS_MAX {
@@ -139,14 +145,15 @@ impl Machine {
                 replies.begin_command(offset);
                 self.run_command(&mut Metered::new(&mut *tables, &budget), command, replies)?
             } else {
-                // A longer entry can't be proposed or decoded. Its later commands would have no
-                // position.
+                // A position can't represent this offset. This is only a safeguard, because an
+                // entry with so many commands can't be proposed or decoded.
                 let max = limits::BATCH_COMMANDS_MAX;
                 let refusal = Refusal::limit("BATCH_COMMANDS_MAX", max);
                 let position = self.meta.position;
                 let at = self.meta.clock;
                 Reply { position, at, outcome: Err(refusal) }
             };
+
             spent += budget.spent();
             if replies.wants_replies() {
                 replies.reply(offset, reply);
@@ -167,6 +174,7 @@ impl Machine {
         if let Operation::RaiseLevel(level) = command.operation {
             level.check_supported(self.supported_level)?;
         }
+
         if let Operation::DigestAt = command.operation {
             let position = self.meta.position;
             let at = self.meta.clock;
@@ -174,9 +182,12 @@ impl Machine {
             replies.digest(position, digest);
             return Ok(Reply { position, at, outcome: Ok(Done::Digest(digest)) });
         }
+
         let mut ctx = self.ctx(tables, replies);
         let reply = apply_command(&mut ctx, command)?;
         feed::record(&mut ctx)?;
+
+        // The command may have raised the level, or set the clock back.
         let Context { level, now, .. } = ctx;
         self.level = Some(level);
         self.meta.clock = now;
@@ -203,12 +214,14 @@ impl Machine {
     }
 }
 
-/// Applies one command: maintenance or a mutation.
+/// Applies one command. Dispatches maintenance and administrative commands directly, and passes all
+/// other commands to [`mutate`].
 fn apply_command(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
     if ctx.level < Level::OF_SIGNALS && command.operation.level() == Level::OF_SIGNALS {
         let problem = "is new, and not every member knows it yet: upgrade all of them first";
         return Ok(ctx.reply(Err(Refusal::invalid("operation", problem))));
     }
+
     let outcome = match &command.operation {
         Operation::Sweep(command) => sweep::sweep(ctx, *command),
         Operation::SweepRevocation(command) => revocation::sweep::sweep(ctx, command),
@@ -231,7 +244,7 @@ fn apply_command(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> 
     ctx.reply_from_outcome(outcome)
 }
 
-/// Puts a level in force, and begins to build the index that a new level needs.
+/// Raises the cluster's level. Starts to build the index by subject if the new level introduces it.
 fn raise_level(ctx: &mut Context<'_>, level: Level) -> Outcome {
     let before = ctx.level;
     let done = level::raise(ctx, level)?;
@@ -239,22 +252,26 @@ fn raise_level(ctx: &mut Context<'_>, level: Level) -> Outcome {
     Ok(done)
 }
 
-/// Applies a mutation. It checks the request id first, then looks for a remembered reply, then
-/// calls the operation's rule.
+/// Applies a tenant's write command. Validates the request id, and returns the cached reply if the
+/// request is a retry. Otherwise runs the operation's rule, and caches its reply.
 fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
     let (name, id) = match admission::check_mutation(command) {
         Ok(admitted) => admitted,
         Err(refusal) => return Ok(ctx.reply(Err(refusal))),
     };
     let tenant = ctx.tenant(id)?;
-    // Replies from before a restore are not remembered, so such a request can't be applied safely.
+
+    // A restore loses the reply cache. A request that was first sent before the restore may already
+    // have been applied, so applying it now could repeat its effect.
     let restored = tenant.as_ref().and_then(|tenant| tenant.restored.as_ref());
     if restored.is_some_and(|restored| ctx.now.minus(name.age) < restored.at) {
         return Ok(ctx.reply(Err(Refusal::StaleRequest)));
     }
+
     let operation = &command.operation;
     match (operation, &tenant) {
-        // The family's own row remembers rotations and touches.
+        // Rotations and touches bypass the reply cache, because the family's row identifies their
+        // retries.
         (Operation::Rotate(command), Some(tenant)) => {
             if request::is_rotation_before_jump(ctx, tenant, name, command)? {
                 return Ok(ctx.reply(Err(Refusal::StaleRequest)));
@@ -265,7 +282,7 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
             let outcome = touch::touch(ctx, tenant, name, command);
             return ctx.reply_from_outcome(outcome);
         }
-        // Replies to acquires are remembered, but change while the caller waits.
+        // An acquire manages its cached reply itself, because the reply changes when the wait ends.
         (Operation::Acquire(command), Some(_)) => {
             return acquire::acquire(ctx, id, name, operation, command);
         }
@@ -278,11 +295,13 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
         (Operation::CreateTenant(_), None) | (_, Some(_)) => {}
         (_, None) => return Ok(ctx.reply(Err(Refusal::TenantUnknown))),
     }
+
     let request = request::digest(operation);
     let old = match request::find_reply(ctx, id, name, request)? {
         ReplyLookup::Reply(reply) => return Ok(reply),
         ReplyLookup::Missing(old) => old,
     };
+
     let outcome = match (operation, &tenant) {
         (Operation::CreateTenant(command), None) if command.reuse_name => {
             tenant_deletion::reuse_name(ctx, id, command)
@@ -292,8 +311,10 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
         (_, None) => Err(Refusal::TenantUnknown.into()),
     };
     let reply = ctx.reply_from_outcome(outcome)?;
-    // These replies changed nothing, so a retry is evaluated again: a look-up that found a record,
-    // commands on keys with a guard that failed, and requests that came too fast or too early.
+
+    // Some commands change nothing, and a retry should evaluate them again: Redis commands whose
+    // guard failed, a lookup that found its record, and requests that were refused because of a
+    // rate limit or pending sweeps.
     let skips_cache = match &reply.outcome {
         Ok(Done::KeysRan(ran)) => ran.answers.is_none(),
         Ok(Done::RecordFound(_)) => true,
@@ -307,7 +328,7 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
     Ok(reply)
 }
 
-/// Calls the rule of an operation whose reply is remembered by its request id.
+/// Dispatches an operation that uses the reply cache to its rule.
 fn apply_rule(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -370,6 +391,6 @@ fn apply_rule(
         | Operation::Acquire(_)
         | Operation::Renew(_)
         | Operation::Withdraw(_)
-        | Operation::ExpireLeases(_) => unreachable!("answered above"),
+        | Operation::ExpireLeases(_) => unreachable!("handled before `apply_rule`"),
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 /// Declares the faults, and their list.
 macro_rules! faults {
     ($( $(#[doc = $doc:literal])+ $name:ident, )*) => {
-        /// A fault, and what the code does wrong while it is planted.
+        /// A deliberate bug that a test can enable. Each variant describes the faulty behaviour.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[repr(u8)]
         pub enum Fault { $( $(#[doc = $doc])+ $name, )* }
@@ -29,7 +29,7 @@ faults! {
     ForgottenVote,
     /// Reads trust the node's own state, without a quorum.
     UnconfirmedRead,
-    /// Leases end by the leader's wall clock.
+    /// Leases expire by the leader's wall clock instead of its monotonic clock.
     WallTimeLease,
     /// The leader applies entries with a different timestamp than its followers.
     DivergentReplica,
@@ -39,7 +39,7 @@ faults! {
     SlidingGrace,
     /// A token that is presented again gets another successor.
     SecondSuccessor,
-    /// A revocation spares what was created shortly before it.
+    /// A cutoff fails to revoke logins that were created shortly before it.
     LenientCutoff,
     /// Replies are not cached, so a retried request is executed again.
     ForgottenReply,
@@ -55,15 +55,17 @@ faults! {
     MissedNotice,
     /// A family remembers the requests of its last four rotations only.
     ForgottenRotation,
-    /// A node that has stalled treats the requests in its socket buffers as new.
+    /// After a stall, a node ignores how long requests have waited in its socket buffers.
     UnnoticedStandstill,
     /// A stall doesn't count against the deadlines of writes.
     LateWrite,
     /// A follower treats its own vote and the leader's as a quorum, whatever the number of voters.
     UncountedVotes,
-    /// A follower applies an entry that the leader has promised before its own fsync completes.
+    /// A follower applies an entry early, based on the leader's commit promise, without waiting for
+    /// its own fsync.
     UnsyncedPromise,
-    /// Reads use the leader's commit index, and ignore its promises.
+    /// Reads wait only for the leader's commit index, although followers may have applied later
+    /// entries based on the leader's commit promises.
     IgnoredPromise,
     /// A leader that is deposed just after its election waits for the election timeout.
     IdleWinner,
@@ -75,12 +77,13 @@ faults! {
     ForgottenMember,
     /// Invalidations stop waiting as soon as local checks are turned off.
     ForgottenSetting,
-    /// The grace runs during an outage.
+    /// An outage uses up the grace of spent tokens instead of restarting it.
     UnnoticedOutage,
     /// An idle leader writes nothing, so that idle time counts as an outage.
     MissingPulse,
 }
 
+/// The number of the enabled fault, or `u8::MAX` if there is none.
 static PLANTED: AtomicU8 = AtomicU8::new(u8::MAX);
 
 impl Fault {

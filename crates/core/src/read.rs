@@ -1,8 +1,9 @@
-//! Read-only queries on the rows at one moment. The caller first waits for the read barrier of its
-//! choice.
+//! Read-only queries on a snapshot of the rows. For the consistency that it needs, the caller must
+//! first wait for a suitable read barrier.
 //!
-//! `now` is the later of the machine's clock and the stamp of a confirmed read index. So a read may
-//! report an expiry earlier than apply does, by at most the clocks' bound, but never later.
+//! The parameter `now` is the later of the machine's clock and the timestamp of a confirmed read
+//! index. A read may therefore report an expiry earlier than a command would, by at most the
+//! permitted clock skew, but never later.
 
 pub mod browse;
 pub mod login_counter;
@@ -53,7 +54,8 @@ pub use match_counter::MatchCounter;
 pub enum RotationRead {
     /// The final reply. No log entry is needed.
     Settled(Reply),
-    /// The rotation changes rows or raises an event: propose the command, and return apply's reply.
+    /// The rotation changes rows or emits an event. The caller must propose it as a command, and
+    /// return that command's reply.
     NeedsEntry,
     /// The token counts as stolen. The command must be proposed to record the reuse.
     Reuse,
@@ -82,11 +84,13 @@ impl DecodedTenants {
         id: &TenantId,
     ) -> Result<Option<TenantSnapshot>, TablesError> {
         let Some(row) = tables.get(&keys::tenant(id))? else { return Ok(None) };
+        // Compare by address, which also detects a row that was rewritten with the same bytes.
         if let Some((cached_row, decoded)) = self.cache.get(id)
             && std::ptr::eq::<[u8]>(&**cached_row, &*row)
         {
             return Ok(Some(decoded.clone()));
         }
+
         let decoded = Tenant::decode(tables, id, &row)?;
         let decoded = TenantSnapshot(Arc::new(decoded));
         self.cache.insert(id.clone(), (row, decoded.clone()));
@@ -97,8 +101,9 @@ impl DecodedTenants {
 /// Returns a family. If the family is inactive, the view contains the cause.
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`]; or with [`Refusal::NotFound`] if the family never
-/// existed or ended longer than [`limits::RETENTION`] ago. Failed if the rows can't be read.
+/// [`Refusal::TenantUnknown`] if the tenant doesn't exist. [`Refusal::NotFound`] if the family
+/// never existed, or ended longer than [`limits::RETENTION`] ago. [`Error::Failed`] if the rows
+/// can't be read.
 pub fn family(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -125,10 +130,13 @@ pub fn past_family(
 ) -> Result<FamilyView, Error> {
     let decoded = Tenant::require(tables, tenant)?;
     let loaded = family::load(decoded.rows(tables, now), family)?.ok_or(Refusal::NotFound)?;
+
     let absolute = loaded.row.expires_at;
     let idle = loaded.row.idle_expires_at;
     let revoked = loaded.revoked.clone().filter(|by| by.is_permanent() && by.at <= idle);
     let view = family::view(family, loaded, now);
+
+    // After the retention period, the view reports `NotFound`. Replace that with the actual cause.
     let end = || revoked.map_or(Refusal::Expired { absolute, idle }, Refusal::Revoked);
     let dead = view.dead.map(|dead| if dead == Refusal::NotFound { end() } else { dead });
     Ok(FamilyView { dead, ..view })
@@ -147,8 +155,8 @@ pub fn session_subject(
     Ok(row.map(|row| row.subject))
 }
 
-/// Returns the family of a token, as [`family`] does, whether or not the token is its head. The
-/// caller has verified the MAC of a native token.
+/// Returns the family of a refresh token, even if the token is spent. The caller must have verified
+/// the MAC of a native token.
 ///
 /// # Errors
 /// As [`family`].
@@ -164,8 +172,9 @@ pub fn family_by_token(
     family(tables, now, tenant, token.family)
 }
 
-/// Returns the client of a token's family however long ago it ended, as long as its row exists. A
-/// revocation must still reach it: its access tokens may last, and the clock may be set back.
+/// Returns the OAuth client of a token's family, even if the family ended long ago. Such a family
+/// must still be revocable, because its access tokens may outlive it, and the clock may be set
+/// back.
 ///
 /// # Errors
 /// As [`family`].
@@ -175,12 +184,13 @@ pub fn client_by_token(
     token: &Presented,
 ) -> Result<ClientId, Error> {
     let decoded = Tenant::require(tables, tenant)?;
+    // At time zero, no family is past its retention, so every stored row is found.
     let found = opaque::resolve(decoded.rows(tables, UnixMs(0)), token)?;
     Ok(found.ok_or(Refusal::NotFound)?.1.row.client)
 }
 
-/// Whether an opaque token with this digest may exist. `false` is certain. `true` is also returned
-/// for a family that ended long ago, until the sweep removes it.
+/// Returns whether an opaque token with this digest may exist. There are no false negatives. A
+/// family that ended long ago causes a false positive until the sweep removes its digests.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -192,14 +202,15 @@ pub fn may_contain_digest(
     Ok(tables.get(&keys::ancestor(tenant, digest))?.is_some())
 }
 
-/// Checks whether this client could rotate a token now: whether it is active in terms of RFC 7662.
-/// This changes nothing, and never reports theft. The caller has verified the MAC. `client` and
-/// `binding` are compared if they are given.
+/// Checks that a refresh token could be rotated now, which RFC 7662 calls active, and returns its
+/// family. Changes nothing, and never treats a spent token as theft. Compares `client` and
+/// `binding` with the family if they are given. The caller must have verified the token's MAC.
 ///
 /// # Errors
-/// Refused, in this order: [`Refusal::TenantUnknown`], [`Refusal::NotFound`], [`Refusal::Revoked`],
-/// [`Refusal::Expired`], [`Refusal::ClientMismatch`], [`Refusal::BindingMismatch`],
-/// [`Refusal::Integrity`], [`Refusal::Spent`]. Failed if the rows can't be read.
+/// The first refusal that applies, in this order: [`Refusal::TenantUnknown`],
+/// [`Refusal::NotFound`], [`Refusal::Revoked`], [`Refusal::Expired`], [`Refusal::ClientMismatch`],
+/// [`Refusal::BindingMismatch`], [`Refusal::Integrity`], [`Refusal::Spent`]. [`Error::Failed`] if
+/// the rows can't be read.
 pub fn validate(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -212,6 +223,7 @@ pub fn validate(
     let rows = decoded.rows(tables, now);
     let (token, loaded) = opaque::resolve(rows, token)?.ok_or(Refusal::NotFound)?;
     loaded.liveness(now, now).require_active()?;
+
     let row = &loaded.row;
     if client.is_some_and(|client| *client != row.client) {
         return Err(Refusal::ClientMismatch.into());
@@ -219,6 +231,7 @@ pub fn validate(
     if binding.is_some_and(|proved| !rotate::satisfies_binding(&row.binding, proved)) {
         return Err(Refusal::BindingMismatch.into());
     }
+
     let head = row.head.generation;
     match row.locate(&token) {
         ChainLocation::Head => Ok(family::view(token.family, loaded, now)),
@@ -227,12 +240,12 @@ pub fn validate(
     }
 }
 
-/// Returns a record if the caller may see it.
+/// Returns the record with this key, if it is visible to reads.
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`]; with [`Refusal::Invalid`] in kinds that count misses
-/// (use [`crate::command::LookUpRecord`] there); or with [`Refusal::NotFound`]. Failed if the rows
-/// can't be read.
+/// [`Refusal::TenantUnknown`] or [`Refusal::NotFound`] if the tenant or the record doesn't exist.
+/// [`Refusal::Invalid`] if the kind limits failed lookups: use [`crate::command::LookUpRecord`] for
+/// such a kind. [`Error::Failed`] if the rows can't be read.
 pub fn record(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -245,8 +258,8 @@ pub fn record(
     Ok(view::get(rows, kind, key)?.ok_or(Refusal::NotFound)?)
 }
 
-/// Returns a record that can be deleted, although a suspension or a doubted jump of the clock may
-/// hide it.
+/// Returns a record that the caller intends to delete. Unlike [`record`], this also finds a record
+/// that is hidden by a suspension, or has expired only because of a doubted clock jump.
 ///
 /// # Errors
 /// As for [`record`].
@@ -262,7 +275,7 @@ pub fn record_to_delete(
     Ok(view::get_deletable(rows, kind, key)?.ok_or(Refusal::NotFound)?)
 }
 
-/// Returns the newest record with an index key, if the caller may see one.
+/// Returns the newest visible record that has the index key `index`.
 ///
 /// # Errors
 /// As for [`record`], and [`Refusal::LimitReached`] if too many records have the key.
@@ -294,7 +307,8 @@ pub fn newest_record_to_delete(
     Ok(view::newest(rows, kind, index, view::get_deletable)?.ok_or(Refusal::NotFound)?)
 }
 
-/// Returns up to `rows_max` records with an index key after `after`, in the order of their keys.
+/// Returns up to `rows_max` records that have the index key `index`, sorted by record key and
+/// starting after the cursor `after`.
 ///
 /// # Errors
 /// As for [`record`], except for [`Refusal::NotFound`]: if nothing matches, the page is empty.
@@ -335,7 +349,8 @@ pub fn records_to_delete(
 /// Returns the settings of a record kind; the defaults if it has none of its own.
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+/// [`Refusal::TenantUnknown`] if the tenant doesn't exist, and [`Error::Failed`] if the rows can't
+/// be read.
 pub fn record_kind(
     tables: &dyn ReadTables,
     tenant: &TenantId,
@@ -345,8 +360,9 @@ pub fn record_kind(
     Ok(kind::settings(tables, tenant, kind)?)
 }
 
-/// Returns all record kinds of a tenant that have settings, shorter names first: at most
-/// [`limits::RECORD_KINDS_MAX`]. The last value is whether the kind is declared to hold logins.
+/// Returns the tenant's record kinds that have settings of their own, at most
+/// [`limits::RECORD_KINDS_MAX`], shorter names first. Each tuple contains the kind, its settings,
+/// and whether it holds logins (`None` if that was never declared).
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -360,7 +376,8 @@ pub fn record_kinds(
     Ok(kinds.into_iter().map(|(kind, row)| (kind, row.settings(), row.logins())).collect())
 }
 
-/// Returns the tenant if records of this kind may be read without counting misses.
+/// Loads the tenant. Refuses if the record kind limits failed lookups, because a read can't count
+/// them.
 fn check_kind_readable(
     tables: &dyn ReadTables,
     tenant: &TenantId,
@@ -378,8 +395,9 @@ fn check_kind_readable(
 /// contain at most [`limits::ACCESS_CHECKS_MAX`].
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`]; with [`Refusal::Invalid`] if a `jti` is given without
-/// its client; or with [`Refusal::LimitReached`]. Failed if the rows can't be read.
+/// [`Refusal::TenantUnknown`] if the tenant doesn't exist, [`Refusal::Invalid`] if a `jti` is given
+/// without its client, [`Refusal::LimitReached`] if there are too many tokens, and
+/// [`Error::Failed`] if the rows can't be read.
 pub fn check_access(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -393,13 +411,14 @@ pub fn check_access(
         let problem = "missing: a jti is denied together with the client that it was issued to";
         return Err(Refusal::invalid("client", problem).into());
     }
+
     let decoded = Tenant::require(tables, tenant)?;
     let rows = decoded.rows(tables, now);
     let results = tokens.iter().map(|claims| access::check_claims(&rows, &claims.as_claims()));
     Ok(results.collect::<Result<_, _>>()?)
 }
 
-/// Returns a tenant as operators may see it; `None` if there is none.
+/// Returns the operators' view of a tenant, or `None` if the tenant doesn't exist.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -410,8 +429,8 @@ pub fn tenant(
     Ok(Tenant::load(tables, tenant)?.map(|decoded| decoded.row.view(decoded.id)))
 }
 
-/// Returns up to `max` tenants after `after`: shorter names first, then in the order of their
-/// bytes.
+/// Returns up to `max` tenants that follow the cursor `after`, sorted by the length of their names
+/// and then bytewise.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -453,8 +472,9 @@ fn has_any(tables: &dyn ReadTables, kinds: &[u8]) -> Result<bool, TablesError> {
     Ok(false)
 }
 
-/// Evaluates a rotation by the same rule as apply, without changing anything. The caller has
-/// verified the token's MAC, and has read the tenant from the same `tables`.
+/// Evaluates a rotation as a dry run, to find out whether it needs a log entry. Uses the same rules
+/// as the command. The caller must have verified the token's MAC, and read `tenant` from the same
+/// `tables`.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -468,6 +488,7 @@ pub fn try_rotation(
 ) -> Result<RotationRead, TablesError> {
     let now = now.max(meta.clock);
     let new_reply = |outcome| Reply { position: meta.position, at: now, outcome };
+
     let request = match admission::request(Some(request)) {
         Ok(request) => request,
         Err(refusal) => return Ok(RotationRead::Settled(new_reply(Err(refusal)))),
@@ -475,9 +496,11 @@ pub fn try_rotation(
     let Some(TenantSnapshot(decoded)) = decoded else {
         return Ok(RotationRead::Settled(new_reply(Err(Refusal::TenantUnknown))));
     };
+
     let presentation = Presentation { command: rotate, request, now };
     let rows = decoded.rows(tables, now);
     let (case, decision) = rotate::decide(rows, &presentation)?;
+
     if matches!(decision, RotationDecision::Reuse(_)) {
         return Ok(RotationRead::Reuse);
     }

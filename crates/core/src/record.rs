@@ -7,10 +7,11 @@
 //!                    └─┴── delete, cut, expiry, revocation of a root
 //! ```
 //!
-//! A record is *gone* if it was deleted, one of its roots is revoked, one of its index keys was cut
-//! after the record got it, or a restore has ended it. Then a new record can use its key. While a
-//! root is suspended, reads don't return the record, but its key is not free. A tombstone always
-//! stays, so that nothing can be consumed twice.
+//! A *cut* is a bulk deletion of all records that have a given index key (`DeleteRecords`). A
+//! record is *gone* if it was deleted, singly or by a cut, if one of its roots is revoked, or if a
+//! restore has invalidated it. A new record can then use its key. While a root is suspended, reads
+//! don't return the record, but its key is not free. None of these events removes the tombstone of
+//! a consumed record, so no record can be consumed twice.
 //!
 //! Keys, index keys and preconditions are digests. Never store plain text in them.
 
@@ -46,15 +47,16 @@ pub(crate) struct LoadedRecord {
     /// The row's bytes before any change.
     pub(crate) bytes: Bytes,
     pub(crate) row: RecordRow,
-    /// Whether the record was deleted or cut, or has a revoked root.
+    /// Whether the record was deleted, has a revoked root, or was invalidated by a restore.
     gone: bool,
-    /// Whether `DeleteRecords` has cut one of the record's index keys.
+    /// Whether `DeleteRecords` has deleted the record by one of its index keys.
     cut: bool,
     /// The suspension of one of the record's roots, unless a root is revoked.
     suspended: Option<RevokedBy>,
     /// Whether the record's retention has ended.
     forgotten: bool,
-    /// Whether the record came from a backup, so that it may have been consumed since.
+    /// Whether the record was restored from a backup. It may have been consumed after the backup
+    /// was taken, so it must not be consumed now.
     may_be_consumed: bool,
 }
 
@@ -81,8 +83,8 @@ impl LoadedRecord {
         is_present && !self.row.is_expired(now)
     }
 
-    /// Whether this is the record that a change refers to, not one that was created later with its
-    /// key.
+    /// Returns whether the record was created at the position `created`, or `true` if none is
+    /// given. This keeps a command from changing a newer record that has reused the key.
     pub(crate) fn matches_creation(&self, created: Option<Position>) -> bool {
         created.is_none_or(|created| created == self.row.created)
     }
@@ -92,7 +94,7 @@ impl LoadedRecord {
         self.existing(now).and(self.suspended.as_ref())
     }
 
-    /// Returns the row if the record can be consumed, apart from its expiry.
+    /// Returns the row if the record can be consumed. The caller must still check its expiry.
     pub(crate) fn unspent(&self) -> Option<&RecordRow> {
         let certain = !self.gone && !self.forgotten && !self.may_be_consumed;
         let is_present = certain && self.suspended.is_none();
@@ -111,17 +113,22 @@ pub(crate) fn load(
     let Some(bytes) = tables.get(&keys::record(id, kind, key))? else { return Ok(None) };
     let row: RecordRow = decode_row(&bytes)?;
     row.check();
+
+    // A tombstone must survive a doubted clock jump, because it prevents a second consumption.
     let forgotten = match row.reclaimable_at() {
         Some(at) if row.consumed_at.is_some() => !clock::is_in_force(tables, now, at)?,
         at => at.is_some_and(|at| now >= at),
     };
+
     let by = roots::revoked_by(rows, &logins::stored_roots(rows, kind, &row)?)?;
     let is_revoked = by.as_ref().is_some_and(RevokedBy::is_permanent);
+
     let restored = tenant.restored.as_ref();
     let one_time = restored
         .is_some_and(|restored| restored.revokes(row.created) && restored.is_one_time(kind));
     let ended_by_restore =
         row.consumed_at.is_none() && (one_time || logins::is_ended_by_restore(rows, kind, &row)?);
+
     let cut = delete::is_cut(tables, id, kind, &row.index)?;
     let gone = is_revoked || ended_by_restore || row.deleted || cut;
     let may_be_consumed = restored.is_some_and(|restored| restored.revokes(row.rooted));
@@ -156,6 +163,8 @@ pub(crate) fn write(
 ) -> RowsResult<()> {
     let RecordPath { id, kind, key } = path;
     new.inspect(|row| row.check());
+
+    // Write only the index entries that differ between the old and the new row.
     let before = old.map_or_else(Vec::new, |(_, row)| row.entries(id, kind, key));
     let after = new.map_or_else(Vec::new, |row| row.entries(id, kind, key));
     let mark = Bytes::from_static(&[FORMAT]);
@@ -168,12 +177,14 @@ pub(crate) fn write(
             ctx.put(entry, None, mark.to_vec());
         }
     }
+
     let row_key = keys::record(id, kind, key);
     if old.map(|(_, row)| (&row.roots, row.family)) != new.map(|row| (&row.roots, row.family)) {
         let before = old.map_or_else(Vec::new, |(_, row)| row.subject_index_names());
         let after = new.map_or_else(Vec::new, RecordRow::subject_index_names);
         subject_index::update(ctx, &row_key, &before, &after)?;
     }
+
     match (old, new) {
         (old, Some(row)) => ctx.put(row_key, old.map(|(bytes, _)| bytes), encode(row)),
         (Some((bytes, _)), None) => ctx.delete(&row_key, bytes),

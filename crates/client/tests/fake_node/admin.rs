@@ -28,6 +28,7 @@ struct State {
     failures: Vec<Failure>,
     create_requests: Vec<pb::CreateTenantRequest>,
     add_requests: Vec<pb::AddMemberRequest>,
+    /// The `grpc-timeout` header of each received call.
     timeouts: Vec<Option<String>>,
     /// The number of status requests served.
     status_requests: usize,
@@ -52,6 +53,7 @@ impl FakeAdmin {
             leader: true,
             ..pb::Member::default()
         };
+
         let mut state = self.0.lock();
         state.status =
             pb::GetStatusResponse { node_id: 1, leader_id: 2, ..pb::GetStatusResponse::default() };
@@ -73,10 +75,12 @@ impl FakeAdmin {
         self.0.lock().status_requests
     }
 
+    /// Makes the next calls fail with `failures`, one failure per call.
     fn fail_first(&self, failures: impl IntoIterator<Item = Failure>) {
         self.0.lock().failures.extend(failures);
     }
 
+    /// Records the request's timeout header, and returns the next queued failure, if any.
     fn next_failure<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let mut state = self.0.lock();
         let timeout = request.metadata().get("grpc-timeout").and_then(|text| text.to_str().ok());
@@ -86,7 +90,7 @@ impl FakeAdmin {
 }
 
 fn not_implemented<T>() -> Result<Response<T>, Status> {
-    Err(Status::unimplemented("not here"))
+    Err(Status::unimplemented("the fake node doesn't implement this method"))
 }
 
 #[tonic::async_trait]
@@ -115,6 +119,7 @@ impl ClusterService for FakeAdmin {
         let failed = self.next_failure(&request);
         let mut state = self.0.lock();
         state.add_requests.push(request.into_inner());
+
         if let Some(leader) = state.leader.clone() {
             let not_leader = failure(Code::Unavailable, reason::NOT_LEADER);
             return Err(not_leader.not_executed().leader(Some(leader)).into());
@@ -186,6 +191,7 @@ impl TenantService for FakeAdmin {
             version: 1,
             ..pb::Tenant::default()
         };
+
         self.0.lock().create_requests.push(request);
         failed.map(|()| Response::new(pb::CreateTenantResponse { tenant: Some(tenant) }))
     }
@@ -257,6 +263,7 @@ async fn create_tenant_is_retried_with_same_request_id() {
     let delay = Duration::from_millis(30);
     let unknown = failure(Code::Unavailable, reason::OUTCOME_UNKNOWN).retry_after(delay);
     node.admin.fail_first([unknown]);
+
     let settings = SettingsChange::new().rotation_burst(3).grace_default(Duration::from_secs(7));
     let admin = node.client().await.admin();
     let created = admin.create_tenant("acme", settings, CALL_TIMEOUT).await.unwrap();
@@ -268,26 +275,30 @@ async fn create_tenant_is_retried_with_same_request_id() {
     assert_eq!(state.create_requests[0].request_id, state.create_requests[1].request_id);
     assert_eq!(state.create_requests[0].request_id.len(), 16);
     assert!(state.create_requests[1].age_ms >= state.create_requests[0].age_ms + 30);
-    assert!(state.timeouts.iter().all(Option::is_some), "every call names its deadline");
+    assert!(state.timeouts.iter().all(Option::is_some), "every call must carry a timeout");
 }
 
 #[tokio::test]
 async fn membership_change_is_retried_only_if_not_executed() {
     let node = node().await;
     let admin = node.client().await.admin();
+
+    // The first attempt certainly had no effect, so the client retries it.
     node.admin.fail_first([failure(Code::Unavailable, reason::NOT_PROPOSED).not_executed()]);
     assert_eq!(admin.add_member("10.0.0.4:7402", true, CALL_TIMEOUT).await, Ok(4));
     assert_eq!(node.admin.0.lock().add_requests.len(), 2);
 
+    // The first attempt may have added the member, so the client reports the failure.
     node.admin.fail_first([failure(Code::Unavailable, reason::OUTCOME_UNKNOWN)]);
     let error = admin.add_member("10.0.0.5:7402", true, CALL_TIMEOUT).await.unwrap_err();
     assert!(error.outcome_unknown(), "{error}");
-    assert_eq!(node.admin.0.lock().add_requests.len(), 3, "not once more");
+    assert_eq!(node.admin.0.lock().add_requests.len(), 3, "the call must not be retried");
 
+    // The only attempt gets the call's whole timeout. The header's suffix `m` means milliseconds.
     admin.add_member("10.0.0.6:7402", true, Duration::from_secs(600)).await.unwrap();
     let timeout_header = node.admin.0.lock().timeouts.pop().flatten().unwrap();
     let millis = timeout_header.strip_suffix('m').and_then(|text| text.parse::<u64>().ok());
-    assert!(millis > Some(500_000), "its only attempt has all the time: {timeout_header}");
+    assert!(millis > Some(500_000), "the attempt's timeout is too short: {timeout_header}");
 }
 
 #[tokio::test]
@@ -305,9 +316,10 @@ async fn status_reports_leader() {
     let leader = node().await;
     let node = node().await;
     node.admin.report_leader(&leader);
+
     let status = node.client().await.admin().status(CALL_TIMEOUT).await.unwrap();
     assert_eq!((status.node_id, status.leader_id), (1, Some(2)));
-    assert_eq!(status.cluster, None, "there is none yet");
+    assert_eq!(status.cluster, None, "the fake node reports no cluster id");
     assert_eq!(status.members[0].client_address, leader.address.to_string());
     assert!(status.not_ready.is_some());
 }
@@ -317,15 +329,17 @@ async fn prefer_leader_discovers_unconfigured_leader() {
     let follower = node().await;
     let leader = node().await;
     follower.admin.report_leader(&leader);
-    // It only knows the follower.
+
+    // Configure only the follower, so that the client has to discover the leader.
     let config = config([&follower]).prefer_leader(true);
     let client = Client::connect(config).await.unwrap();
     let acme = client.tenant("acme").unwrap();
+
     let reach_leader = async {
         while leader.operations().is_empty() {
             let rotation =
                 acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
-            assert!(matches!(rotation, Rotation::Rotated(_)), "it works all the while");
+            assert!(matches!(rotation, Rotation::Rotated(_)), "calls must succeed during discovery");
         }
     };
     tokio::time::timeout(CALL_TIMEOUT, reach_leader).await.unwrap();

@@ -12,9 +12,11 @@ use super::node::{
 };
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// A retry delay longer than any call's timeout, so a retry proves that the client skipped it.
+/// A retry delay that is longer than any call's timeout. If the client retries anyway, it must have
+/// followed the leader hint without waiting.
 const LONG_RETRY_DELAY: Duration = Duration::from_secs(3_600);
 
+/// Starts a node that rotates every token successfully.
 async fn leader() -> FakeNode {
     FakeNode::start(|operation| Action::Respond(rotated(operation))).await
 }
@@ -50,7 +52,7 @@ async fn connect_starting_at(first: &FakeNode, others: &[&FakeNode]) -> Client {
             return client;
         }
     }
-    panic!("no seed begins at the first endpoint");
+    panic!("no seed makes the client start at the first endpoint");
 }
 
 #[tokio::test]
@@ -63,6 +65,7 @@ async fn leader_hint_causes_immediate_retry_with_same_request_id() {
     let first = follower.operations();
     let second = leader.operations();
     assert_eq!((first.len(), second.len()), (1, 1));
+
     let first = rotate_request(&first[0]);
     let second = rotate_request(&second[0]);
     let name = |rotate: &jeton_wire::pb::v1::RotateRequest| rotate.request.clone().unwrap();
@@ -76,6 +79,7 @@ async fn hint_for_unconfigured_leader_is_followed_if_status_confirms_it() {
     let leader = leader().await;
     let follower = start_follower(leader.address).await;
     follower.admin.report_leader(&leader);
+
     let client = follower.client().await;
     assert!(matches!(rotate(&client).await, Ok(Rotation::Rotated(_))));
     assert_eq!((follower.operations().len(), leader.operations().len()), (1, 1));
@@ -86,6 +90,8 @@ async fn hint_for_unconfigured_leader_is_followed_if_status_confirms_it() {
 async fn leader_at_connection_limit_is_skipped_but_serves_admin_calls() {
     let leader = leader().await;
     leader.exhaust_connections();
+
+    // The follower redirects the first request to the leader, and serves all later requests.
     let address = leader.address;
     let mut request_count = 0;
     let follower = FakeNode::start(move |operation| {
@@ -97,9 +103,12 @@ async fn leader_at_connection_limit_is_skipped_but_serves_admin_calls() {
         Action::Fail(failure.leader(Some(address.to_string())))
     })
     .await;
+
     let client = connect_starting_at(&follower, &[&leader]).await;
     assert!(matches!(rotate(&client).await, Ok(Rotation::Rotated(_))));
     assert_eq!((follower.operations().len(), leader.operations().len()), (2, 0));
+
+    // The connection limit applies only to pipeline streams.
     leader.client().await.admin().status(CALL_TIMEOUT).await.unwrap();
 }
 
@@ -109,6 +118,7 @@ async fn hint_for_non_member_is_ignored() {
     let member = leader().await;
     let follower = start_follower(foreign.address).await;
     follower.admin.report_leader(&member);
+
     let error = rotate(&follower.client().await).await.unwrap_err();
     assert!(!error.outcome_unknown(), "{error}");
     assert_eq!(follower.admin.status_requests(), 1, "the hint is checked against the status");
@@ -122,6 +132,7 @@ async fn reach_configured_ignores_hint_for_unconfigured_member() {
     follower.admin.report_leader(&leader);
     let config = config([&follower]).reach(Reach::Configured);
     let client = Client::connect(config).await.unwrap();
+
     let error = rotate(&client).await.unwrap_err();
     assert!(!error.outcome_unknown(), "{error}");
     assert_eq!(follower.admin.status_requests(), 0);
@@ -136,6 +147,8 @@ async fn malformed_and_self_referring_hints_are_ignored() {
         assert_eq!(follower.operations().len(), 1, "{hint}");
         assert_eq!(follower.admin.status_requests(), 0, "{hint}");
     }
+
+    // A node that names itself as the leader must not cause an immediate retry.
     let node = FakeNode::start_with(|own_address, _| {
         let failure = failure(Code::Unavailable, reason::NOT_PROPOSED).not_executed();
         Action::Fail(failure.retry_after(LONG_RETRY_DELAY).leader(Some(own_address.to_string())))
@@ -156,18 +169,22 @@ async fn circular_hints_do_not_cause_redirect_loop() {
         Action::Fail(failure.retry_after(LONG_RETRY_DELAY).leader(Some(first_address.clone())))
     })
     .await;
+
     let client = connect_starting_at(&first, &[&other]).await;
     let error = rotate(&client).await.unwrap_err();
     let Error::DeadlineExceeded { attempts, outcome_unknown, .. } = error else {
         panic!("{error}")
     };
-    // The second attempt must wait for the retry delay, which exceeds the remaining time.
+
+    // The client follows the first hint. After the second failure it would have to wait for the
+    // retry delay, which exceeds the remaining time.
     assert_eq!((attempts, outcome_unknown), (2, false));
     assert_eq!((first.operations().len(), other.operations().len()), (1, 1));
 }
 
 #[tokio::test]
 async fn healthy_node_is_reached_despite_circular_hints() {
+    // Start two nodes, each of which names the other as the leader.
     let ports = [bind_free_port(), bind_free_port()];
     let addresses = ports.each_ref().map(|port| port.local_addr().unwrap());
     let mut nodes = Vec::new();
@@ -178,9 +195,11 @@ async fn healthy_node_is_reached_despite_circular_hints() {
         };
         nodes.push(FakeNode::start_on(port, script).await);
     }
+
     let healthy = leader().await;
     let client = connect_starting_at(&nodes[0], &[&nodes[1], &healthy]).await;
     assert!(matches!(rotate(&client).await, Ok(Rotation::Rotated(_))));
+
     let request_count = nodes[0].operations().len() + nodes[1].operations().len();
     // One attempt and three redirects, plus at most one attempt per node from round-robin.
     assert!((4..=6).contains(&request_count), "{request_count}");
@@ -192,6 +211,7 @@ async fn error_explains_why_leader_is_unreachable() {
     let follower = start_follower(unreachable).await;
     let endpoints = [follower.address.to_string(), unreachable.to_string()];
     let client = Client::connect(Config::new(endpoints)).await.unwrap();
+
     let error = rotate(&client).await.unwrap_err().to_string();
     let expected = format!("http://{unreachable}, the reported leader, can't be reached: ");
     assert!(error.contains(&expected), "{error}");
@@ -200,6 +220,8 @@ async fn error_explains_why_leader_is_unreachable() {
 #[tokio::test]
 async fn hint_for_unreachable_leader_falls_back_to_follower() {
     let unreachable = unused_address();
+
+    // The follower redirects the first attempt of each call, and serves the retry.
     let mut calls = 0;
     let follower = FakeNode::start(move |operation| {
         calls += 1;
@@ -210,6 +232,7 @@ async fn hint_for_unreachable_leader_falls_back_to_follower() {
         Action::Fail(failure.leader(Some(unreachable.to_string())))
     })
     .await;
+
     let endpoints = [follower.address.to_string(), unreachable.to_string()];
     let client = Client::connect(Config::new(endpoints)).await.unwrap();
     for _ in 0..2 {
@@ -225,15 +248,18 @@ async fn membership_changes_reuse_cached_leader_hint() {
     follower.admin.redirect_to(leader.address);
     follower.admin.report_leader(&leader);
     let admin = follower.client().await.admin();
+
+    // Only the first change goes to the follower. The later changes use the cached hint.
     for _ in 0..3 {
         assert_eq!(admin.add_member("10.0.0.4:7402", false, CALL_TIMEOUT).await, Ok(4));
     }
     assert_eq!((follower.admin.membership_changes(), leader.admin.membership_changes()), (1, 3));
+
     admin.status(CALL_TIMEOUT).await.unwrap();
     assert_eq!(
         (follower.admin.status_requests(), leader.admin.status_requests()),
         (2, 0),
-        "status is not routed"
+        "status requests must not follow the cached hint"
     );
 }
 
@@ -245,6 +271,7 @@ async fn expired_hint_is_ignored() {
     follower.admin.report_leader(&leader);
     let config = config([&follower]).hint_lifetime(Duration::ZERO);
     let admin = Client::connect(config).await.unwrap().admin();
+
     for _ in 0..3 {
         assert_eq!(admin.add_member("10.0.0.4:7402", false, CALL_TIMEOUT).await, Ok(4));
     }
@@ -257,17 +284,21 @@ async fn cached_hint_is_replaced_after_leader_steps_down() {
     let former = leader().await;
     let new = leader().await;
     follower.admin.redirect_to(former.address);
+
     let client = connect_starting_at(&follower, &[&former, &new]).await;
     let admin = client.admin();
     assert_eq!(admin.add_member("10.0.0.4:7402", false, CALL_TIMEOUT).await, Ok(4));
+
+    // The leader steps down, and redirects to its successor.
     former.admin.redirect_to(new.address);
     for _ in 0..2 {
         assert_eq!(admin.add_member("10.0.0.5:7402", false, CALL_TIMEOUT).await, Ok(4));
     }
+
     assert_eq!(
         follower.admin.membership_changes(),
         1,
-        "the former leader is asked, then the new one"
+        "later changes must go to the former leader and then to the new leader"
     );
     assert_eq!((former.admin.membership_changes(), new.admin.membership_changes()), (2, 2));
 }
@@ -279,6 +310,7 @@ async fn prefer_leader_stays_with_hinted_leader() {
     let endpoints = config([&follower]).prefer_leader(true);
     follower.admin.report_leader(&leader);
     let client = Client::connect(endpoints).await.unwrap();
+
     for _ in 0..4 {
         assert!(matches!(rotate(&client).await, Ok(Rotation::Rotated(_))));
     }

@@ -21,6 +21,7 @@ fn grant(fence: u64, ttl_ms: u64, waited: bool) -> Action {
     Action::Respond(Response::Acquire(v1::AcquireResponse { position: fence, outcome }))
 }
 
+/// Returns a renewal response that reports the leases at the indexes in `lost` as lost.
 fn renewed(lost: Vec<u32>) -> Action {
     Action::Respond(Response::Renew(v1::RenewResponse { position: 9, lost, refusal: None }))
 }
@@ -48,7 +49,7 @@ async fn acquire_lease(node: &FakeNode, ttl: Duration) -> Lease {
 async fn wait_for_operations(node: &FakeNode, condition: impl Fn(&[v1::Operation]) -> bool) {
     let deadline = Instant::now() + CALL_TIMEOUT;
     while !condition(&node.operations()) {
-        assert!(Instant::now() < deadline, "it was never sent");
+        assert!(Instant::now() < deadline, "the expected operations never arrived");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -65,7 +66,8 @@ fn renewals(operations: &[v1::Operation]) -> Vec<&v1::RenewRequest> {
 #[tokio::test]
 async fn lease_expires_on_client_before_it_expires_on_cluster() {
     let ttl = Duration::from_millis(600);
-    // The earliest time at which the cluster's lease can start. No renewal succeeds afterwards.
+    // Record when the acquire request arrives, because the cluster's lease can't start earlier than
+    // that. The node ignores all renewals.
     let arrived = Arc::new(Mutex::new(None));
     let arrival_slot = Arc::clone(&arrived);
     let node = FakeNode::start(move |operation| match operation.request.as_ref().unwrap() {
@@ -77,18 +79,24 @@ async fn lease_expires_on_client_before_it_expires_on_cluster() {
         _ => acknowledge_release(operation),
     })
     .await;
+
     let before = Instant::now();
     let lease = acquire_lease(&node, ttl).await;
     let arrived = arrived.lock().unwrap();
+
+    // The client shortens the lease by 4 % as a safety margin, and counts from sending the request.
     let client_ttl = ttl * 96 / 100;
     assert!(lease.until() >= before + client_ttl && lease.until() <= arrived + client_ttl);
+
+    // Without a successful renewal, the lease expires.
     let mut watch = lease.watch();
     timeout(CALL_TIMEOUT, lease.lost()).await.unwrap();
     timeout(CALL_TIMEOUT, watch.lost()).await.unwrap();
     assert!(Instant::now() >= lease.until() && !lease.is_held() && !watch.is_held());
-    assert!(!renewals(&node.operations()).is_empty(), "it was tried");
+    assert!(!renewals(&node.operations()).is_empty(), "the client must have tried to renew");
+
     let late = lease.while_held(std::future::ready(())).await;
-    assert!(late.is_err(), "nothing is begun under a lease that is over");
+    assert!(late.is_err(), "no work may start under an expired lease");
 }
 
 #[tokio::test]
@@ -103,6 +111,7 @@ async fn all_leases_of_a_client_are_renewed_together() {
         _ => acknowledge_release(operation),
     })
     .await;
+
     let acme = node.acme().await;
     let ttl = Duration::from_secs(3);
     let acquisitions =
@@ -115,9 +124,12 @@ async fn all_leases_of_a_client_are_renewed_together() {
             other => panic!("{other:?}"),
         })
         .collect();
+
     let first: Vec<Instant> = leases.iter().map(Lease::until).collect();
     wait_for_operations(&node, |operations| renewals(operations).len() == 1).await;
-    assert_eq!(renewals(&node.operations())[0].leases.len(), 20, "one command for all");
+    assert_eq!(renewals(&node.operations())[0].leases.len(), 20, "one request must renew all leases");
+
+    // Wait until the client has processed the response and extended every lease.
     let deadline = Instant::now() + CALL_TIMEOUT;
     while leases.iter().zip(&first).any(|(lease, first)| lease.until() <= *first) {
         assert!(Instant::now() < deadline, "a lease was not extended");
@@ -134,10 +146,11 @@ async fn lease_reported_as_lost_ends_immediately() {
         _ => acknowledge_release(operation),
     })
     .await;
+
     let lease = acquire_lease(&node, Duration::from_secs(3)).await;
     let original_expiry = lease.until();
     timeout(CALL_TIMEOUT, lease.lost()).await.unwrap();
-    assert!(lease.until() < original_expiry, "not only by its own deadline");
+    assert!(lease.until() < original_expiry, "the lease must end before its original expiry");
     assert_eq!(renewals(&node.operations()).len(), 1);
 }
 
@@ -145,11 +158,13 @@ async fn lease_reported_as_lost_ends_immediately() {
 async fn lease_granted_after_waiting_is_renewed_before_use() {
     for lost in [false, true] {
         let node = FakeNode::start(move |operation| match operation.request.as_ref().unwrap() {
+            // `true` reports that the caller had to wait for the lock.
             Request::Acquire(_) => grant(7, 60_000, true),
             Request::Renew(_) => renewed(if lost { vec![0] } else { Vec::new() }),
             _ => acknowledge_release(operation),
         })
         .await;
+
         let acquired = node.acme().await.acquire(NewLease::new("l"), CALL_TIMEOUT).await;
         assert_eq!(renewals(&node.operations()).len(), 1);
         match acquired {
@@ -167,14 +182,19 @@ async fn drop_releases_lease_but_into_name_does_not() {
         _ => acknowledge_release(operation),
     })
     .await;
+
     let name = acquire_lease(&node, Duration::from_secs(60)).await.into_name();
     assert_eq!((name.lock.as_str(), name.fence.0), ("l", 7));
+
+    // The node receives two acquisitions, and a release for the dropped lease only.
     drop(acquire_lease(&node, Duration::from_secs(60)).await);
     wait_for_operations(&node, |operations| operations.len() == 3).await;
     let operations = node.operations();
     assert!(matches!(operations[2].request, Some(Request::Release(_))), "{operations:?}");
+
+    // An explicit release adds one acquisition and one release.
     assert!(
         acquire_lease(&node, Duration::from_secs(60)).await.release(CALL_TIMEOUT).await.unwrap()
     );
-    assert_eq!(node.operations().len(), 5, "once");
+    assert_eq!(node.operations().len(), 5, "dropping must not release the lease again");
 }

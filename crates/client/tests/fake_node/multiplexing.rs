@@ -15,6 +15,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 async fn a_hundred_concurrent_rotations_share_a_few_messages() {
     let node = FakeNode::start(|operation| Action::Respond(rotated(operation))).await;
     let acme = node.acme().await;
+
     // Each call runs in its own task, like a server's request handlers.
     let calls = (0..100).map(|generation| {
         let acme = acme.clone();
@@ -24,8 +25,9 @@ async fn a_hundred_concurrent_rotations_share_a_few_messages() {
     });
     for (generation, result) in join_all(calls).await.into_iter().enumerate() {
         let Rotation::Rotated(issued) = result.unwrap().unwrap() else { panic!("not rotated") };
-        assert_eq!(issued.generation.0, generation as u64 + 1, "answers find their callers");
+        assert_eq!(issued.generation.0, generation as u64 + 1, "response reached the wrong caller");
     }
+
     let messages = node.batch_sizes();
     assert_eq!(messages.iter().sum::<usize>(), 100);
     assert!(messages.len() <= 3, "{messages:?}");
@@ -36,10 +38,12 @@ async fn batch_respects_operation_limit() {
     let node = FakeNode::start(|operation| Action::Respond(rotated(operation))).await;
     let acme = node.acme().await;
     let token = token(4);
+
     let calls = (0..1_500).map(|_| acme.rotate(&token, RotateContext::new("web"), CALL_TIMEOUT));
     join_all(calls).await.into_iter().for_each(|result| {
         result.unwrap();
     });
+
     let messages = node.batch_sizes();
     assert_eq!(messages.iter().sum::<usize>(), 1_500);
     assert!(messages.iter().all(|operations| *operations <= 1_024), "{messages:?}");
@@ -55,6 +59,7 @@ async fn large_payloads_are_spread_over_messages() {
         }))
     })
     .await;
+
     let acme = node.acme().await;
     let payload = bytes::Bytes::from(vec![7; 64 * 1024]);
     let calls = (0..64).map(|_| {
@@ -66,9 +71,10 @@ async fn large_payloads_are_spread_over_messages() {
     join_all(calls).await.into_iter().for_each(|result| {
         result.unwrap();
     });
+
     assert!(
         node.batch_sizes().iter().all(|operations| *operations <= 17),
-        "a megabyte and one more"
+        "a message may exceed 1 MiB (16 payloads) by at most one operation"
     );
 }
 
@@ -81,6 +87,7 @@ async fn large_records_are_spread_over_messages() {
         Action::Respond(Response::PutRecord(v1::PutRecordResponse { position, version, refusal }))
     })
     .await;
+
     let acme = node.acme().await;
     let value = bytes::Bytes::from(vec![7; 64 * 1024]);
     // Together, these calls exceed a node's message size limit.
@@ -90,9 +97,10 @@ async fn large_records_are_spread_over_messages() {
     join_all(calls).await.into_iter().for_each(|result| {
         result.unwrap();
     });
+
     assert!(
         node.batch_sizes().iter().all(|operations| *operations <= 17),
-        "a megabyte and one more"
+        "a message may exceed 1 MiB (16 values) by at most one operation"
     );
 }
 
@@ -106,12 +114,14 @@ async fn large_attribute_sets_are_spread_over_messages() {
         }))
     })
     .await;
+
     let acme = node.acme().await;
     let value = "v".repeat(256);
     let new = (0..16)
         .fold(NewFamily::new("alice", "web").family(FamilyId([3; 16])), |new, index| {
             new.attribute(&format!("{index:064}"), &value)
         });
+
     // Together, these calls exceed a node's message size limit.
     let calls = (0..1_000).map(|_| acme.create_family(new.clone(), CALL_TIMEOUT));
     join_all(calls).await.into_iter().for_each(|result| {
@@ -129,16 +139,20 @@ async fn cancelled_call_does_not_affect_other_calls() {
         if calls == 1 { Action::Ignore } else { Action::Respond(rotated(operation)) }
     })
     .await;
+
     let acme = node.acme().await;
     let cancelled_token = token(1);
     let awaited_token = token(2);
     let first = Box::pin(acme.rotate(&cancelled_token, RotateContext::new("web"), CALL_TIMEOUT));
     let second = Box::pin(acme.rotate(&awaited_token, RotateContext::new("web"), CALL_TIMEOUT));
     let futures::future::Either::Right((result, first)) = select(first, second).await else {
-        panic!("the first is never answered")
+        panic!("the first call must still be pending")
     };
+
+    // Dropping the future cancels the call.
     drop(first);
     assert!(matches!(result.unwrap(), Rotation::Rotated(_)));
+
     let third = acme.rotate(&token(3), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
     assert!(matches!(third, Rotation::Rotated(_)));
     assert_eq!(node.operations().len(), 3);
@@ -160,12 +174,14 @@ async fn oversized_value_is_rejected_before_sending() {
 async fn oversized_message_fails_only_its_largest_operation() {
     let node = FakeNode::start(|operation| Action::Respond(rotated(operation))).await;
     let acme = node.acme().await;
+
     // Each value is within its limit, but together they exceed a node's message size limit.
     let put =
         |key: u8| Step::put_record(NewRecord::new("code", digest([key])).value(vec![7; 65_536]));
     let large = (0..32)
         .fold(acme.transact(), |transaction, key| transaction.then(put(key)).otherwise(put(key)));
     let large = large.send(CALL_TIMEOUT);
+
     let small =
         join_all(
             (0..8).map(|generation| {
@@ -175,6 +191,8 @@ async fn oversized_message_fails_only_its_largest_operation() {
                 }
             }),
         );
+
+    // Send all calls concurrently, so that they can share a message.
     let (large, small) = futures::join!(large, small);
     let Err(Error::Failed { reason, outcome_unknown, .. }) = &large else { panic!("{large:?}") };
     assert_eq!((reason.as_str(), *outcome_unknown), ("TOO_LARGE", false));

@@ -47,6 +47,7 @@ struct Shared {
     batch_sizes: Mutex<Vec<usize>>,
     refusing: AtomicBool,
     full: AtomicBool,
+    /// Set to `true` to break all open streams.
     down: watch::Sender<bool>,
 }
 
@@ -81,6 +82,7 @@ impl FakeNode {
         port.set_nonblocking(true).unwrap();
         let listener = TcpListener::from_std(port).unwrap();
         let address = listener.local_addr().unwrap();
+
         let shared = Arc::new(Shared {
             script: Mutex::new(Box::new(script)),
             operations: Mutex::default(),
@@ -90,6 +92,7 @@ impl FakeNode {
             down: watch::channel(false).0,
         });
         let node = Self { address, admin: FakeAdmin::default(), shared };
+
         let server = tonic::transport::Server::builder()
             .add_service(PipelineServiceServer::new(node.clone()))
             .add_service(super::unary::UnaryService(node.clone()))
@@ -142,6 +145,7 @@ impl FakeNode {
     /// Returns the response to a message, or `None` to break the stream.
     fn respond(&self, message: v1::PipelineRequest) -> Option<v1::PipelineResponse> {
         self.shared.batch_sizes.lock().push(message.operations.len());
+
         let mut results = Vec::new();
         let mut broken = false;
         for operation in message.operations {
@@ -157,6 +161,7 @@ impl FakeNode {
             };
             results.push(v1::OperationResult { tag, response: Some(response) });
         }
+
         (!broken).then_some(v1::PipelineResponse { results })
     }
 }
@@ -190,10 +195,12 @@ impl PipelineService for FakeNode {
         if self.shared.full.load(Ordering::SeqCst) {
             return Err(failure(Code::ResourceExhausted, reason::OVERLOADED).not_executed().into());
         }
+
         let (responses, outbound) = mpsc::channel(16);
         let node = self.clone();
         let mut down = self.shared.down.subscribe();
         let mut inbound = request.into_inner();
+
         tokio::spawn(async move {
             loop {
                 let message = tokio::select! {
@@ -203,21 +210,26 @@ impl PipelineService for FakeNode {
                 };
                 let message = match message {
                     Some(Ok(message)) => message,
-                    // Like a real node, end the stream with the error of an unreadable message.
+                    // If a message can't be decoded, close the stream with that error, as a real
+                    // node does.
                     Some(Err(status)) => {
                         return responses.send(Err(status)).await.unwrap_or_default();
                     }
                     None => break,
                 };
+
                 match node.respond(message) {
+                    // The script ignored every operation of the message, so send nothing.
                     Some(response) if response.results.is_empty() => {}
                     Some(response) => responses.send(Ok(response)).await.unwrap_or_default(),
                     None => break,
                 }
             }
+
             let broken = Err(Status::unavailable("the stream breaks"));
             responses.send(broken).await.unwrap_or_default();
         });
+
         Ok(tonic::Response::new(Box::pin(ReceiverStream::new(outbound))))
     }
 }
@@ -272,5 +284,5 @@ pub fn rotate_response(outcome: v1::rotate_response::Outcome) -> Response {
 
 /// Returns a failure with the given code and reason.
 pub fn failure(code: Code, reason: &'static str) -> Failure {
-    Failure::new(code, reason, "as the test wants it")
+    Failure::new(code, reason, "scripted test failure")
 }

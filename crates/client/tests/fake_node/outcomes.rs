@@ -54,6 +54,7 @@ async fn outcome_is_known_if_no_attempt_was_executed() {
         _ => fail_with_long_delay(not_executed()),
     })
     .await;
+
     let error = rotate(&node, CALL_TIMEOUT).await.unwrap_err();
     let Error::DeadlineExceeded { outcome_unknown, attempts, .. } = error else {
         panic!("{error}")
@@ -71,6 +72,7 @@ async fn outcome_stays_unknown_if_retries_are_not_executed() {
         _ => fail_with_long_delay(not_executed()),
     })
     .await;
+
     let error = rotate(&node, CALL_TIMEOUT).await.unwrap_err();
     assert!(matches!(error, Error::DeadlineExceeded { outcome_unknown: true, .. }), "{error}");
 }
@@ -82,6 +84,7 @@ async fn outcome_stays_unknown_if_retry_is_denied() {
         _ => Action::Fail(failure(Code::PermissionDenied, reason::REFUSED).not_executed()),
     })
     .await;
+
     let error = rotate(&node, CALL_TIMEOUT).await.unwrap_err();
     assert!(error.outcome_unknown(), "{error}");
     assert_eq!(node.operations().len(), 2);
@@ -102,6 +105,7 @@ async fn rate_limit_after_unknown_outcome_is_retried() {
         }
     })
     .await;
+
     assert!(matches!(rotate(&node, CALL_TIMEOUT).await, Ok(Rotation::Rotated(_))));
     assert_eq!(node.operations().len(), 3);
 }
@@ -113,6 +117,7 @@ async fn retry_delay_beyond_deadline_fails_immediately() {
         Action::Fail(failure.retry_after(Duration::from_secs(3_600)).not_executed())
     })
     .await;
+
     let error = rotate(&node, Duration::from_secs(600)).await.unwrap_err();
     assert!(!error.outcome_unknown());
     assert_eq!(node.operations().len(), 1);
@@ -125,6 +130,7 @@ async fn rate_limit_is_reported_without_retry() {
         Action::Fail(failure.retry_after(Duration::from_millis(900)).not_executed())
     })
     .await;
+
     let error = rotate(&node, CALL_TIMEOUT).await.unwrap_err();
     let Error::RateLimited { retry_after, .. } = &error else { panic!("{error}") };
     assert_eq!(*retry_after, Some(Duration::from_millis(900)));
@@ -137,6 +143,7 @@ async fn server_validation_error_names_field() {
     let node =
         FakeNode::start(|_| Action::Fail(Violation::new("binding.jkt", "is not base64url").into()))
             .await;
+
     let error = rotate(&node, CALL_TIMEOUT).await.unwrap_err();
     let Error::InvalidArgument { violations } = &error else { panic!("{error}") };
     assert_eq!(violations[0].field, "binding.jkt");
@@ -164,6 +171,7 @@ async fn refusal_is_returned_without_retry() {
         Action::Respond(rotate_response(v1::rotate_response::Outcome::Refusal(refusal)))
     })
     .await;
+
     let rotation = rotate(&node, CALL_TIMEOUT).await.unwrap();
     assert_eq!(rotation, Rotation::Refused(Refusal::ClientMismatch));
     assert_eq!(node.operations().len(), 1);
@@ -176,6 +184,7 @@ async fn superseded_token_returns_head_generation() {
         Action::Respond(rotate_response(v1::rotate_response::Outcome::Superseded(superseded)))
     })
     .await;
+
     let rotation = rotate(&node, CALL_TIMEOUT).await.unwrap();
     let Rotation::Superseded { head, position } = rotation else { panic!("{rotation:?}") };
     assert_eq!((head.0, position.0), (9, 4096));
@@ -185,13 +194,14 @@ async fn superseded_token_returns_head_generation() {
 async fn an_internal_error_is_reported_with_its_description() {
     let node = FakeNode::start(|_| Action::Fail(failure(Code::Internal, reason::INTERNAL))).await;
     let error = rotate(&node, CALL_TIMEOUT).await.unwrap_err();
-    assert!(error.outcome_unknown(), "nobody knows how far it got");
+    assert!(error.outcome_unknown(), "the write may have been applied");
     assert!(matches!(error, Error::Failed { code: "INTERNAL", .. }), "{error}");
-    assert!(error.to_string().contains("as the test wants it"));
+    assert!(error.to_string().contains("scripted test failure"));
 }
 
 #[tokio::test]
 async fn response_with_wrong_type_or_generation_is_protocol_error() {
+    // Rotating generation 4 must return generation 5, but this node returns 9.
     let node = FakeNode::start(|_| {
         Action::Respond(rotate_response(v1::rotate_response::Outcome::Rotated(
             super::node::issued_token(9),
@@ -201,6 +211,7 @@ async fn response_with_wrong_type_or_generation_is_protocol_error() {
     let error = rotate(&node, CALL_TIMEOUT).await.unwrap_err();
     assert!(matches!(error, Error::Protocol { .. }), "{error}");
 
+    // This node responds to a rotation with the response of a revocation.
     let node = FakeNode::start(|_| {
         let position = 1;
         let cut = v1::RevokeWhereResponse { position, ..Default::default() };
@@ -209,14 +220,16 @@ async fn response_with_wrong_type_or_generation_is_protocol_error() {
     .await;
     let error = rotate(&node, CALL_TIMEOUT).await.unwrap_err();
     assert!(matches!(error, Error::Protocol { .. }), "{error}");
-    assert!(error.outcome_unknown(), "it did something, but nobody knows what");
+    assert!(error.outcome_unknown(), "the write may have been applied");
 }
 
 #[tokio::test]
 async fn refused_connection_is_unavailable_with_known_outcome() {
+    // Bind a port and close it again, to get an address that refuses connections.
     let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = port.local_addr().unwrap().to_string();
     drop(port);
+
     let error = Client::connect(Config::new([&address])).await.unwrap_err();
     assert!(matches!(error, Error::Unavailable { .. }), "{error}");
     assert!(error.to_string().contains(&address), "the address is missing: {error}");
@@ -229,7 +242,9 @@ async fn all_nodes_down_is_unavailable_with_known_outcome() {
     let client = Client::connect(config([&node])).await.unwrap();
     let acme = client.tenant("acme").unwrap();
     node.go_down();
-    // At first the stream may still seem open: then an attempt is lost, not unsent.
+
+    // The client may not have noticed yet that the stream is broken. It then sends the request, and
+    // the call times out. Repeat the call until it fails without being sent.
     let error = tokio::time::timeout(CALL_TIMEOUT, async {
         loop {
             let cut = Cut::of_subject("alice");
@@ -239,6 +254,7 @@ async fn all_nodes_down_is_unavailable_with_known_outcome() {
             }
         }
     });
+
     let error = error.await.unwrap();
     assert!(matches!(error, Error::Unavailable { .. }), "{error}");
     assert!(!error.outcome_unknown());

@@ -20,11 +20,13 @@ fn replay_script() -> impl FnMut(&v1::Operation) -> Action + Send + 'static {
         let rotate = rotate_request(operation);
         let generation = rotate.token.as_ref().unwrap().generation;
         let seal = rotate.successor.as_ref().unwrap().seal.clone();
+
         if let Some(seal) = seals.get(&generation) {
             let token = Some(issued_token(generation + 1));
             let replayed = v1::ReplayedToken { token, seal: bytes::Bytes::clone(seal) };
             return Action::Respond(rotate_response(Outcome::Replayed(replayed)));
         }
+
         seals.insert(generation, seal);
         Action::Respond(rotated(operation))
     }
@@ -41,9 +43,12 @@ async fn replay_of_own_lost_response_is_reported_as_rotated() {
         if calls == 1 { Action::BreakStream } else { action }
     })
     .await;
+
     let acme = node.acme().await;
     let first = acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
     let Rotation::Rotated(first) = first else { panic!("{first:?}") };
+
+    // A separate call with the same token is a true replay, and gets the same successor.
     let second = acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
     let Rotation::Replayed(second) = second else { panic!("{second:?}") };
     assert_eq!(first.token, second.token);
@@ -54,9 +59,12 @@ async fn foreign_or_truncated_seal_returns_seal_error() {
     let node = FakeNode::start(replay_script()).await;
     let acme = node.acme().await;
     acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
+
+    // The seal was created for the client `web`, so it doesn't open for `app`.
     let error = acme.rotate(&token(4), RotateContext::new("app"), CALL_TIMEOUT).await.unwrap_err();
     assert_eq!(error, Error::Seal(SealError::Authentication));
 
+    // This node replays a seal that is too short.
     let node = FakeNode::start(|operation| {
         let generation = rotate_request(operation).token.as_ref().unwrap().generation;
         let seal = bytes::Bytes::from_static(b"\x01short");
@@ -64,6 +72,7 @@ async fn foreign_or_truncated_seal_returns_seal_error() {
         Action::Respond(rotate_response(Outcome::Replayed(replayed)))
     })
     .await;
+
     let error = node
         .acme()
         .await

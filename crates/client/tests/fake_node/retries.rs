@@ -15,7 +15,8 @@ use super::node::{Action, FakeNode, failure, issued_token, rotate_request, rotat
 /// A timeout far longer than any call in these tests takes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Returns a script that handles the first operation with `first`, and all others with `then`.
+/// Returns a script that handles the first operation with `first`, and all later operations with
+/// `then`.
 fn first_then(
     first: impl Fn() -> Action + Send + 'static,
     then: impl Fn(&v1::Operation) -> Response + Send + 'static,
@@ -61,7 +62,7 @@ async fn retry_increases_age_and_reduces_remaining_time() {
     let delay_ms = RETRY_DELAY.as_millis() as u64;
     assert!(
         request_name(&sent[1]).age_ms >= request_name(&sent[0]).age_ms + delay_ms,
-        "the pause is kept"
+        "the client must wait for the retry delay"
     );
     assert!(sent[1].deadline_ms + delay_ms <= sent[0].deadline_ms);
     assert!(sent[0].deadline_ms <= 20_000 && sent[1].deadline_ms > 0);
@@ -77,6 +78,7 @@ async fn create_family_retry_keeps_ids_and_secret() {
         })
     };
     let node = FakeNode::start(first_then(|| Action::BreakStream, created)).await;
+
     let new = NewFamily::new("alice", "web")
         .family(FamilyId([3; 16]))
         .device("laptop")
@@ -107,21 +109,26 @@ async fn repeatable_handle_reuses_request_id_until_stale() {
     let acme = node.acme().await;
     let login = acme.repeatable().unwrap();
     let logout = acme.repeatable().unwrap();
+
     for _ in 0..2 {
         login.create_family(NewFamily::new("alice", "web"), CALL_TIMEOUT).await.unwrap_err();
         logout.require_reauthentication("alice", None, CALL_TIMEOUT).await.unwrap_err();
     }
+
+    // Each handle sends the same random values in both rounds, but the two handles have different
+    // request ids.
     let identify = |operation: v1::Operation| match operation.request {
         Some(Request::CreateFamily(create)) => {
             vec![create.request.unwrap().id, create.family_id, create.secret_digest]
         }
         Some(Request::RequireReauthentication(require)) => vec![require.request.unwrap().id],
-        _ => panic!("another operation"),
+        _ => panic!("unexpected operation"),
     };
     let sent: Vec<Vec<Bytes>> = node.operations().into_iter().map(identify).collect();
     assert_eq!(sent[..2], sent[2..]);
     assert_ne!(sent[0][0], sent[1][0]);
 
+    // After ten minutes, the handle refuses to reuse its request id.
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(601)).await;
     let stale = logout.require_reauthentication("alice", None, CALL_TIMEOUT).await.unwrap_err();
@@ -135,6 +142,7 @@ async fn separate_calls_have_distinct_request_ids_and_successors() {
     for _ in 0..2 {
         acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
     }
+
     let sent = node.operations();
     assert_ne!(request_name(&sent[0]).id, request_name(&sent[1]).id);
     let successor = |index: usize| rotate_request(&sent[index]).successor.clone().unwrap();
@@ -147,9 +155,11 @@ async fn reads_and_revocations_are_retried() {
     let mut calls = 0;
     let node = FakeNode::start(move |operation| {
         calls += 1;
+        // The first attempt of each call fails, and its retry succeeds.
         if calls % 2 == 1 {
             return Action::Fail(failure(Code::Unavailable, reason::OUTCOME_UNKNOWN));
         }
+
         Action::Respond(match &operation.request {
             Some(Request::RevokeWhere(_)) => {
                 Response::RevokeWhere(v1::RevokeWhereResponse { position: 7, ..Default::default() })
@@ -165,16 +175,19 @@ async fn reads_and_revocations_are_retried() {
                     ..v1::Refusal::default()
                 })),
             }),
-            other => panic!("not asked for: {other:?}"),
+            other => panic!("unexpected request: {other:?}"),
         })
     })
     .await;
+
     let acme = node.acme().await;
     let position = acme.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await.unwrap();
     assert_eq!(position.0, 7);
+
     let revoked =
         acme.revoke_family(FamilyId([3; 16]), Some("stolen"), CALL_TIMEOUT).await.unwrap();
     assert_eq!(revoked.position.0, 8);
+
     let error = acme.get_family(FamilyId([3; 16]), Consistency::Linearizable, CALL_TIMEOUT).await;
     assert_eq!(error.unwrap_err().refusal(), Some(&jeton_client::Refusal::NotFound));
     assert_eq!(node.operations().len(), 6);
@@ -182,14 +195,16 @@ async fn reads_and_revocations_are_retried() {
 
 #[tokio::test]
 async fn a_logout_of_all_users_at_an_older_node_asks_for_an_upgrade() {
+    // An older node doesn't know the field for all users, so it sees a request without criteria.
     let node = FakeNode::start(|_| {
         Action::Fail(jeton_wire::Violation::new("whole_tenant", "is false: set it").into())
     })
     .await;
+
     let error =
         node.acme().await.log_out_all_users(None, CALL_TIMEOUT).await.unwrap_err().to_string();
     assert!(error.contains("upgrade") && !error.contains("whole_tenant"), "{error}");
-    assert_eq!(node.operations().len(), 1, "nothing else is tried instead");
+    assert_eq!(node.operations().len(), 1, "the client must not fall back to another request");
 }
 
 #[tokio::test]
@@ -206,12 +221,14 @@ async fn revocation_blocked_by_pending_sweeps_is_retried_with_same_request_id() 
         Action::Respond(Response::RevokeWhere(response))
     })
     .await;
+
     let cut = Cut::of_whole_tenant().ip("10.0.0.0/8");
     let position = node.acme().await.revoke_where(cut, CALL_TIMEOUT).await.unwrap();
     assert_eq!(position.0, 7);
+
     let ids = node.operations().into_iter().map(|operation| match operation.request {
         Some(Request::RevokeWhere(revoke)) => revoke.request.unwrap().id,
-        other => panic!("not asked for: {other:?}"),
+        other => panic!("unexpected request: {other:?}"),
     });
     let request_ids: Vec<_> = ids.collect();
     assert_eq!(request_ids, vec![request_ids[0].clone(); 3]);

@@ -28,16 +28,18 @@ async fn client_stays_with_one_node_until_it_goes_down() {
     for _ in 0..5 {
         rotate(&client).await;
     }
+
     let request_counts: Vec<_> = nodes.iter().map(|node| node.operations().len()).collect();
     let mut sorted = request_counts.clone();
     sorted.sort_unstable();
-    assert_eq!(sorted, [0, 0, 5], "one node has it all");
+    assert_eq!(sorted, [0, 0, 5], "all requests must go to one node");
 
     let selected = request_counts.iter().position(|count| *count == 5).unwrap();
     nodes[selected].go_down();
     for _ in 0..5 {
         assert!(matches!(rotate(&client).await, Rotation::Rotated(_)));
     }
+
     let elsewhere: usize = nodes
         .iter()
         .enumerate()
@@ -56,6 +58,7 @@ async fn client_fails_over_from_unavailable_node() {
     };
     let nodes = [unavailable_node().await, unavailable_node().await, healthy_node().await];
     let client = Client::connect(config(&nodes)).await.unwrap();
+
     rotate(&client).await;
     rotate(&client).await;
     assert_eq!(nodes[2].operations().len(), 2);
@@ -68,6 +71,7 @@ async fn unresponsive_node_is_tried_only_once() {
     let nodes = [silent, healthy_node().await];
     let config = config(&nodes).attempt_timeout(Duration::from_millis(500));
     let client = Client::connect(config).await.unwrap();
+
     for _ in 0..3 {
         assert!(matches!(rotate(&client).await, Rotation::Rotated(_)));
     }
@@ -83,6 +87,9 @@ async fn fast_failures_do_not_increase_attempt_timeout() {
         // The retry delay doesn't count towards the attempt's timeout.
         Action::Fail(failure.retry_after(ATTEMPT_TIMEOUT))
     };
+
+    // Eight attempts fail fast, and the ninth gets no response. If the fast failures had increased
+    // the attempt timeout, the ninth attempt would use up the call's whole timeout.
     let count = Arc::new(AtomicUsize::new(0));
     let node = || {
         let count = Arc::clone(&count);
@@ -92,6 +99,7 @@ async fn fast_failures_do_not_increase_attempt_timeout() {
             _ => Action::Respond(rotated(operation)),
         })
     };
+
     let nodes = [node().await, node().await];
     let client = Client::connect(config(&nodes).attempt_timeout(ATTEMPT_TIMEOUT)).await.unwrap();
     assert!(matches!(rotate(&client).await, Rotation::Rotated(_)));
@@ -99,12 +107,14 @@ async fn fast_failures_do_not_increase_attempt_timeout() {
 
 #[tokio::test]
 async fn attempt_timeout_grows_after_deadline_exceeded() {
-    // Nodes report an exceeded deadline before the client's attempt times out.
+    // The node fails every attempt that has less than a second left, and does so before the
+    // client's own timer fires. The call succeeds only if the attempt timeout grows.
     let node = FakeNode::start(|operation| match operation.deadline_ms {
         ..1_000 => Action::Fail(failure(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED)),
         _ => Action::Respond(rotated(operation)),
     })
     .await;
+
     let config = config([&node]).attempt_timeout(Duration::from_millis(300));
     let client = Client::connect(config).await.unwrap();
     assert!(matches!(rotate(&client).await, Rotation::Rotated(_)));
@@ -116,6 +126,8 @@ async fn unreachable_endpoints_are_skipped() {
     let address = listener.local_addr().unwrap();
     drop(listener);
     let node = healthy_node().await;
+
+    // Use several seeds, because the seed determines which endpoint is tried first.
     for seed in 0..4 {
         let config = jeton_client::Config::new([address.to_string(), node.address.to_string()])
             .entropy(Arc::new(jeton_client::SeededEntropy::new(seed)));

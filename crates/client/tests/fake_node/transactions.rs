@@ -52,10 +52,13 @@ async fn after_a_broken_stream_the_identical_transaction_is_sent_again() {
         if sent < 3 { Action::BreakStream } else { respond_with(vec![put_response(), rotated(5)]) }
     })
     .await;
+
     let transaction = node.acme().await.transact().when(When::record_absent("code", digest("c")));
     let step = Step::rotate(&token(4), RotateContext::new("web"));
     let transacted = transaction.then(put_step()).then(step).send(CALL_TIMEOUT).await.unwrap();
     assert_eq!(transacted.outcome.unwrap().len(), 2);
+
+    // The three attempts may differ only in the request's age.
     let mut operations = node.operations();
     assert_eq!(operations.len(), 3);
     for operation in &mut operations {
@@ -65,16 +68,18 @@ async fn after_a_broken_stream_the_identical_transaction_is_sent_again() {
     }
     let first = transact_request(&operations[0]);
     assert!(first.request.as_ref().is_some_and(|name| name.id.len() == 16));
-    assert!(operations.iter().all(|operation| transact_request(operation) == first), "minted once");
+    assert!(operations.iter().all(|operation| transact_request(operation) == first), "retries differ");
+
     let Some(v1::transact_operation::Operation::Rotate(rotate)) = &first.then[1].operation else {
-        panic!("the second step is a rotation")
+        panic!("the second step must be a rotation")
     };
     assert!(rotate.tenant.is_empty() && rotate.request.is_none(), "steps inherit both fields");
-    assert!(!rotate.successor.as_ref().unwrap().seal.is_empty(), "sealed for siblings");
+    assert!(!rotate.successor.as_ref().unwrap().seal.is_empty(), "replays need a sealed successor");
 }
 
 #[tokio::test]
 async fn responses_that_do_not_match_steps_are_errors() {
+    // The valid response would be a put, followed by a rotation to generation 5.
     let bad_responses: [fn() -> Action; 6] = [
         || respond_with(vec![put_response()]),
         || respond_with(vec![put_response(), put_response()]),
@@ -98,6 +103,7 @@ async fn responses_that_do_not_match_steps_are_errors() {
             respond_with(vec![Answer::PutRecord(refused), rotated(5)])
         },
     ];
+
     for (index, bad_response) in bad_responses.into_iter().enumerate() {
         let node = FakeNode::start(move |_| bad_response()).await;
         let step = Step::rotate(&token(4), RotateContext::new("web"));
@@ -109,9 +115,11 @@ async fn responses_that_do_not_match_steps_are_errors() {
 
 #[tokio::test]
 async fn invalid_transaction_reports_field_path_before_sending() {
-    let node = FakeNode::start(|_| panic!("nothing is to be sent")).await;
+    let node = FakeNode::start(|_| panic!("an invalid transaction must not be sent")).await;
     let acme = node.acme().await;
     let rotate = || Step::rotate(&token(4), RotateContext::new("web"));
+
+    // Each case is an invalid transaction, and the field that its error must name.
     let invalid_cases = [
         (acme.transact(), "then"),
         (acme.transact().when(When::record_exists("", digest("k"))), "compare[0].kind"),
@@ -122,12 +130,15 @@ async fn invalid_transaction_reports_field_path_before_sending() {
         ),
         ((0..33).fold(acme.transact(), |builder, _| builder.then(put_step())), "then"),
     ];
+
     for (transaction, field) in invalid_cases {
         match transaction.send(CALL_TIMEOUT).await {
             Err(Error::InvalidArgument { violations }) => assert_eq!(violations[0].field, field),
             other => panic!("{field}: {other:?}"),
         }
     }
+
+    // The debug output must not reveal the refresh token.
     let debug_output = format!("{:?}", acme.transact().then(rotate()));
     assert!(!debug_output.contains("jrt_"), "{debug_output}");
 }

@@ -47,9 +47,11 @@ impl FakeNode {
         &self,
         request: tonic::Request<v1::RotateRequest>,
     ) -> Result<tonic::Response<v1::RotateResponse>, Status> {
+        // Record only whether the call has a timeout: `deadline_ms` is 1 if it does, and 0 if not.
         let has_deadline = request.metadata().contains_key("grpc-timeout");
         let deadline_ms = u64::from(has_deadline);
         let request = Some(Request::Rotate(request.into_inner()));
+
         match self.run_script(v1::Operation { deadline_ms, request, ..v1::Operation::default() }) {
             Action::Respond(Response::Rotate(response)) => Ok(tonic::Response::new(response)),
             Action::Fail(failure) => Err(failure.into()),
@@ -67,6 +69,7 @@ async fn broken_unary_call_is_retried_with_same_request_id() {
         if calls == 1 { Action::BreakStream } else { Action::Respond(rotated(operation)) }
     })
     .await;
+
     let client = Client::connect(config([&node]).unary(true)).await.unwrap();
     let acme = client.tenant("acme").unwrap();
     let outcome = acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
@@ -78,8 +81,8 @@ async fn broken_unary_call_is_retried_with_same_request_id() {
     let second = rotate_request(&sent[1]);
     assert_eq!(first.request.as_ref().unwrap().id, second.request.as_ref().unwrap().id);
     assert_eq!(first.successor, second.successor);
-    assert!(sent.iter().all(|operation| operation.deadline_ms == 1), "each has a grpc-timeout");
-    assert!(node.batch_sizes().is_empty(), "nothing went through a pipeline");
+    assert!(sent.iter().all(|operation| operation.deadline_ms == 1), "grpc-timeout is missing");
+    assert!(node.batch_sizes().is_empty(), "unary calls must not use the pipeline");
 }
 
 #[tokio::test]
@@ -92,6 +95,7 @@ async fn unary_failure_preserves_retry_delay() {
         )
     })
     .await;
+
     let client = Client::connect(config([&node]).unary(true)).await.unwrap();
     let acme = client.tenant("acme").unwrap();
     let error = acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap_err();

@@ -14,8 +14,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::node::{Action, FakeNode, config};
 
-/// Sends a snapshot, but never begins a watch. Refuses watches of the tenants `unknown` and
-/// `foreign`, and echoes the first probe of the tenant `brief`.
+/// A watch service that sends snapshots, but normally never responds to a watch request.
+///
+/// It refuses watches of the tenants `unknown` and `foreign`. For tenants whose name starts with
+/// `brief`, it starts the watch, responds to the first heartbeat, and then sends nothing more.
 pub struct StalledWatchService;
 
 static REFUSED_WATCHES: AtomicU32 = AtomicU32::new(0);
@@ -90,11 +92,13 @@ async fn refused_watch_reports_reason_and_backs_off() {
     let probe_interval = Duration::from_millis(10);
     let idle_timeout = Duration::from_secs(10);
     let mut watcher = tenant.watch(Begin::Now, probe_interval, idle_timeout);
+
     // The watcher backs off for at least 25, 50, 100, 200 and then 400 ms.
     let notice = tokio::time::timeout(Duration::from_secs(1), watcher.next()).await;
     assert!(notice.is_err(), "{notice:?}");
     assert!((1..10).contains(&REFUSED_WATCHES.load(Ordering::Relaxed)), "{REFUSED_WATCHES:?}");
-    let reason = watcher.why_left().expect("it was refused");
+
+    let reason = watcher.why_left().expect("the watcher must report the refusal");
     assert!(reason.contains("no such tenant"), "{reason}");
 }
 
@@ -111,14 +115,21 @@ async fn allow_stale_view_requires_initial_load_and_enforces_horizon() {
     let node = FakeNode::start(|_| Action::Ignore).await;
     let tenant = node.client().await.tenant("brief-sweeping").unwrap();
     let view = tenant.view(ViewOptions { on_stale: OnStale::Allow, ..Default::default() }).unwrap();
+
+    // Before its initial load, the view allows no token.
     assert_eq!(view.check(&Claims::default()), Verdict::Stale(None));
+
+    // The heartbeat response carries position 10.
     let echoed = async {
         while view.position() < Position(10) {
             tokio::task::yield_now().await;
         }
     };
     tokio::time::timeout(Duration::from_secs(30), echoed).await.unwrap();
-    assert_eq!(view.staleness(), None, "an incomplete echo makes no view fresh");
+    assert_eq!(view.staleness(), None, "an incomplete heartbeat must leave the view stale");
+
+    // The node reported that the cluster was formed at 1,000 ms, and that its retained history
+    // starts at 500 ms and position 5. The view can't vouch for older tokens.
     let allows = |issued_at: Option<u64>, position| {
         let issued_at = issued_at.map(UnixMs);
         let claims = Claims { issued_at, position: Some(Position(position)), ..Claims::default() };
@@ -126,6 +137,7 @@ async fn allow_stale_view_requires_initial_load_and_enforces_horizon() {
     };
     assert!(allows(Some(1_000), 4) && allows(None, 5));
     assert!(!allows(Some(999), 5) && !allows(None, 4));
+
     let only_iat = |at| Claims { issued_at: Some(UnixMs(at)), ..Claims::default() };
     assert!(view.check(&only_iat(500)).allows() && !view.check(&only_iat(499)).allows());
 }
@@ -138,8 +150,11 @@ async fn a_view_ages_while_the_machine_is_suspended() {
         config([&node]).clock(|| Duration::from_secs(SUSPENDED_SECS.load(Ordering::Relaxed)));
     let tenant = Client::connect(config).await.unwrap().tenant("brief").unwrap();
     let view = tenant.view(ViewOptions::default()).unwrap();
+
     view.fresh(Position(0), Duration::from_secs(30)).await.unwrap();
     assert_eq!(view.check(&Claims::default()), Verdict::Active);
+
+    // Simulate a suspension of one minute, during which no heartbeat arrives.
     SUSPENDED_SECS.store(60, Ordering::Relaxed);
     assert_eq!(view.check(&Claims::default()), Verdict::Stale(Some(Duration::from_secs(60))));
 }

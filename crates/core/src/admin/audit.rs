@@ -1,5 +1,6 @@
-//! The progress of the nodes' audit logs, and the keys of their chains. The cluster stores both. So
-//! a loss of the newest lines, or of a whole log together with its node, is always noticed.
+//! The progress of each node's audit log, and the key of the log's MAC chain. Because the cluster
+//! stores both, it can detect the loss of a log's newest lines, or of a whole log together with its
+//! node.
 //!
 //! ```text
 //!  line ─ SHA-256 ─▶ digest ─ HMAC-SHA256 with the chain's key, 16 bytes ─▶ MAC at its end
@@ -65,11 +66,14 @@ pub fn chain(tables: &dyn ReadTables, id: ChainId) -> Result<Option<Chain>, Tabl
     read_row(tables, &keys::audit_chain(id))
 }
 
+/// Stores the last line that a node has reported for its audit log. The first report creates the
+/// chain.
 pub(crate) fn record_progress(ctx: &mut Context<'_>, command: &NoteAudit) -> Outcome {
     if ctx.level < Level::OF_AUDIT {
         let problem = "not every member keeps audit logs yet: upgrade all of them first";
         return Err(Refusal::invalid("audit", problem).into());
     }
+
     let NoteAudit { node, key, sequence, code } = command;
     let id = ChainId::from_key(key);
     match chain(ctx.tables, id)? {
@@ -80,6 +84,7 @@ pub(crate) fn record_progress(ctx: &mut Context<'_>, command: &NoteAudit) -> Out
         }
         _ => {}
     }
+
     let node = *node;
     let key = key.clone();
     let sequence = *sequence;

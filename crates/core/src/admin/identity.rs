@@ -1,12 +1,12 @@
-//! The identities that may call the store, and their permissions. The cluster stores them, so a
-//! change applies to all nodes from its position on.
+//! The identities that may call the store, and their permissions. They are replicated, so a change
+//! takes effect at the same log position on every node.
 //!
 //! An identity is recognized by the names in its certificates, or by API keys. Only hashes of the
 //! keys are stored. This module does not decide whether callers must authenticate. The nodes do, if
 //! access control is enabled.
 //!
 //! ```text
-//!  [IDENTITY] 0 0            the number of changes, from which nodes notice a change
+//!  [IDENTITY] 0 0            a counter that lets nodes detect that an identity has changed
 //!  [IDENTITY] 0 0 name       the identity
 //! ```
 
@@ -24,7 +24,7 @@ pub use crate::command::admin::identity::{
     ApiKey, Grant, Identity, KeptIdentity, KeyHash, Role, SetIdentity,
 };
 
-/// Returns all identities, by name.
+/// Returns all identities, sorted by name.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -45,7 +45,8 @@ pub fn get(
     read_row(tables, &keys::identity(name))
 }
 
-/// Returns how often identities were changed.
+/// Returns the total number of changes to identities. Nodes compare it with an earlier value to
+/// detect a change.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -53,16 +54,19 @@ pub fn change_count(tables: &dyn ReadTables) -> Result<u64, TablesError> {
     Ok(read_row(tables, &keys::identity_changes())?.unwrap_or_default())
 }
 
+/// Creates, replaces or deletes an identity, if its stored version matches the command's.
 pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
     command.check()?;
     if ctx.level < Level::OF_IDENTITIES {
         let problem = "not every member knows identities yet: upgrade all of them first";
         return Err(Refusal::invalid("identity", problem).into());
     }
+
     let key = keys::identity(&command.name);
     let stored: Option<KeptIdentity> = read_row(ctx.tables, &key)?;
     let version = stored.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(command.version), version)?;
+
     match (&command.identity, stored) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => ctx.remove(&key)?,
@@ -72,11 +76,12 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
             ctx.write(key, &stored)?;
         }
     }
+
     count_change(ctx)?;
     Ok(Done::IdentitySet { version: command.identity.as_ref().map_or(0, |_| version + 1) })
 }
 
-/// Removes the roles in a tenant from all identities.
+/// Removes from every identity the roles that it has in the tenant `id`.
 pub(crate) fn withdraw_grants_in(ctx: &mut Context<'_>, id: &TenantId) -> Result<(), TablesError> {
     for (name, KeptIdentity { mut identity, version }) in identities(ctx.tables)? {
         if identity.grants.extract_if(.., |grant| grant.tenant.as_ref() == Some(id)).count() > 0 {
@@ -92,8 +97,8 @@ fn count_change(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     ctx.write(keys::identity_changes().to_vec(), &change_count)
 }
 
-/// Checks that no other identity has the same name or key, that the tenants exist, and that the
-/// limit is not reached.
+/// Checks that `identity` can be stored: the tenants of its grants exist, the number of identities
+/// stays within the limit, and no other identity has one of its certificate names or API keys.
 fn check_conflicts(
     ctx: &mut Context<'_>,
     name: &IdentityName,
@@ -106,14 +111,17 @@ fn check_conflicts(
             return Err(Refusal::invalid("grants", &problem).into());
         }
     }
+
     let all = identities(ctx.tables)?;
     if all.len() >= limits::IDENTITIES_MAX && all.iter().all(|(other_name, _)| other_name != name) {
         return Err(Refusal::limit("IDENTITIES_MAX", limits::IDENTITIES_MAX).into());
     }
+
     for (other, KeptIdentity { identity: other_identity, .. }) in &all {
         if other == name {
             continue;
         }
+
         if other_identity
             .certificates
             .iter()
@@ -123,6 +131,7 @@ fn check_conflicts(
                 format!("names a certificate that belongs to {other}: remove it there first");
             return Err(Refusal::invalid("certificates", &problem).into());
         }
+
         if other_identity
             .keys
             .iter()

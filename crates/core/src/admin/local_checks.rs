@@ -1,8 +1,9 @@
-//! The cluster's setting for local checks. While it is on, a node may report from its own rows that
-//! a token or session is active. In return, [replies that report an
-//! invalidation](invalidation_position) wait for all nodes.
+//! The cluster's setting for local checks. While it is on, a node may report that a token or
+//! session is active from its own rows alone. To keep such checks correct, [a reply that reports an
+//! invalidation](invalidation_position) is delayed until all nodes have seen that invalidation.
 //!
-//! No rule depends on the setting. It is stored as a row so that the log orders its changes.
+//! The state machine's rules don't depend on the setting. It is stored as a row so that all nodes
+//! see its changes in log order.
 
 mod ends;
 
@@ -40,7 +41,8 @@ impl LocalCheckSetting {
         Ok(read_row(tables, &keys::local_checks())?.unwrap_or_default())
     }
 
-    /// Whether local checks cover the records of `kind` or, for `None`, access tokens and sessions.
+    /// Returns whether nodes may check records of `kind` locally. If `kind` is `None`, returns
+    /// whether they may check access tokens and sessions locally.
     #[must_use]
     pub fn covers(&self, kind: Option<&RecordKind>) -> bool {
         self.is_on && kind.is_none_or(|kind| self.kinds.contains(kind))
@@ -68,6 +70,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetLocalChecks) -> Outcome {
     };
     kinds.sort_unstable();
     kinds.dedup();
+
     let already = (is_on, &kinds) == (old.is_on, &old.kinds);
     if !already {
         let new = LocalCheckSetting { is_on, kinds, changed: ctx.position };

@@ -14,7 +14,7 @@ use crate::tables::{ReadTables, TablesError};
 
 pub use crate::command::admin::member_name::NameMember;
 
-/// Returns the names of all members that have one.
+/// Returns the members' certificate names by node id. Members without a name are omitted.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -29,6 +29,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &NameMember) -> Outcome {
         ctx.remove(&key)?;
         return Ok(Done::MemberNamed);
     };
+
     let names = member_names(ctx.tables)?;
     if names.iter().any(|(member, known)| *member != command.member && known == name) {
         return Err(Refusal::AlreadyExists.into());
@@ -36,6 +37,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &NameMember) -> Outcome {
     if !names.contains_key(&command.member) && names.len() >= limits::MEMBERS_MAX {
         return Err(Refusal::limit("MEMBERS_MAX", limits::MEMBERS_MAX).into());
     }
+
     ctx.write(key, name)?;
     Ok(Done::MemberNamed)
 }

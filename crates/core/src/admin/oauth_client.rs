@@ -1,9 +1,9 @@
-//! Clients of the store's own OAuth endpoints (RFC 7009, RFC 7662). The cluster stores them, so a
-//! change applies to all nodes from its position on.
+//! Clients of the store's own OAuth endpoints (RFC 7009, RFC 7662). They are replicated, so a
+//! change takes effect at the same log position on every node.
 //!
 //! ```text
 //!  [OAUTH_CLIENT] 0 0                 the number of clients
-//!  [OAUTH_CLIENT] 0 0 id tenant       the client. Requests may omit the tenant
+//!  [OAUTH_CLIENT] 0 0 id tenant       the client, by id first because requests may omit the tenant
 //! ```
 
 use crate::admin::identity::ApiKey;
@@ -39,8 +39,9 @@ pub fn get(
     read_row(tables, &keys::oauth_client(tenant, id))
 }
 
-/// Returns the clients after `after`, sorted by id, then by tenant. If `id` is set, returns only
-/// clients with that id. A page with fewer than [`PAGE_SIZE`] clients is the last.
+/// Returns the page of clients that follows the cursor `after`, sorted by id and then by tenant. If
+/// `id` is set, returns only clients with that id. A page with fewer than [`PAGE_SIZE`] clients is
+/// the last page.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -53,21 +54,25 @@ pub fn page(
     if let Some((tenant, id, _)) = after {
         from = keys::successor(&keys::oauth_client(tenant, id));
     }
+
     let found = read_rows(tables, (from, to), PAGE_SIZE, keys::parse_oauth_client)?;
     Ok(found.into_iter().map(|((tenant, id), client)| (tenant, id, client)).collect())
 }
 
+/// Creates, replaces or deletes a client, if its stored version matches the command's.
 pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
     command.check()?;
     if ctx.level < Level::OF_OAUTH_CLIENTS {
         let problem = "not every member knows OAuth clients yet: upgrade all of them first";
         return Err(Refusal::invalid("client", problem).into());
     }
+
     let SetOauthClient { tenant, id, client, version } = command;
     let key = keys::oauth_client(tenant, id);
     let stored: Option<KeptOauthClient> = read_row(ctx.tables, &key)?;
     let stored_version = stored.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(*version), stored_version)?;
+
     match (client, &stored) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => {
@@ -80,10 +85,12 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
             if stored.is_none() {
                 increment_count(ctx)?;
             }
+
             let stored = KeptOauthClient { client: client.clone(), version: version + 1 };
             ctx.write(key, &stored)?;
         }
     }
+
     Ok(Done::OauthClientSet { version: client.as_ref().map_or(0, |_| version + 1) })
 }
 
@@ -102,11 +109,12 @@ fn increment_count(ctx: &mut Context<'_>) -> Result<(), Error> {
     if new_count > max as u64 {
         return Err(Refusal::limit("OAUTH_CLIENTS_MAX", max).into());
     }
+
     Ok(ctx.write(key.to_vec(), &new_count)?)
 }
 
-/// Checks that no other tenant has a client with the same id and secret, because these two identify
-/// the tenant.
+/// Checks that no other tenant has a client with the same id and secret. If a request omits the
+/// tenant, the client's id and secret must identify the tenant unambiguously.
 fn check_secret_conflicts(
     ctx: &mut Context<'_>,
     command: &SetOauthClient,
@@ -116,6 +124,7 @@ fn check_secret_conflicts(
     let limit = limits::OAUTH_CLIENTS_MAX;
     let others: Vec<(_, KeptOauthClient)> =
         read_rows(ctx.tables, all, limit, keys::parse_oauth_client)?;
+
     for ((tenant, _), other) in others {
         let is_shared =
             |secret: &ApiKey| client.secrets.iter().any(|candidate| candidate.hash == secret.hash);

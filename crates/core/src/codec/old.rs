@@ -1,10 +1,11 @@
-//! Rules that only apply to the first forms of stored values. Add nothing here.
+//! Compatibility rules for values in the legacy forms 1 and 2. New fields must not be added here.
 //!
 //! Releases before level 9 could not add a field to a structure. They wrote newer fields after
 //! everything else, and gave operations with such fields an alternate tag.
 //!
-//! The names in this file are those that serde reports. The enumerations pin their names with
-//! `#[serde(rename)]`. A variant or a field that is named here needs the same if you rename it.
+//! The names in this file are the names that serde reports. The enums pin their names with
+//! `#[serde(rename)]`. If you rename a variant or field that is listed here, pin its old name in
+//! the same way.
 
 /// The variants of an enum that have two tags: the normal one, and an alternate that is used if a
 /// newer field is set.
@@ -41,8 +42,8 @@ impl AlternateTags {
         Some((self.first_tag as usize + offset) as u8)
     }
 
-    /// Returns the index in `all` of the variant with this tag, and whether the tag is its
-    /// alternate.
+    /// Looks up the variant with the encoded `tag`. Returns its index in `variant_names`, and
+    /// whether `tag` is its alternate tag. Returns `None` for an unknown tag.
     pub(super) fn variant_index(&self, tag: u32, all: &[&str]) -> Option<(u32, bool)> {
         let index = match tag.checked_sub(self.first_tag) {
             None => tag,
@@ -57,8 +58,9 @@ impl AlternateTags {
     }
 }
 
-/// Whether a field contains a structure that has a newer field. If the field is `None`, a zero is
-/// written for the newer field.
+/// Returns whether `field` of `structure` holds an optional nested structure to which a newer
+/// release has added a field. Even if the nested structure is `None`, the legacy forms reserve a
+/// zero byte for that added field.
 pub(super) fn contains_later_field(structure: &str, field: &str) -> bool {
     (structure, field) == ("CreateFamily", "code")
 }

@@ -1,6 +1,6 @@
 //! Sinks for encoded bytes: a buffer, and a counter that only measures the size.
 
-/// Receives the bytes of a value.
+/// A sink for the encoded bytes of a value.
 pub(super) trait Output: Default {
     /// An offset in the output. The default is the beginning.
     type Mark: Copy + Default;
@@ -8,23 +8,24 @@ pub(super) trait Output: Default {
     /// Creates an output with enough capacity for most values.
     fn preallocated() -> Self;
 
-    /// Returns a mark for the current end of the output.
+    /// Returns the offset of the current end of the output.
     fn end(&self) -> Self::Mark;
 
     fn push(&mut self, byte: u8);
 
     fn extend(&mut self, bytes: &[u8]);
 
-    /// Adds what `other` has received since a mark.
+    /// Appends the bytes of `other`, from the offset `start` to its end.
     fn append(&mut self, other: &Self, since: Self::Mark);
 
-    /// Replaces the byte at a mark. At least one later byte must be nonzero.
+    /// Overwrites the byte at `offset`. At least one later byte must be nonzero, because
+    /// [`ByteCounter`] ignores this call, and must still know that the output is not all zeros.
     fn replace(&mut self, mark: Self::Mark, byte: u8);
 
-    /// Removes everything after a mark.
+    /// Removes all bytes from `offset` on.
     fn truncate(&mut self, mark: Self::Mark);
 
-    /// Returns the number of bytes since a mark, if all of them are zero.
+    /// Returns the number of bytes from `start` to the end, or `None` if any of them is nonzero.
     fn zeros_since(&self, since: Self::Mark) -> Option<usize>;
 }
 

@@ -14,8 +14,9 @@
 //! In the *compact* variant, 64-bit numbers are LEB128 varints. A timestamp or a position is stored
 //! as the zigzag-encoded delta from the previous one.
 //!
-//! One list of fields defines both directions ([`plain!`]), so they can't differ. Decoding makes
-//! the same checks as with serde: identifiers, UTF-8, and lengths that exceed the remaining bytes.
+//! The [`plain!`] macro generates the encoder and the decoder from one list of fields, so they
+//! always match. The decoder validates its input as the serde decoder does: it rejects invalid
+//! identifiers, invalid UTF-8, and lengths that exceed the remaining bytes.
 
 use std::sync::Arc;
 
@@ -81,14 +82,14 @@ impl<'a> Reader<'a> {
 
     fn bytes(&mut self, len: usize) -> Result<&'a [u8], PlainError> {
         let (bytes, remaining) =
-            self.rest.split_at_checked(len).ok_or(self.error("it is cut off"))?;
+            self.rest.split_at_checked(len).ok_or(self.error("it is truncated"))?;
         self.rest = remaining;
         Ok(bytes)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], PlainError> {
         let (bytes, remaining) =
-            self.rest.split_first_chunk().ok_or(self.error("it is cut off"))?;
+            self.rest.split_first_chunk().ok_or(self.error("it is truncated"))?;
         self.rest = remaining;
         Ok(*bytes)
     }
@@ -106,7 +107,7 @@ impl<'a> Reader<'a> {
     }
 
     fn len(&mut self) -> Result<usize, PlainError> {
-        // The cast is safe: the length is compared with the number of remaining bytes.
+        // The cast is harmless, because callers check the length against the remaining bytes.
         self.leb128(u32::BITS).map(|len| len as usize)
     }
 
@@ -133,8 +134,9 @@ pub(crate) trait Plain: Sized {
     }
 }
 
-/// Defines the layout of a structure: these fields, in this order. The fields in `later` are
-/// written after it, in another form: see [`super::decode_plain`].
+/// Implements [`Plain`] for a structure by encoding the listed fields in the listed order. The
+/// fields under `later` are skipped, and decode to their defaults. They are stored separately after
+/// the structure: see [`super::decode_plain`].
 macro_rules! plain {
     ($name:ident { $($field:ident),* $(,)? } $(later { $($later:ident),* })?) => {
         impl $crate::codec::plain::Plain for $name {
@@ -164,7 +166,7 @@ macro_rules! numbers {
             }
 
             fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-                Ok(Self::from_le_bytes(from.array()?))
+                Ok(Self::from_le_bytes(from.read_array()?))
             }
         }
     )*};
@@ -185,13 +187,15 @@ impl Plain for u64 {
     }
 }
 
+/// Implements [`Plain`] for numbers that the compact variant stores as deltas.
 macro_rules! differences {
     ($($name:ident from $last:ident),*) => {$(
         impl Plain for $name {
             fn write(&self, to: &mut Writer) {
                 let Some(last) = &mut to.compact else { return self.0.write(to) };
                 let step = self.0.wrapping_sub(std::mem::replace(&mut last.$last, self.0));
-                to.leb128((step << 1) ^ (step >> 63).wrapping_neg());
+                // Zigzag encoding gives small negative deltas short varints, too.
+                to.write_varint((step << 1) ^ (step >> 63).wrapping_neg());
             }
 
             fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
@@ -228,7 +232,7 @@ macro_rules! names {
             }
 
             fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-                let text = from.text()?;
+                let text = from.read_str()?;
                 Self::new(text).map_err(|_| from.error("invalid identifier"))
             }
         }
@@ -313,10 +317,12 @@ impl<T: Plain> Plain for Vec<T> {
 
     fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
         let len = from.len()?;
-        // Each value has at least one byte, so a wrong length can't cause a large allocation.
+        // Each element takes at least one byte, so a larger length is corrupt. Rejecting it here
+        // prevents a huge allocation.
         if len > from.rest.len() {
-            return Err(from.error("it is cut off"));
+            return Err(from.error("it is truncated"));
         }
+
         let mut values = Self::with_capacity(len.min(64));
         for _ in 0..len {
             values.push(T::read(from)?);
@@ -340,18 +346,19 @@ impl<A: Plain, B: Plain> Plain for (A, B) {
     }
 }
 
-/// For values that are rarely set: encodes them with serde, as a byte string.
+/// Implements [`Plain`] by embedding a type's serde encoding as a byte string. This is slower, and
+/// is meant for values that are rarely set.
 macro_rules! rare {
     ($($name:ty),*) => {$(
         impl $crate::codec::plain::Plain for $name {
             fn write(&self, to: &mut $crate::codec::plain::Writer) {
-                $crate::codec::plain::write_rare(self, to);
+                $crate::codec::plain::write_with_serde(self, to);
             }
 
             fn read(
                 from: &mut $crate::codec::plain::Reader<'_>,
             ) -> Result<Self, $crate::codec::plain::PlainError> {
-                $crate::codec::plain::read_rare(from)
+                $crate::codec::plain::read_with_serde(from)
             }
         }
     )*};
@@ -407,6 +414,7 @@ mod tests {
         let edges = [0, 1, 127, 128, u64::MAX / 2, u64::MAX / 2 + 1, u64::MAX];
         let pairs = edges.iter().flat_map(|a| edges.iter().flat_map(move |b| [*a, *b]));
         let all: Vec<_> = pairs.map(|value| (value, (UnixMs(value), Position(!value)))).collect();
+
         let mut writer = Writer::new(Vec::new(), true);
         all.write(&mut writer);
         assert_eq!(Plain::read(&mut Reader::new(&writer.bytes, true)), Ok(all));
@@ -414,6 +422,7 @@ mod tests {
 
     #[test]
     fn rows_round_trip() {
+        // The length's varint grows by one byte at 128 and at 16,384.
         for payload in [0, 1, 127, 128, 16_383, 16_384, 70_000] {
             let bytes = encode_row(&row(payload));
             let mut reader = Reader::new(&bytes, false);
@@ -427,7 +436,7 @@ mod tests {
         let bytes = encode_row(&row(130));
         for len in 0..bytes.len() {
             let error = Row::read(&mut Reader::new(&bytes[..len], false)).unwrap_err();
-            assert!(error.to_string().starts_with("it is cut off"), "{len}: {error}");
+            assert!(error.to_string().starts_with("it is truncated"), "{len}: {error}");
         }
     }
 
@@ -435,15 +444,20 @@ mod tests {
     fn malformed_input_error_reports_offset() {
         let read = |bytes: &[u8]| Option::<ClientId>::read(&mut Reader::new(bytes, false));
         let error_message = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
+
+        // A valid input consists of the option tag, the length and the text.
         assert_eq!(read(&[1, 1, b'a']).unwrap().unwrap().as_str(), "a");
+
         let invalid_tag = "invalid option tag, 1 bytes before the end";
         assert_eq!(error_message(&[2, 1]), invalid_tag);
         assert_eq!(error_message(&[1, 1, 0xff]), "text that is not UTF-8, 0 bytes before the end");
         assert_eq!(error_message(&[1, 1, b'\n']), "invalid identifier, 0 bytes before the end");
         assert_eq!(error_message(&[1, 0]), "invalid identifier, 0 bytes before the end");
+
         let endless = [1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
         assert_eq!(error_message(&endless), "unterminated varint, 1 bytes before the end");
+
         let huge = Vec::<u64>::read(&mut Reader::new(&[0xff, 0xff, 0xff, 0x7f, 0, 0], false));
-        assert_eq!(huge.unwrap_err().to_string(), "it is cut off, 2 bytes before the end");
+        assert_eq!(huge.unwrap_err().to_string(), "it is truncated, 2 bytes before the end");
     }
 }

@@ -1,4 +1,5 @@
-//! Decodes what [`super::write`] encoded, in this or an earlier release.
+//! The serde deserializer for values that [`super::write`] has encoded, in this or an earlier
+//! release.
 
 use serde::de::value::U32Deserializer;
 use serde::de::{self, Deserialize, DeserializeSeed, IntoDeserializer as _, Visitor};
@@ -11,10 +12,10 @@ use crate::command::level::Level;
 /// few levels deep.
 const LIST_DEPTH_MAX: u32 = 16;
 
-/// The bytes of a missing field: all zeros, its default value.
+/// The input from which an omitted field is decoded. Zeros decode to the field's default value.
 static ZEROS: [u8; 64] = [0; 64];
 
-/// Decodes a value. Also returns the number of bytes after it.
+/// Decodes one value from the start of `bytes`. Returns the value and the number of unread bytes.
 pub(super) fn read<'de, T: Deserialize<'de>>(
     form: Form,
     bytes: &'de [u8],
@@ -25,6 +26,7 @@ pub(super) fn read<'de, T: Deserialize<'de>>(
         has_field_counts: form == Form::Counted,
         list_depth: 0,
     };
+
     let value = match form {
         Form::Extended => reader.read_extended()?,
         _ => T::deserialize(&mut reader)?,
@@ -34,7 +36,9 @@ pub(super) fn read<'de, T: Deserialize<'de>>(
 
 struct Reader<'de> {
     input: &'de [u8],
-    /// In the first forms: the fields that were added later, if any of them is set.
+    /// In the legacy forms, the unread part of the trailer: the bytes after a value that hold the
+    /// fields added by newer releases. `None` if there is no trailer, or its start is not known
+    /// yet.
     later: Option<&'de [u8]>,
     has_field_counts: bool,
     /// The current nesting depth of lists.
@@ -61,7 +65,7 @@ impl<'de> Reader<'de> {
     fn len(&mut self) -> Result<usize, FormError> {
         let len = usize::try_from(self.number::<u64>()?).unwrap_or(usize::MAX);
         if len > self.input.len() {
-            return Err(FormError::Message("it is cut off".to_owned()));
+            return Err(FormError::Message("it is truncated".to_owned()));
         }
         Ok(len)
     }
@@ -70,13 +74,18 @@ impl<'de> Reader<'de> {
         std::str::from_utf8(self.bytes()?).map_err(de::Error::custom)
     }
 
-    /// Decodes a value with fields that were added later. They come after all others, so their
-    /// start is only known once the others were read.
+    /// Decodes a value whose added fields are stored in a trailer, after all original fields. This
+    /// takes two passes, because the trailer's start is known only once the original fields have
+    /// been read.
     fn read_extended<T: Deserialize<'de>>(&mut self) -> Result<T, FormError> {
         let start = self.input;
         let outer = self.later.take();
+
+        // The first pass only finds the trailer.
         T::deserialize(&mut *self)?;
         self.later = Some(std::mem::replace(&mut self.input, start));
+
+        // The second pass reads the added fields from the trailer. The input continues after it.
         let value = T::deserialize(&mut *self)?;
         self.input = std::mem::replace(&mut self.later, outer).unwrap_or_default();
         Ok(value)
@@ -92,6 +101,7 @@ impl<'de> Reader<'de> {
         if count > names.len() {
             return Err(FormError::UnknownField);
         }
+
         Ok(Fields {
             reader: self,
             structure,
@@ -168,6 +178,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         if self.list_depth > LIST_DEPTH_MAX {
             return Err(FormError::Message("it is nested too deeply".to_owned()));
         }
+
         let value = visitor.visit_seq(Elements { reader: self, remaining })?;
         self.list_depth -= 1;
         Ok(value)
@@ -206,7 +217,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         visitor: V,
     ) -> Result<V::Value, FormError> {
         let index = old::alternate_tags(name).variant_index(self.number()?, variants);
-        // Variants are only appended, so a number after the last one belongs to a later release.
+        // New variants are always appended, so an out-of-range tag comes from a newer release.
         let (index, is_extended) = index.ok_or(FormError::UnknownField)?;
         visitor.visit_enum(Variant {
             reader: self,
@@ -271,11 +282,16 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
         let index = self.next;
         let Some(name) = self.names.get(index) else { return Ok(None) };
         self.next += 1;
+
+        // Original fields, and all fields that form 3 has stored, come from the main input.
         let since = self.later.iter().find(|(field, _)| field == name);
         let since = since.filter(|_| !reader.has_field_counts);
         if since.is_none() && index < self.count {
             let before = reader.input;
             let value = seed.deserialize(&mut *reader)?;
+
+            // A nested structure that is `None` still has a zero byte in the trailer. Skip that
+            // byte.
             if let Some(later) = reader.later
                 && before.len() - reader.input.len() == 1
                 && before[0] == 0
@@ -287,6 +303,9 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
             }
             return Ok(Some(value));
         }
+
+        // Any other field comes from the trailer if it is stored there, and otherwise gets its
+        // default value.
         let later = reader.later.take();
         let later_input =
             later.filter(|_| since.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX));

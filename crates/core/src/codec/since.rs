@@ -1,19 +1,20 @@
-//! Lists the fields that were added to a structure later, each with the first level that allows it.
-//! To add a field to stored data, append it to its structure, and list it here.
+//! Lists the fields that newer releases have added to stored structures, each with the lowest level
+//! at which it may be set. To add a field, append it to its structure, and list it here.
 //!
-//! A new field's default value must mean the same as its absence: `None`, `false`, zero, empty.
+//! A new field's default value (`None`, `false`, zero or empty) must preserve the earlier
+//! behaviour, because older data decodes to that value.
 //!
 //! The codec finds a structure in this list by the name that serde reports. Each listed structure
 //! pins that name with `#[serde(rename)]`, so that renaming its type can't change stored bytes.
 
 use crate::command::level::Level;
 
-/// The highest level whose fields forms 1 and 2 can encode.
+/// Forms 1 and 2 can encode the fields that were added up to this level. Newer fields need form 3.
 pub(super) const LEGACY_FORM_LEVEL_MAX: Level = Level::OF_SIGNALS;
 
 macro_rules! since {
     ($($(#[$when:meta])? $structure:literal { $($field:ident: $level:ident),* $(,)? })*) => {
-        /// The fields of a structure that were added later.
+        /// Returns the fields that newer releases have added to `structure`, with their levels.
         pub(super) fn later_fields(structure: &str) -> &'static [(&'static str, Level)] {
             match structure {
                 $($(#[$when])? $structure => {

@@ -1,5 +1,5 @@
-//! Tests with one structure in three releases: the first one, one with a field of level 5, and the
-//! current one.
+//! Tests of compatibility between releases. They use one structure as the first release defined it,
+//! and as the current release defines it, with a field of level 5 and several newer fields.
 
 use serde::{Deserialize, Serialize};
 
@@ -83,6 +83,7 @@ fn encoding_is_unchanged_if_no_new_field_is_set() {
 #[test]
 fn fields_up_to_level_8_are_encoded_last() {
     let extended = now::Outer { older: Some(7), ..current_value() };
+    // Form 2 is the body of form 1, followed by `Some(7)`.
     let body = [&encode(&old_value())[1..], &[1, 7]].concat();
     assert_eq!(encode(&extended), [&[2][..], &body].concat());
     assert_eq!(read::<now::Outer>(&encode(&extended)).unwrap(), extended);
@@ -92,6 +93,7 @@ fn fields_up_to_level_8_are_encoded_last() {
 fn new_fields_round_trip_and_old_decoder_rejects_them() {
     let inner = |more| Some(now::Inner { text: String::new(), more });
     let choice = now::Choice::More;
+
     for extended in [
         now::Outer { newer: true, ..current_value() },
         now::Outer { list: vec![0, 1, 300], older: Some(0), ..current_value() },
@@ -103,6 +105,8 @@ fn new_fields_round_trip_and_old_decoder_rejects_them() {
         assert_eq!(read::<now::Outer>(&bytes).unwrap(), extended);
         assert!(matches!(read::<first::Outer>(&bytes), Err(DecodeError::Unknown)), "{extended:?}");
     }
+
+    // The old decoder also rejects a new enum variant.
     let bytes = encode(&now::Outer { choice, ..current_value() });
     assert!(matches!(read::<first::Outer>(&bytes), Err(DecodeError::Unknown)));
 }
@@ -110,6 +114,8 @@ fn new_fields_round_trip_and_old_decoder_rejects_them() {
 #[test]
 fn trailing_default_fields_are_omitted() {
     let bytes = encode(&now::Outer { inner: None, newer: true, ..current_value() });
+    // The field count 5, then `number` (5 bytes), `inner` (1), `choice` (4), `older` (1) and
+    // `newer` (1). The empty `list` is omitted.
     let fields = [5, 252, 112, 17, 1, 0, 0, 1, 251, 44, 1, 0, 1];
     assert_eq!(bytes, [&[3][..], &fields].concat());
 }
@@ -123,6 +129,7 @@ fn required_level_is_highest_level_of_set_fields() {
         assert_eq!(counted.level, written.level);
         counted.level
     };
+
     assert_eq!(required_level(&current_value()), Level::FIRST);
     assert_eq!(required_level(&now::Outer { older: Some(0), ..current_value() }), Level::OF_GRANTS);
     assert_eq!(
@@ -143,15 +150,19 @@ fn truncated_or_corrupt_input_never_panics() {
         now::Outer { older: Some(7), ..current_value() },
         now::Outer { inner, list: vec![1, 2], ..current_value() },
     ];
+
     for bytes in values.iter().map(encode) {
         for len in 0..bytes.len() {
             assert!(read::<now::Outer>(&bytes[..len]).is_err(), "{len} of {bytes:?}");
+
+            // Corrupt input may still decode, so the result is ignored.
             for corrupt_byte in [0, 1, 2, 3, 127, 250, 251, 252, 253, 255] {
                 let mut changed = bytes.clone();
                 changed[len] = corrupt_byte;
                 let _ = read::<now::Outer>(&changed);
             }
         }
+
         assert!(matches!(
             read::<now::Outer>(&[&bytes[..], &[0]].concat()),
             Err(DecodeError::Trailing { excess: 1 })
@@ -163,6 +174,7 @@ fn truncated_or_corrupt_input_never_panics() {
 fn list_nesting_depth_is_limited() {
     #[derive(Debug, Serialize, Deserialize)]
     struct Nested(Vec<Nested>);
+
     let deep = |depth| (0..depth).fold(Nested(Vec::new()), |inner, _| Nested(vec![inner]));
     assert!(read::<Nested>(&encode(&deep(15))).is_ok());
     let refused = read::<Nested>(&encode(&deep(16))).unwrap_err();

@@ -1,4 +1,4 @@
-//! Encodes a value: serde describes its content, and bincode encodes the single numbers.
+//! The serde serializer for stored values. It uses bincode only to encode individual numbers.
 
 use serde::ser::{self, Impossible, Serialize};
 
@@ -10,24 +10,27 @@ use crate::command::level::Level;
 /// An encoded value.
 pub(super) struct EncodedValue<O> {
     pub(super) form: Form,
-    /// The bytes after the number of the form.
+    /// The reserved header, followed by the encoded value.
     pub(super) bytes: O,
-    /// The highest level of the fields that are set.
+    /// The level that the value requires: the highest level among its fields that are set.
     pub(super) level: Level,
 }
 
-/// Encodes a value after `header_len` zero bytes, in the lowest form that can represent it.
+/// Encodes `value` in the lowest form that can represent it. The output begins with `header_len`
+/// zero bytes, which the caller can fill in.
 pub(super) fn write<O: Output>(
     value: &(impl Serialize + ?Sized),
     header_len: usize,
 ) -> EncodedValue<O> {
+    // Try the legacy forms first. If a field doesn't fit them, start again with field counts.
     let mut writer = Writer::<O>::new(header_len, false);
     let mut result = value.serialize(&mut writer);
     if let Err(FormError::NeedsCountedForm) = result {
         writer = Writer::new(header_len, true);
         result = value.serialize(&mut writer);
     }
-    result.expect("our types hold nothing that can't be written");
+    result.expect("stored types use only supported serde features");
+
     let Writer { mut bytes, later, has_field_counts, level } = writer;
     let form = if has_field_counts {
         Form::Counted
@@ -42,7 +45,8 @@ pub(super) fn write<O: Output>(
 
 struct Writer<O> {
     bytes: O,
-    /// In forms 1 and 2, buffers the fields that were added later until the enclosing value ends.
+    /// In forms 1 and 2, buffers the fields that newer releases have added. They are appended after
+    /// the original fields of the enclosing value.
     later: O,
     has_field_counts: bool,
     level: Level,
@@ -78,8 +82,10 @@ impl<O: Output> Writer<O> {
     fn fields(&mut self, structure: &'static str) -> Fields<'_, O> {
         let count_offset = self.bytes.end();
         if self.has_field_counts {
+            // Reserve a byte for the field count.
             self.bytes.push(0);
         }
+
         let end = self.bytes.end();
         let later = later_fields(structure);
         Fields { writer: self, structure, later, count_offset, field_count: 0, end }
@@ -174,6 +180,9 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
         else {
             return value.serialize(self);
         };
+
+        // This variant has a trailer of its own. If any field in the trailer is set, append the
+        // trailer, and signal that with the alternate tag.
         let outer = std::mem::take(&mut self.later);
         value.serialize(&mut *self)?;
         let later = std::mem::replace(&mut self.later, outer);
@@ -262,7 +271,8 @@ struct Fields<'a, O: Output> {
     /// In form 3, the offset of the byte that holds the field count.
     count_offset: O::Mark,
     field_count: u8,
-    /// The end of the last field that is set.
+    /// The offset after the last field that has a non-default value. Form 3 drops the fields after
+    /// it.
     end: O::Mark,
 }
 
@@ -272,6 +282,8 @@ impl<O: Output> Fields<'_, O> {
         let start = writer.bytes.end();
         value.serialize(&mut *writer)?;
         self.field_count += 1;
+
+        // In forms 1 and 2, an original field stays where it was written.
         let since = self.later.iter().find(|(field, _)| *field == name);
         if since.is_none() && !writer.has_field_counts {
             let has_later_field =
@@ -281,10 +293,13 @@ impl<O: Output> Fields<'_, O> {
             }
             return Ok(());
         }
+
         let is_set = writer.bytes.zeros_since(start).is_none();
         if is_set && let Some((_, level)) = since {
             writer.level = writer.level.max(*level);
         }
+
+        // In form 3, the field count extends to the last field that is set.
         if writer.has_field_counts {
             if is_set {
                 writer.bytes.replace(self.count_offset, self.field_count);
@@ -292,6 +307,9 @@ impl<O: Output> Fields<'_, O> {
             }
             return Ok(());
         }
+
+        // In forms 1 and 2, an added field moves to the trailer. A field that is too new for these
+        // forms is dropped if it has its default value, and requires form 3 otherwise.
         if since.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX) {
             writer.later.append(&writer.bytes, start);
         } else if is_set {
@@ -301,6 +319,7 @@ impl<O: Output> Fields<'_, O> {
         Ok(())
     }
 
+    /// Finishes the structure. In form 3, drops the trailing fields that have default values.
     fn close(self) {
         if self.writer.has_field_counts {
             self.writer.bytes.truncate(self.end);

@@ -1,17 +1,19 @@
 //! Detects jumps of the machine's clock, and defines how to set it back.
 //!
-//! A running cluster writes an entry every few seconds. So if a stamp is far ahead of the clock,
-//! either no node was running (or all were suspended), or all hosts started with wrong clocks. The
-//! machine can't know which. So its clock follows the stamp, and a row records the jump:
+//! A running cluster writes an entry every few seconds. So if an entry's timestamp is far ahead of
+//! the machine's clock, either no node was running (or all were suspended), or all hosts started
+//! with incorrect clocks. The machine can't tell these cases apart. It advances its clock to the
+//! timestamp, and records the jump in a row, with these effects:
 //!
-//! - for [`JUMP_DOUBT_PERIOD`], sweeps remove nothing;
-//! - until the next jump, the clock can be set back, but not further than without the jump. So
-//!   revocations and deletions also reach what has only expired because of the jump;
-//! - replies from before the jump are remembered as if they were new.
+//! - For [`JUMP_DOUBT_PERIOD`], the jump is *doubted*, and sweeps remove nothing.
+//! - Until the next jump, the clock can be set back, at most to the time that it would show without
+//!   the jump. Rows that expired only because of the jump would then become active again, so
+//!   revocations and deletions also apply to them.
+//! - Replies from before the jump stay cached as if they were new.
 //!
-//! Rows that were written since the jump contain wrong instants. They are corrected together with
-//! the clock ([`crate::maintenance::clock_correction`]). So existing data stays active, and a
-//! lifetime of three seconds still lasts three seconds. This reads all rows once.
+//! Rows that were written after a faulty jump contain incorrect timestamps. Setting the clock back
+//! scans all rows once and corrects those timestamps ([`crate::maintenance::clock_correction`]).
+//! Existing data therefore stays active, and a lifetime of three seconds still lasts three seconds.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,17 +29,18 @@ use crate::tenant::TenantRow;
 /// How long sweeps keep expired rows after a clock jump.
 pub const JUMP_DOUBT_PERIOD: DurationMs = DurationMs::from_secs(10 * 60);
 
-/// A larger gap between two entries counts as a clock jump. A running cluster never reaches it.
+/// A gap between two entries that exceeds this threshold is a clock jump. A running cluster writes
+/// entries far more often.
 const JUMP_THRESHOLD: DurationMs = DurationMs::from_secs(60);
 
-/// If a jump is undone within this time after [`JUMP_DOUBT_PERIOD`], nothing that has ended becomes
-/// valid again.
+/// The additional time after [`JUMP_DOUBT_PERIOD`] in which a jump can be undone safely, that is,
+/// without making an ended token valid again.
 pub(crate) const LATE_CORRECTION_WINDOW: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 /// The last jump of the clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Jump {
-    /// The clock before the jump; 0 if the state has no data from before it.
+    /// The time before the jump. Zero if this record describes the initial clock of a new cluster.
     pub from: UnixMs,
     /// The clock after the jump.
     pub to: UnixMs,
@@ -48,7 +51,7 @@ pub struct Jump {
 }
 
 impl Jump {
-    /// Returns the last jump, if there was one since the cluster began to record them.
+    /// Returns the most recent clock jump, or `None` if no jump was recorded or it has been undone.
     ///
     /// # Errors
     /// [`TablesError`] if the rows can't be read.
@@ -56,8 +59,8 @@ impl Jump {
         Ok(read_row(tables, &keys::clock_jump())?.filter(|jump: &Self| !jump.is_undone()))
     }
 
-    /// Whether the clock was set back, which is stored as a zero-length jump at that command's
-    /// position.
+    /// Returns whether this row records that the clock was set back. A correction is stored as a
+    /// jump of length zero, at the position of the correcting command.
     fn is_undone(&self) -> bool {
         self.from == self.to
     }
@@ -81,15 +84,19 @@ impl Jump {
         self.span() > DurationMs(0) && now < self.doubted_until
     }
 
-    /// Returns how long a reply from `at` must stay cached because of this jump or a smaller one
-    /// after it. A request's age doesn't jump, so the retry window restarts.
+    /// Returns until when a reply that was created at `at` must stay cached, or `None` if the reply
+    /// is newer than this jump and any smaller jump after it.
+    ///
+    /// Callers measure a request's age with their own clocks, so they may still retry after the
+    /// jump. The retry window therefore starts again at the jump.
     pub(crate) fn reply_retention_deadline(&self, at: UnixMs) -> Option<UnixMs> {
         let jumped_to = self.doubted_until.minus(JUMP_DOUBT_PERIOD);
         (at < jumped_to).then(|| jumped_to.plus(limits::REQUEST_TTL).plus(limits::REQUEST_TTL))
     }
 }
 
-/// Returns the time that has certainly been reached, even if the last jump is undone.
+/// Returns a lower bound for the real time. During the doubt period of a clock jump, this is the
+/// time without the jump. Otherwise it is `now`.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -98,7 +105,8 @@ pub fn certain_time(tables: &dyn ReadTables, now: UnixMs) -> Result<UnixMs, Tabl
     Ok(jump.map_or(now, |jump| jump.time_without_jump(now)))
 }
 
-/// Returns [`certain_time`] if it is before `now` and the level supports doubted jumps.
+/// Returns the time that the clock would show without a jump that is still in its doubt period.
+/// Returns `None` if there is no such jump, or below [`Level::OF_DOUBTED_JUMPS`].
 pub(crate) fn without_doubted_jump(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -107,8 +115,9 @@ pub(crate) fn without_doubted_jump(
     Ok((certain < now && level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS).then_some(certain))
 }
 
-/// Returns the time without the last jump, if that jump is recent. Logins that had not expired by
-/// then must still be revoked, in case the jump is undone.
+/// Returns the time that the clock would show without the last jump, or `None` if there was no
+/// recent jump. Revocations must cover all logins that are active at the returned time, because
+/// undoing the jump would make them usable again.
 pub(crate) fn without_recent_jump(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -116,19 +125,22 @@ pub(crate) fn without_recent_jump(
     if tables::unmetered(tables, level::in_force)? < Level::OF_LATE_CLOCK_CORRECTION {
         return without_doubted_jump(tables, now);
     }
+
     let jump =
         Jump::last(tables)?.filter(|jump| jump.is_doubted(now.minus(LATE_CORRECTION_WINDOW)));
     Ok(jump.map(|jump| jump.time_without_jump(now)))
 }
 
-/// Whether a row must outlast a recent jump, because its removal would make a token or proof valid
-/// again.
+/// Returns whether the sweep must keep this row while a recent clock jump may still be undone.
+/// Without the row, a revoked token or a used one-time proof would be accepted after the
+/// correction.
 pub(crate) fn outlasts_jump(level: Level, key: &[u8]) -> bool {
     level >= Level::OF_LATE_CLOCK_CORRECTION
         && matches!(key[0], kind::DENIED | kind::SEEN | kind::FEED)
 }
 
-/// Whether a denial that expires at `end` is still in force. A doubted jump does not expire it.
+/// Returns whether a denial that expires at `end` still applies. A clock jump that is in its doubt
+/// period is ignored, so that a faulty clock can't lift the denial.
 pub(crate) fn is_in_force(tables: &dyn ReadTables, now: UnixMs, end: UnixMs) -> RowsResult<bool> {
     Ok(now < end
         || level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS && certain_time(tables, now)? < end)
@@ -140,18 +152,23 @@ pub(crate) fn earliest_time(ctx: &Context<'_>) -> RowsResult<UnixMs> {
     if ctx.level < Level::OF_DOUBTED_JUMPS {
         return Ok(ctx.now);
     }
+
     let jump = Jump::last(ctx.tables)?.filter(|jump| jump.span() > DurationMs(0));
     Ok(jump.map_or(ctx.now, |jump| jump.time_without_jump(ctx.now)))
 }
 
-/// Advances the clock to an entry's stamp. `ctx` must belong to the entry.
+/// Advances the clock to an entry's timestamp, and records a jump if the gap is large. `ctx` must
+/// be the context of that entry.
 pub(crate) fn advance(ctx: &mut Context<'_>, stamp: UnixMs) -> RowsResult<()> {
     let from = ctx.now;
     ctx.now = from.max(stamp);
+
     if ctx.level >= Level::OF_CLOCK && ctx.now.since(from) > JUMP_THRESHOLD {
         let doubted_until = ctx.now.plus(JUMP_DOUBT_PERIOD);
         let jump = Jump { from, to: ctx.now, since: ctx.position, doubted_until };
-        // If all nodes restart again with wrong clocks, the larger jump can still be undone.
+
+        // If a larger jump is still in its doubt period, keep its record and only extend the
+        // period. That jump can then be undone even after all nodes have restarted again.
         let larger = Jump::last(ctx.tables)?
             .filter(|last| last.is_doubted(from) && last.span() >= jump.span());
         record_jump(ctx, larger.map_or(jump, |last| Jump { doubted_until, ..last }))?;
@@ -159,8 +176,9 @@ pub(crate) fn advance(ctx: &mut Context<'_>, stamp: UnixMs) -> RowsResult<()> {
     Ok(())
 }
 
-/// Begins to record jumps. If all data in the state is new, its first clock counts as a jump,
-/// because hosts that start for the first time are most likely to have wrong clocks.
+/// Starts the tracking of clock jumps. If no tenant is older than the doubt period, records the
+/// cluster's initial time as a jump, so that it can be corrected. Hosts are most likely to have
+/// incorrect clocks when they start for the first time.
 pub(crate) fn start_tracking(ctx: &mut Context<'_>) -> RowsResult<()> {
     let tenants: Vec<(_, TenantRow)> =
         read_rows(ctx.tables, keys::all(kind::TENANT), limits::TENANTS_MAX, keys::parse_tenant)?;
@@ -169,6 +187,7 @@ pub(crate) fn start_tracking(ctx: &mut Context<'_>) -> RowsResult<()> {
     if first.passed(JUMP_DOUBT_PERIOD, ctx.now) {
         return Ok(());
     }
+
     let doubted_until = first.plus(JUMP_DOUBT_PERIOD);
     record_jump(ctx, Jump { from: UnixMs(0), to: first, since: Position::default(), doubted_until })
 }
@@ -178,6 +197,7 @@ pub(crate) fn record_set_back(ctx: &mut Context<'_>) -> RowsResult<()> {
     if ctx.level < Level::OF_DOUBTED_JUMPS {
         return ctx.remove(&keys::clock_jump());
     }
+
     record_jump(
         ctx,
         Jump { from: ctx.now, to: ctx.now, since: ctx.position, doubted_until: ctx.now },

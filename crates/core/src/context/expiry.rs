@@ -1,5 +1,6 @@
-//! The expiry index: exactly one entry for each row that can expire. It is created with the row,
-//! and only the [sweep](crate::maintenance::sweep) moves it. Rotations never write one.
+//! The expiry index, which tells the sweep when to visit each row that can expire. Each such row
+//! has exactly one index entry. The entry is created with the row, and only the
+//! [sweep](crate::maintenance::sweep) reschedules it, so rotations never write to this index.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -12,12 +13,12 @@ use crate::ids::UnixMs;
 use crate::rows::keys::{self, kind};
 use crate::tables::RowsResult;
 
-/// Kinds of rows whose keys may name a subject. An erasure removes their entries in the expiry
-/// index only after the rows.
+/// The kinds of rows whose keys may contain a subject. An erasure removes these rows first and
+/// their expiry entries later, so an entry may temporarily exist without its row.
 pub(crate) const SUBJECT_KEYED_KINDS: [u8; 4] =
     [kind::CUTOFF, kind::REAUTHENTICATION, kind::SESSION_INDEX, kind::FAMILY_INDEX];
 
-/// Writes a row that expires, whether or not it exists, and schedules the sweep's visit at `due`.
+/// Creates or replaces a row that expires. If the row is new, schedules the sweep's visit at `due`.
 pub(crate) fn write(
     ctx: &mut Context<'_>,
     key: Vec<u8>,
@@ -28,8 +29,8 @@ pub(crate) fn write(
     put(ctx, key, old.as_ref(), row, due)
 }
 
-/// Like [`write`], but the caller has already read the current value, `old`. A second search for a
-/// missing row would go through all layers of the store.
+/// Writes a row that expires, like [`write`], for a caller that has already read the current value
+/// `old`. This saves a lookup, which for a missing row would search all layers of the store.
 pub(crate) fn put(
     ctx: &mut Context<'_>,
     key: Vec<u8>,
@@ -49,32 +50,36 @@ pub(crate) fn schedule_new(
     old: Option<&Bytes>,
     due: UnixMs,
 ) -> RowsResult<()> {
-    // An expired row still has its entry until the sweep removes it.
+    // An existing row already has an index entry, even if the row has expired.
     match old {
         Some(_) => Ok(()),
         None => schedule(ctx, target, due),
     }
 }
 
-/// Schedules a visit to a row at `due`. An erased row with the same key may have left the same
-/// entry.
+/// Schedules the sweep's visit to the row with the key `target` at `due`. Tolerates an identical
+/// index entry that an erased row has left behind.
 pub(crate) fn schedule(ctx: &mut Context<'_>, target: &[u8], due: UnixMs) -> RowsResult<()> {
     let entry = keys::expiry(due, target);
-    // The mark of an earlier tenant with the same name has left its entry, too.
+
+    // The tombstone of an earlier tenant with the same name may have left an identical entry.
     if target[0] == kind::DELETED_TENANT && ctx.level >= Level::OF_REUSED_TENANT_NAMES {
         ctx.remove(&entry)?;
     }
+
     if SUBJECT_KEYED_KINDS.contains(&target[0]) {
         if ctx.tables.get(&entry)?.is_some() {
             return Ok(());
         }
         subject_index::update(ctx, &entry, &[], NameDigest::from_expiry_entry(&entry).as_slice())?;
     }
+
     ctx.put(entry, None, vec![FORMAT]);
     Ok(())
 }
 
-/// Removes an index entry that may point to a row of any kind. `value` is its current value.
+/// Removes an entry from the expiry index, and from the index by subject if it is listed there.
+/// `value` is the entry's current value.
 pub(crate) fn remove(ctx: &mut Context<'_>, entry: &[u8], value: &Bytes) -> RowsResult<()> {
     ctx.delete(entry, value);
     subject_index::update(ctx, entry, NameDigest::from_expiry_entry(entry).as_slice(), &[])

@@ -1,8 +1,9 @@
-//! Records when the cluster didn't serve, so that this time doesn't count against a grace.
+//! Records the cluster's outages, so that they don't use up the grace of spent tokens.
 //!
 //! An idle leader writes an empty entry every [`IDLE_ENTRY_INTERVAL`], and appends nothing once it
-//! has been without a majority for an election timeout. So a longer gap between two stamps is an
-//! outage. The first entry after the gap records it, before its own commands are applied.
+//! has been without a majority for an election timeout. A longer gap between the timestamps of two
+//! entries therefore indicates an outage. The first entry after the gap records the outage before
+//! its commands are applied.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,8 @@ use crate::tables::{ReadTables, RowsResult};
 /// The interval at which an idle leader writes an empty entry to show that it is serving.
 pub const IDLE_ENTRY_INTERVAL: DurationMs = DurationMs::from_secs(1);
 
-/// A longer gap between two stamps is an outage. The value allows for a late idle entry.
+/// A gap between two entries that exceeds this threshold is an outage. The threshold leaves a
+/// margin for an idle entry that is written late.
 const OUTAGE_THRESHOLD: DurationMs = DurationMs::from_secs(3);
 
 /// How long a node may reject writes after it resumes from a stall.
@@ -36,7 +38,7 @@ pub(crate) struct Interruption {
 /// The latest outages of the cluster, or the latest suspensions of one root.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Interruptions {
-    /// Oldest first.
+    /// The interruptions, oldest first.
     pub(crate) periods: Vec<Interruption>,
 }
 
@@ -47,6 +49,7 @@ impl Interruptions {
             Some(last) if last.to == ended.from => last.to = ended.to,
             _ => self.periods.push(ended),
         }
+
         if self.periods.len() > INTERRUPTIONS_MAX {
             self.periods.remove(0);
         }
@@ -68,7 +71,8 @@ pub(crate) fn latest(tables: &dyn ReadTables) -> RowsResult<Interruptions> {
     Ok(read_row(tables, &keys::outages())?.unwrap_or_default())
 }
 
-/// Records an outage if the entry of `ctx` comes long after the previous one.
+/// Records an outage if more than [`OUTAGE_THRESHOLD`] has passed since `previous`, the time of the
+/// previous entry.
 pub(crate) fn record_gap(ctx: &mut Context<'_>, previous: UnixMs) -> RowsResult<()> {
     if ctx.now.since(previous) <= OUTAGE_THRESHOLD
         || ctx.level < Level::OF_INTERRUPTED_GRACE
@@ -76,6 +80,7 @@ pub(crate) fn record_gap(ctx: &mut Context<'_>, previous: UnixMs) -> RowsResult<
     {
         return Ok(());
     }
+
     let mut outages = latest(ctx.tables)?;
     outages.push(Interruption { from: previous, to: ctx.now });
     ctx.write(keys::outages().to_vec(), &outages)

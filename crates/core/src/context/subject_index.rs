@@ -1,5 +1,6 @@
-//! The index by subject: finds the rows of a subject that no other index finds, so that an
-//! [erasure or export](crate::maintenance::personal_data) reads no rows of others.
+//! The index by subject. It lists the rows of a subject that no other index covers, so that an
+//! [erasure or export](crate::maintenance::personal_data) doesn't have to scan other subjects'
+//! rows.
 //!
 //! | row | is listed under |
 //! |---|---|
@@ -11,8 +12,8 @@
 //! | entry of the expiry index | the subject in the key that it points to |
 //!
 //! An entry is written and removed by the same command as its row, so a crash never separates them.
-//! A row that is rewritten with the same names costs nothing here, and neither does a rotation.
-//! Entries contain digests instead of names.
+//! The index changes only if the names under which a row is listed change, so rotations never write
+//! to it. Entries contain digests instead of names.
 //!
 //! The index exists from [`Level::OF_SUBJECT_INDEX`] on. Older rows have no entries until
 //! `personal_data/backfill.rs` has reached them. So a row may lack its entry, but no entry lacks
@@ -27,8 +28,9 @@ use crate::tables::RowsResult;
 
 pub(crate) use crate::rows::keys::subject::NameDigest;
 
-/// Updates the entries of the row `target`, whose names change. `before` is empty for a new row,
-/// and `after` for a removed one. Neither may contain a name twice.
+/// Updates the index entries of the row with the key `target`. `before` and `after` are the names
+/// under which the row is listed before and after the change, without duplicates. `before` is empty
+/// for a new row, and `after` is empty for a removed row.
 pub(crate) fn update(
     ctx: &mut Context<'_>,
     target: &[u8],
@@ -38,6 +40,7 @@ pub(crate) fn update(
     if ctx.level < Level::OF_SUBJECT_INDEX {
         return Ok(());
     }
+
     for name in before.iter().filter(|name| !after.contains(name)) {
         ctx.remove(&keys::subject::entry(*name, target))?;
     }

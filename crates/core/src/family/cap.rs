@@ -1,11 +1,12 @@
 //! Caps: how many families of a subject may be active at once. The limit is never exceeded, not
 //! even briefly, because the creating command itself checks the cap and evicts families.
 //!
-//! A capped key (a subject, or a subject and a client) has a **roster**: the families that may be
-//! active, oldest first. The first cap on a key builds the roster from the index. Every later
-//! creation under the key adds to it, with or without a cap of its own, so it is always complete.
-//! Its members are only checked, and inactive ones removed, when it contains as many as the cap
-//! allows. A revocation does not update rosters, so a cutoff still writes a single row.
+//! A cap applies to a key: a subject, or a subject and a client. Each capped key has a **roster**,
+//! which lists the families that may still be active, oldest first. The first creation with a cap
+//! builds the roster from the index. Every later family with that key is added, even if it is
+//! created without a cap, so the roster stays complete. Ended families are removed lazily, once the
+//! roster has reached the cap. A revocation does not update rosters, so a cutoff still writes a
+//! single row.
 //!
 //! An expired family may still be rotated by a request that was sent before the expiry and waited
 //! in a queue. Such a family does not count towards the cap, and is revoked if a new one takes its
@@ -30,11 +31,12 @@ use crate::rows::keys::{self, index};
 use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 
-/// The families that may be active, oldest first.
+/// The families that may count towards a cap, oldest first. Some of them may have ended.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Roster {
     members: Vec<(Position, FamilyId)>,
-    /// Whether the roster overflowed. The next cap on this key rebuilds it.
+    /// Whether the roster exceeded its size limit and was emptied. The next creation with a cap
+    /// rebuilds it from the index.
     given_up: bool,
 }
 
@@ -43,7 +45,8 @@ enum MemberState {
     Active(LoadedFamily),
     /// Expired, but so recently that a waiting request could still rotate it.
     RecentlyExpired(LoadedFamily),
-    /// Expired only because of a clock jump. The family counts again if the jump is undone.
+    /// Expired only because of a clock jump. The family stays in the roster, because it becomes
+    /// active again if the jump is undone.
     ExpiredByJump,
     Ended,
 }
@@ -63,6 +66,8 @@ pub(crate) struct EvictionPlan {
     recently_expired: Vec<(FamilyId, LoadedFamily)>,
 }
 
+/// Returns the key parts for a cap's scope: the index number of the roster, the index number of the
+/// families, and the names that select the subject or the subject and client.
 fn index_key_parts(command: &CreateFamily, scope: CapScope) -> (u8, u8, Vec<&str>) {
     let subject = command.subject.as_str();
     let client = command.client.as_str();
@@ -80,17 +85,20 @@ pub(crate) fn plan_evictions(
     command: &CreateFamily,
 ) -> Result<EvictionPlan, Error> {
     let mut plan = EvictionPlan::default();
+    // Both rosters must stay complete, whichever scope the new family's cap has.
     for scope in [CapScope::Subject, CapScope::SubjectClient] {
         let cap = command.cap.filter(|cap| cap.scope == scope);
         let (roster_index, index, names) = index_key_parts(command, scope);
         let key = keys::family_index(rows.id(), roster_index, &names);
         let old = rows.tables.get(&key)?;
         let stored: Option<Roster> = old.as_ref().map(|row| decode_row(row)).transpose()?;
+
         let roster = match (stored.filter(|roster| !roster.given_up), cap) {
             (Some(roster), _) => roster,
             (None, None) => continue,
             (None, Some(_)) => build_roster(rows, &keys::family_index(rows.id(), index, &names))?,
         };
+
         let mut loaded_roster = LoadedRoster { key, old, roster };
         match cap {
             Some(cap) => enforce_cap(rows, cap, &mut loaded_roster, &mut plan)?,
@@ -104,7 +112,8 @@ pub(crate) fn plan_evictions(
     Ok(plan)
 }
 
-/// Builds the roster of a key that is capped for the first time, or whose roster grew too long.
+/// Builds a roster from the families in `index` that have not ended. This is needed when a cap is
+/// first used, and after a roster has overflowed.
 fn build_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
     let mut roster = Roster::default();
     let mut scanned = 0;
@@ -116,12 +125,14 @@ fn build_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
         if scanned > limits::ROSTER_SEARCH_MAX {
             return Err(Refusal::limit("ROSTER_SEARCH_MAX", limits::ROSTER_SEARCH_MAX).into());
         }
+
         for IndexedFamily { created, family } in found {
             if !matches!(member_state(rows, created, family)?, MemberState::Ended) {
                 roster.members.push((created, family));
             }
             check_budget(rows, Work::NONE)?;
         }
+
         if roster.members.len() > limits::ROSTER_MEMBERS_MAX {
             return Err(Refusal::limit("ROSTER_MEMBERS_MAX", limits::ROSTER_MEMBERS_MAX).into());
         }
@@ -151,11 +162,12 @@ fn member_state_at(
     family: FamilyId,
 ) -> RowsResult<MemberState> {
     let loaded = super::load(rows, family)?;
-    // Another family may have been created with this id since.
+    // A different creation position means that a newer family has reused the id.
     let Some(loaded) = loaded.filter(|loaded| loaded.row.created == created) else {
         return Ok(MemberState::Ended);
     };
-    // A suspended family counts, because it may be resumed.
+
+    // A suspended family counts towards the cap, because it may be resumed.
     let loaded = loaded.without_suspension();
     Ok(match loaded.liveness(rows.now, rows.now) {
         Liveness::Gone | Liveness::Revoked(_) => MemberState::Ended,
@@ -167,7 +179,9 @@ fn member_state_at(
     })
 }
 
-/// Enforces one cap. Keeps the surviving families in the roster, and adds the others to `plan`.
+/// Makes space for one new family under `cap`. The newest families stay in the roster, and the
+/// families to evict are added to `plan`. Refuses instead if the cap is reached and its policy is
+/// `Deny`.
 fn enforce_cap(
     rows: TenantRows<'_>,
     cap: FamilyCap,
@@ -178,15 +192,19 @@ fn enforce_cap(
     if loaded_roster.roster.members.len() < max {
         return Ok(());
     }
-    // Keep the newest families, but drop their decoded rows at once to limit memory use.
+
+    // Go from the newest family to the oldest. To limit memory use, keep decoded rows only for the
+    // families that will be revoked.
     let mut survivors = Vec::new();
     let mut evicted = Vec::new();
     let mut recently_expired = Vec::new();
     let mut active_count = 0;
     let earlier = plan.evicted.iter().chain(&plan.recently_expired);
     let mut write_cost = Work::written(earlier.map(|(_, loaded)| loaded.bytes.len()).sum());
+
     for entry in std::mem::take(&mut loaded_roster.roster.members).into_iter().rev() {
         match member_state(rows, entry.0, entry.1)? {
+            // The new family takes one of the `max` slots.
             MemberState::Active(_) if active_count + 1 < max => {
                 active_count += 1;
                 survivors.push(entry);
@@ -207,6 +225,7 @@ fn enforce_cap(
         }
         check_budget(rows, write_cost)?;
     }
+
     plan.evicted.extend(evicted.into_iter().rev());
     plan.recently_expired.extend(recently_expired.into_iter().rev());
     survivors.reverse();
@@ -224,7 +243,8 @@ fn check_budget(rows: TenantRows<'_>, work: Work) -> Result<(), Error> {
     }
 }
 
-/// Removes inactive members until the budget is spent. Leaving some in the roster is harmless.
+/// Removes ended families from the roster until the command's budget is spent. Any that remain are
+/// harmless, because a cap checks each member before counting it.
 fn prune_roster(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
     let mut survivors = Vec::new();
     for entry in &roster.members {
@@ -239,8 +259,8 @@ fn prune_roster(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
 }
 
 impl EvictionPlan {
-    /// Evicts families and adds the new one to the rosters. Returns the evicted families, oldest
-    /// first.
+    /// Revokes the evicted families, and adds the new family to the rosters. Returns the ids of the
+    /// evicted families, oldest first.
     pub(crate) fn apply(
         self,
         ctx: &mut Context<'_>,
@@ -252,6 +272,7 @@ impl EvictionPlan {
         for (family, mut loaded) in self.evicted.into_iter().chain(self.recently_expired) {
             super::revoke::mark_revoked(ctx, id, family, &mut loaded, by.clone());
         }
+
         for LoadedRoster { key, old, mut roster } in self.rosters {
             roster.members.push((ctx.position, family));
             if roster.members.len() > limits::ROSTER_MEMBERS_MAX {
@@ -267,16 +288,19 @@ fn next_visit(now: UnixMs) -> UnixMs {
     now.plus(limits::ROSTER_SWEEP_INTERVAL)
 }
 
-/// Called by the sweep for a roster. Removes the row if no member is active any more.
+/// Prunes a roster when the sweep visits it. Has the sweep remove the row if all members have
+/// ended.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], row: &Bytes) -> RowsResult<VisitResult> {
     let mut roster: Roster = decode_row(row)?;
     let Some((id, _)) = keys::split_tenant(key) else { return Ok(VisitResult::Remove) };
     let Some(tenant) = ctx.tenant(&id)? else { return Ok(VisitResult::Remove) };
+
     let before = roster.members.len();
     prune_roster(ctx.tenant_rows(&tenant), &mut roster)?;
     if roster.members.is_empty() {
         return Ok(VisitResult::Remove);
     }
+
     let changed = (roster.members.len() < before).then(|| encode(&roster));
     Ok(VisitResult::Later(next_visit(ctx.now), changed))
 }

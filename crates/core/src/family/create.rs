@@ -1,11 +1,11 @@
-//! `CreateFamily`: starts a chain with generation 0 as its head.
+//! `CreateFamily`: creates a family. Its first token has generation 0.
 //!
-//! The family's origin is the oldest position that it depends on: that of its session, or the one
-//! that was read when the user's credentials were checked. A revocation since then makes the
-//! creation fail.
+//! The family's origin is the oldest position that it depends on: its session's origin, or the
+//! position that the caller read when it checked the user's credentials. The creation is refused if
+//! one of the family's roots was revoked after that origin.
 //!
-//! If the family's token was exchanged for another family's token (RFC 8693), that family is its
-//! *parent*. Like a session, the parent ends the family when it ends, and so on down the chain.
+//! A family that results from a token exchange (RFC 8693) has the family of the exchanged token as
+//! its *parent*. When the parent is revoked or expires, all its descendants end with it.
 
 use bytes::Bytes;
 
@@ -29,6 +29,8 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     command.check()?;
     admission::check_lifetime(command.lifetime, &tenant.settings)?;
     admission::check_authenticated_at(command.authenticated_at, ctx.position)?;
+
+    // Load the authorization code and the session from which the family is created.
     let code = match &command.code {
         Some(code) => {
             let checked = consume::check_code(ctx, tenant, code);
@@ -43,6 +45,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
             session::load_for_binding(ctx.tenant_rows(tenant), name, &command.subject)?,
         )),
     };
+
     let mut row = row::new(ctx, tenant, command, session.as_ref().map(|(_, loaded)| &loaded.row));
     if let Some((_, code)) = &code {
         // Revocations since the code was created also apply to the family.
@@ -52,10 +55,13 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
         row.links.grant = row.links.grant.or_else(|| code.row.roots.grant.clone());
     }
     if let Some(parent) = command.parent {
+        // A family must not outlive its parent.
         row.expires_at = row.expires_at.min(parent_expiry(ctx.tenant_rows(tenant), parent)?);
         row.idle_expires_at = row.idle_expires_at.min(row.expires_at);
     }
     row.check();
+
+    // Refuse a family that would be suspended or revoked from the start.
     if let Some(by) = roots::suspended_by(ctx.tenant_rows(tenant), &row.roots(command.family))? {
         return Err(Refusal::Suspended(by).into());
     }
@@ -65,6 +71,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     if let Some((_, code)) = &code {
         predicate::check_code(ctx.tenant_rows(tenant), &code.row, command.family, &row)?;
     }
+
     if let Some(grant) = &row.links.grant {
         let index = keys::family_index(id, keys::index::GRANT, &[grant.as_str()]);
         let max = limits::GRANT_FAMILIES_MAX;
@@ -72,21 +79,27 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
             return Err(Refusal::limit("GRANT_FAMILIES_MAX", max).into());
         }
     }
+
     let key = keys::family(id, command.family);
-    // A forgotten row may still exist if the sweep has not removed it yet.
+    // An earlier family with this id may have a row that the sweep has not removed yet.
     let old = ctx.tables.get(&key)?;
     check_id_is_free(ctx, tenant, command, old.as_ref())?;
     if command.opaque && opaque::find(ctx.tenant_rows(tenant), command.digest)?.is_some() {
         return Err(Refusal::DigestInUse.into());
     }
+
+    // Only an imported token has an issue time. A logout after that time also applies to it.
     if let Some(issued_at) = command.issued_at
         && let Some(by) =
             import::revoked_since(ctx.tenant_rows(tenant), command.family, &row, issued_at)?
     {
         return Err(Refusal::Revoked(by).into());
     }
+
     let evictions = cap::plan_evictions(ctx.tenant_rows(tenant), command)?;
-    // The last check that may refuse the command. Rows change from here on.
+
+    // Binding the session is the last step that may refuse the command. All writes come after its
+    // checks, because a refusal doesn't roll them back.
     if let Some((name, loaded)) = session {
         session::bind(ctx, id, name, loaded, &command.client)?;
     }
@@ -94,6 +107,8 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
         consume::spend(ctx, id, code, loaded, Some(command.family))?;
     }
     let evicted = evictions.apply(ctx, id, command.family)?;
+
+    // Store the family and its index entries, replacing those of an earlier family with this id.
     if let Some(old) = &old {
         index::remove(ctx, id, command.family, &FamilyRow::decode(old)?)?;
         index::decrement_count(ctx, id)?;
@@ -108,13 +123,15 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     if command.issued_at.is_some() {
         import::record_import(ctx, id)?;
     }
+
     row.emit_login_event(ctx, id, command.family, LoginEventKind::SignedIn(row.expires_at));
     let over_soft_quota = index::increment_count(ctx, id, &tenant.settings)?;
     let first = row.head_reply(command.family);
     Ok(Done::FamilyCreated(FamilyCreated { first, evicted, over_soft_quota }))
 }
 
-/// Checks that the id is free. `old` is the row with this id.
+/// Checks that a new family may use the id in the command. `old` is the stored row of an earlier
+/// family with this id, if there is one.
 fn check_id_is_free(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -128,7 +145,9 @@ fn check_id_is_free(
     {
         return Err(Refusal::AlreadyExists.into());
     }
-    // If an earlier command has consumed the code, it may have been presented again since.
+
+    // The caller may have consumed an authorization code for this family in an earlier command. If
+    // that code has been replayed since, the family is revoked before it is created.
     if ctx.level >= Level::OF_REPLAYED_CODES
         && code.is_none()
         && let Some(by) = denial::find_code_replay(ctx.tenant_rows(tenant), *family)?
@@ -138,7 +157,8 @@ fn check_id_is_free(
     Ok(())
 }
 
-/// Returns when the parent family expires. Its revocation is checked with all other roots.
+/// Returns when the parent family expires. Refuses if the chain of parents is too long. The caller
+/// checks the parent for revocation together with the other roots.
 fn parent_expiry(rows: TenantRows<'_>, parent: FamilyId) -> Result<UnixMs, Error> {
     let mut next = Some(parent);
     let mut end = None;
@@ -152,6 +172,7 @@ fn parent_expiry(rows: TenantRows<'_>, parent: FamilyId) -> Result<UnixMs, Error
         end = end.or(Some(row.expires_at));
         next = row.links.parent;
     }
+
     match next {
         None => Ok(end.unwrap_or(rows.now)),
         Some(_) => Err(Refusal::limit("PARENTS_MAX", limits::PARENTS_MAX).into()),

@@ -1,8 +1,9 @@
 //! Pauses the grace during outages and suspensions, when no caller can retry.
 //!
-//! A grace that was running when such an interruption began starts again at its end, because
-//! callers need time to notice that end. However many interruptions follow, a spent token is
-//! accepted for at most two graces of uninterrupted time. A grace that has ended never returns.
+//! If an interruption begins during a grace, the grace starts again when the interruption ends,
+//! because callers need time to notice that they can retry. However many interruptions follow, a
+//! spent token is accepted for at most twice the grace in uninterrupted time. A grace that has
+//! already expired is never restarted.
 //!
 //! ```text
 //!   rotation ──10 s──┤ outage ├──25 s──┤ suspension ├──25 s──┤ theft       (a grace of 30 s)
@@ -22,8 +23,8 @@ use crate::rows::keys;
 use crate::tables::{RowsResult, unmetered};
 use crate::tenant::TenantRows;
 
-/// Returns the instant from which the grace of the head's predecessor counts, and with it the
-/// lifetime of the seal. Without an interruption, that is the time of the rotation.
+/// Returns the effective start of the grace of the most recently spent token. The lifetime of the
+/// sealed successor starts then, too. Without an interruption, this is the time of the rotation.
 pub(super) fn start(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> RowsResult<UnixMs> {
     let rotated_at = row.head.made_at;
     // Reading the level is unmetered, so that a command costs the same as in older releases.
@@ -32,12 +33,15 @@ pub(super) fn start(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> 
     {
         return Ok(rotated_at);
     }
+
     let mut interruptions = outages::latest(rows.tables)?.periods;
     let mut suspended = suspensions(rows, family, row)?;
-    // A rotation is also evaluated at the time without a doubted jump, when the jump is not an
-    // outage.
+
+    // Ignore periods that end after `rows.now`. After a clock jump, a rotation is also evaluated at
+    // the time without the jump, and that evaluation must not treat the jump as an outage.
     interruptions.retain(|period| rotated_at < period.to && period.to <= rows.now);
     suspended.retain(|period| period.to <= rows.now);
+
     for outage in &mut interruptions {
         outage.to = outage.to.plus(recovery_allowance(row.grace.time())).min(rows.now);
     }
@@ -45,14 +49,15 @@ pub(super) fn start(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> 
     Ok(start_after(rotated_at, row.grace.time(), interruptions))
 }
 
-/// Returns the time to add to an outage for a short grace, which would otherwise end while a node
-/// still rejects writes. A grace of twice [`outages::STALL_RECOVERY_PERIOD`] needs none.
+/// Returns how much longer an outage is considered to last for a short grace. Without this
+/// allowance, the grace could expire while a recovering node still rejects writes. The result is
+/// zero for a grace of at least twice [`outages::STALL_RECOVERY_PERIOD`].
 fn recovery_allowance(grace: DurationMs) -> DurationMs {
     let recovery_ms = outages::STALL_RECOVERY_PERIOD.0;
     DurationMs((2 * recovery_ms).saturating_sub(grace.0).min(recovery_ms))
 }
 
-/// Erases the seal if no reply may contain it any more. Returns whether it erased one.
+/// Erases the sealed successor once it can no longer be replayed. Returns whether the row changed.
 pub(super) fn erase_old_seal(
     rows: TenantRows<'_>,
     family: FamilyId,
@@ -75,6 +80,7 @@ fn suspensions(
 ) -> RowsResult<Vec<Interruption>> {
     let mut periods = resumed::periods(rows, &Suspendable::Tenant)?;
     periods.extend(direct_suspensions(rows, family, row)?);
+
     let mut next = row.links.parent;
     for _ in 0..limits::PARENTS_MAX {
         let Some(parent) = next else { break };
@@ -111,13 +117,19 @@ fn start_after(
     let mut start = rotated_at;
     let mut serving_since = rotated_at;
     let mut served_ms: u64 = 0;
+
     for period in interruptions {
         if period.to <= serving_since {
             continue;
         }
+
+        // An interruption that begins after the grace has expired has no effect.
         if period.from.max(serving_since) >= start.plus(grace) {
             break;
         }
+
+        // Restart the grace after the interruption. Deduct any uninterrupted time beyond one grace,
+        // which limits the total to two graces.
         served_ms += period.from.since(serving_since).0;
         serving_since = period.to;
         start = period.to.minus(DurationMs(served_ms.saturating_sub(grace.0)));
@@ -133,6 +145,8 @@ mod tests {
 
     #[test]
     fn a_short_grace_outlasts_the_recovery_from_an_outage() {
+        // The outage lasts from 0 s to 10 s. Each case is a grace, and the time at which it
+        // expires.
         for (grace_s, end_s) in [(0, 0), (1, 13), (2, 14), (3, 14), (4, 14), (30, 40)] {
             let grace = DurationMs::from_secs(grace_s);
             let to = UnixMs(10_000).plus(recovery_allowance(grace));
@@ -152,6 +166,7 @@ mod tests {
                 .into_iter()
                 .map(|(from, span)| Interruption { from: UnixMs(from), to: UnixMs(from + span) })
                 .collect();
+
             let end = start_after(rotated_at, DurationMs(grace_ms), periods.clone()).0 + grace_ms;
             let is_served =
                 |at: &u64| !periods.iter().any(|period| (period.from.0..period.to.0).contains(at));

@@ -1,11 +1,11 @@
 //! Imports: a token from another store is refused if a logout happened after it was issued.
 //!
-//! Such a token has no position, so its time is compared with those of the revocations. It may also
-//! have been presented for revocation before the store knew it. [`UnknownTokens`] remembers that,
-//! in the entry of the revocation, so a crash never loses it.
+//! An imported token has no position, so its issue time is compared with the times of revocations.
+//! A client may also have revoked the token before it was imported. [`UnknownTokens`] records such
+//! revocations, in the same log entry as the request, so a crash never loses them.
 //!
-//! Usually an unknown token costs no log entry. Nodes make an exception only while a tenant [is
-//! importing tokens](is_importing).
+//! Normally, nodes don't write the revocation of an unknown token to the log. They do so only while
+//! the tenant [is importing tokens](is_importing).
 
 use serde::{Deserialize, Serialize};
 
@@ -23,18 +23,20 @@ use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::TenantRows;
 
-/// The maximum number of digests per row. A tenant has at most 65,536 rows, so forged tokens can't
-/// fill the store.
+/// The maximum number of digests in one [`UnknownTokens`] row. A tenant has at most 65,536 such
+/// rows, so revocations of forged tokens can't fill the store.
 const ROW_DIGESTS_MAX: usize = 8;
 
-/// The reserved group that stores the time of the tenant's last import, accurate to an hour.
+/// The key suffix of a special [`UnknownTokens`] row, which stores the time of the tenant's last
+/// import to within an hour. No two-byte digest prefix has this value.
 const LAST_IMPORT_GROUP: u64 = u64::MAX;
 const LAST_IMPORT_UPDATE_INTERVAL: DurationMs = DurationMs::from_secs(60 * 60);
 
-/// Opaque tokens that were unknown when they were revoked, and whose digests share a prefix.
+/// A bucket of opaque tokens that were revoked before the store knew them. All digests in a bucket
+/// begin with the same two bytes.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct UnknownTokens {
-    /// Newest first.
+    /// The digests of the tokens, most recently revoked first.
     digests: Vec<SecretDigest>,
     /// When the newest token was revoked.
     pub(crate) at: UnixMs,
@@ -66,6 +68,7 @@ pub(super) fn record_import(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<
     if last.is_some_and(|last| !last.at.passed(LAST_IMPORT_UPDATE_INTERVAL, ctx.now)) {
         return Ok(());
     }
+
     let row = UnknownTokens { digests: Vec::new(), at: ctx.now };
     expiry::write(ctx, key, &row, row.ends_at())
 }
@@ -79,9 +82,11 @@ pub(super) fn remember_revoked(
     if ctx.level < Level::OF_ISSUE_TIMES {
         return Ok(());
     }
+
     let key = UnknownTokens::key(id, digest);
     let old = ctx.tables.get(&key)?;
     let mut row: UnknownTokens = old.as_deref().map(decode_row).transpose()?.unwrap_or_default();
+
     row.digests.retain(|stored| *stored != digest);
     row.digests.insert(0, digest);
     row.digests.truncate(ROW_DIGESTS_MAX);
@@ -89,7 +94,8 @@ pub(super) fn remember_revoked(
     expiry::put(ctx, key, old.as_ref(), &row, row.ends_at())
 }
 
-/// Returns the revocation that would apply to a new family had it been created at `issued_at`.
+/// Returns the revocation that would have ended an imported family if the family had been in this
+/// store since `issued_at`.
 pub(super) fn revoked_since(
     rows: TenantRows<'_>,
     family: FamilyId,
@@ -105,6 +111,7 @@ pub(super) fn revoked_since(
         let position = Position::default();
         return Ok(Some(RevokedBy { cause, position, at, reason: None }));
     }
+
     let cut = revocation::find_cutoff_since(rows, &row.roots(family), issued_at)?;
     let fields = MatchedFields { created_at: issued_at, ..row.matched_fields() };
     Ok(roots::earliest(cut, predicate::find_match_since(rows, &fields)?))

@@ -1,9 +1,9 @@
 //! Indexes of families by their roots: one row for each root of a family, in the order of creation.
 //!
-//! The entries are written in the same command as the family's own row. They are removed with it,
-//! or as soon as the family has been inactive for longer than the retention; since reads no longer
-//! return it then, this changes no reply. Rotations write no index entry. A separate row counts
-//! the tenant's family rows, including those of ended families.
+//! The entries are written by the same command as the family's row. They are removed together with
+//! the row, or earlier, once the family has been inactive for longer than the retention period.
+//! Reads no longer return such a family, so the early removal changes no reply. Rotations write no
+//! index entry. A separate row counts the tenant's family rows, including those of ended families.
 
 use super::FamilyRow;
 use crate::codec::{FORMAT, decode_row, encode, read_row};
@@ -25,6 +25,7 @@ fn indexes(id: &TenantId, row: &FamilyRow) -> Vec<Vec<u8>> {
         keys::family_index(id, index::CLIENT, &[client]),
         keys::family_index(id, index::SUBJECT_CLIENT, &[subject, client]),
     ];
+
     if let Some(device) = &row.device {
         indexes.push(keys::family_index(id, index::DEVICE, &[device.as_str()]));
     }
@@ -37,8 +38,8 @@ fn indexes(id: &TenantId, row: &FamilyRow) -> Vec<Vec<u8>> {
     indexes
 }
 
-/// Returns the smallest index that contains all families with the given subject, client, device and
-/// session. `None` if none of them is given.
+/// Returns the key prefix of the most selective index for the given subject, client, device and
+/// session. Returns `None` if all four are `None`.
 pub(crate) fn smallest(
     id: &TenantId,
     [subject, client, device, session]: [Option<&str>; 4],
@@ -71,6 +72,7 @@ pub(crate) fn remove(
     for index in indexes(id, row) {
         ctx.remove(&keys::index_entry(index, row.created, family))?;
     }
+
     exchange::remove(ctx, id, family, row)?;
     subject_index::update(ctx, &keys::family(id, family), subject_digest(row).as_slice(), &[])
 }
@@ -87,7 +89,8 @@ pub(crate) fn retire(
     subject_index::update(ctx, &keys::family(id, family), &[], subject_digest(row).as_slice())
 }
 
-/// Returns the name under which the index by subject must list a family's row, if it was retired.
+/// Returns the subject digest under which the index by subject must list this family row. Returns
+/// `None` if the family is still in the family indexes (see [`retire`]), or its subject was erased.
 pub(crate) fn retired_name(
     tables: &dyn ReadTables,
     key: &[u8],
@@ -95,6 +98,7 @@ pub(crate) fn retired_name(
 ) -> RowsResult<Option<NameDigest>> {
     let Some((id, family)) = keys::parse_family(key) else { return Ok(None) };
     let row = FamilyRow::decode(value)?;
+
     let index = keys::family_index(&id, index::SUBJECT, &[row.subject.as_str()]);
     let is_retired = tables.get(&keys::index_entry(index, row.created, family))?.is_none();
     Ok(subject_digest(&row).filter(|_| is_retired))
@@ -112,6 +116,7 @@ pub(crate) fn increment_count(
 ) -> RowsResult<bool> {
     let total = update_count(ctx, id, |total| total.saturating_add(1))?;
     let quota = settings.families_max_soft;
+    // A quota of 0 means no quota. Emit the event only when the count crosses the quota.
     if quota != 0 && total == quota.saturating_add(1) {
         ctx.event(id, None, EventKind::SoftQuota { kept: total });
     }
@@ -140,14 +145,15 @@ fn update_count(
     Ok(total)
 }
 
-/// A family in an index.
+/// An entry of a family index: the position of the family's creation, and its id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct IndexedFamily {
     pub(crate) created: Position,
     pub(crate) family: FamilyId,
 }
 
-/// Returns up to `rows_max` families of an index after `after`, in the order of creation.
+/// Returns up to `rows_max` entries of an index that follow the cursor `after`, in the order of
+/// creation.
 pub(crate) fn scan(
     tables: &dyn ReadTables,
     index: &[u8],
@@ -158,6 +164,7 @@ pub(crate) fn scan(
     if let Some(IndexedFamily { created, family }) = after {
         from = keys::successor(&keys::index_entry(from, created, family));
     }
+
     let rows = tables.scan(&from, &to, rows_max)?;
     let found = rows.iter().filter_map(|(key, _)| keys::index_target(key));
     Ok(found.map(|(created, family)| IndexedFamily { created, family }).collect())

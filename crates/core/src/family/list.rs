@@ -51,20 +51,23 @@ pub struct FamilySlice {
     pub next: Option<FamilyCursor>,
 }
 
-/// Returns up to `limit` active families from the smallest index, and whether there may be more.
-/// Skips up to about ten times as many ended families, and stops when the budget is spent.
+/// Returns up to `limit` families that have not ended from the most selective index for `query`,
+/// and whether there may be more. Gives up after about ten times `limit` ended families, or when
+/// the budget is spent.
 pub(crate) fn open_families(
     rows: TenantRows<'_>,
     query: &FamilyQuery,
     limit: usize,
 ) -> RowsResult<(Vec<FamilyId>, bool)> {
     let Some(index) = smallest_index(query, rows.id()) else { return Ok((Vec::new(), true)) };
+
     let mut open = Vec::new();
     let mut after = None;
     for _ in 0..=10 {
         let found = index::scan(rows.tables, &index, after, limit)?;
         let is_last = found.len() < limit;
         after = found.last().copied();
+
         for IndexedFamily { family, .. } in found {
             if rows.tables.is_spent() {
                 return Ok((open, true));
@@ -76,6 +79,7 @@ pub(crate) fn open_families(
                 open.push(family);
             }
         }
+
         if is_last {
             return Ok((open, false));
         }
@@ -83,13 +87,13 @@ pub(crate) fn open_families(
     Ok((open, true))
 }
 
-/// Returns matching families after `cursor`, in the order of creation. It reads up to `rows_max`
-/// rows of an index, so a slice may contain fewer families, or none. Continue until `next` is
-/// `None`.
+/// Returns the next page of matching families after `cursor`, in the order of creation. Reads up to
+/// `rows_max` index entries and filters them, so a page may be short or empty. The listing is
+/// complete only when `next` is `None`.
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`], or with [`Refusal::Invalid`] if the query names no
-/// subject, client, device, session or grant. Failed if the rows can't be read.
+/// [`Refusal::TenantUnknown`] if the tenant doesn't exist, [`Refusal::Invalid`] if the query names
+/// no subject, client, device, session or grant, and [`Error::Failed`] if the rows can't be read.
 pub fn families(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -101,31 +105,37 @@ pub fn families(
     let tenant = Tenant::require(tables, id)?;
     let problem = "name a subject, client, device, session or grant";
     let index = smallest_index(query, id).ok_or_else(|| Refusal::invalid("subject", problem))?;
+
     let after = cursor.map(|FamilyCursor { created, family }| IndexedFamily { created, family });
     let found = index::scan(tables, &index, after, rows_max)?;
     let has_more = found.len() == rows_max;
     let last = found.last().filter(|_| has_more);
     let next = last.map(|&IndexedFamily { created, family }| FamilyCursor { created, family });
+
     let rows = tenant.rows(tables, now);
     let mut views = Vec::new();
-    // Read in the order of the family keys instead of the index, because neighbours are stored
-    // together.
+
+    // Load the families in key order, which is faster than index order because rows with adjacent
+    // keys are stored together.
     let mut order: Vec<usize> = (0..found.len()).collect();
     order.sort_unstable_by_key(|slot| found[*slot].family);
     let mut loaded_families: Vec<_> = found.iter().map(|_| None).collect();
     for slot in order {
         if rows_max > 1 && tables.is_spent() {
-            // These families are so costly that they are listed one at a time.
+            // The budget doesn't cover the whole page. Start again with a page of one family, so
+            // that the listing always makes progress.
             return families(tables, now, id, query, cursor, 1);
         }
         loaded_families[slot] = super::load(rows, found[slot].family)?;
     }
+
     for (IndexedFamily { created, family }, loaded) in found.into_iter().zip(loaded_families) {
         let Some(mut loaded) = loaded else { continue };
-        // A new family may have the same id since. It has its own entry in the index.
+        // Skip a newer family that has reused the id. That family has an index entry of its own.
         if loaded.row.created != created {
             continue;
         }
+
         let is_listed = match loaded.liveness(now, now) {
             Liveness::Gone => false,
             Liveness::Active => true,
@@ -146,11 +156,13 @@ mod tests {
     use crate::ids::{DeviceId, GrantId, SubjectId, TenantId};
     use crate::tables::digest::bytes_digest;
 
-    /// Releases up to 0.3.0 compute the digest in page tokens with the codec.
+    /// Releases up to 0.3.0 use the codec to compute the query digest in page tokens. The digest
+    /// must not change, so that their page tokens stay valid.
     #[test]
     fn query_digest_matches_earlier_releases() {
         let tenant = TenantId::new("shop").unwrap();
         let grant = GrantId::new("grant").unwrap();
+        // The encoding of a length grows at 251 and at 65,536.
         for length in [0, 250, 251, 65_535, 65_536] {
             let mut query = FamilyQuery {
                 subject: Some(SubjectId::new("alice").unwrap()),
@@ -160,6 +172,7 @@ mod tests {
                 ..FamilyQuery::default()
             };
             assert_eq!(query.digest(&tenant), bytes_digest(&encode(&(&tenant, &query))));
+
             query.grant = Some(grant.clone());
             assert_eq!(query.digest(&tenant), bytes_digest(&encode(&(&tenant, &query, &grant))));
         }

@@ -1,5 +1,5 @@
-//! Opaque tokens: an authorization server mints them in a format of its own. The store only has the
-//! digest of their text.
+//! Opaque refresh tokens, which an authorization server generates in its own format. The store
+//! knows only their digests.
 //!
 //! ```text
 //!  digest ──► (family, created, generation)    one row per token: finds a token's family
@@ -12,10 +12,11 @@
 //! and the aliases of the head and of its predecessor. Each rotation adds one generation and
 //! removes one.
 //!
-//! **Aliases** are for frameworks that mint a token before the store replies, and can't return the
-//! winner's token. Within grace, a loser's own successor may count as the winner's. It has the same
-//! generation, so the chain has no branches. The next rotation spends all aliases of the head's
-//! generation, whichever token was rotated. The rotation after that removes them.
+//! **Aliases** support frameworks that generate a successor before the store replies, and can't
+//! return a different token. If two requests rotate the same token within its grace, the store may
+//! accept the second request's successor as an alias of the first successor. Both have the same
+//! generation, so the chain has no branches. Rotating any token of a generation spends all its
+//! aliases, and the following rotation removes them.
 //!
 //! A new family may use the id of a forgotten one before the sweep has removed the old digests. So
 //! each digest belongs to an *incarnation* of the id, identified by the position of the family's
@@ -60,8 +61,8 @@ impl Ancestor {
     }
 }
 
-/// Returns the family that a digest belongs to, if any. Digests that the sweep may remove don't
-/// count.
+/// Looks up an opaque token by its digest, and loads its family. Returns `None` if the digest is
+/// unknown, or is obsolete and only waits for the sweep to remove it.
 pub(crate) fn find(
     rows: TenantRows<'_>,
     digest: SecretDigest,
@@ -71,11 +72,13 @@ pub(crate) fn find(
     let Some(loaded) = super::load(rows, ancestor.family)? else {
         return Ok(None);
     };
+
     let row = &loaded.row;
     let is_same_incarnation = row.created == ancestor.created;
     if !is_same_incarnation || row.ends_at().passed(limits::RETENTION, rows.now) {
         return Ok(None);
     }
+
     let chain = row.opaque.as_ref().expect("only families of opaque tokens have digests");
     let Some(gap) = row.head.generation.0.checked_sub(ancestor.generation.0) else {
         panic!("a digest is newer than its family's head");
@@ -84,8 +87,9 @@ pub(crate) fn find(
     Ok(Some((ancestor, loaded)))
 }
 
-/// Returns the family of a presented token, and the token in the form of a native one. An opaque
-/// token keeps its digest and gets its generation from its row. `None` if there is no such token.
+/// Loads the family of a presented token, and returns it with a [`PresentedToken`], so that callers
+/// can treat native and opaque tokens alike. An opaque token's family and generation are looked up
+/// by its digest. Returns `None` if the token is unknown.
 pub(crate) fn resolve(
     rows: TenantRows<'_>,
     presented: &Presented,
@@ -106,7 +110,8 @@ pub(crate) fn resolve(
     }
 }
 
-/// Saves a digest as a token of `generation`.
+/// Stores the digest of a token of `generation`, and the reverse link from its family to the
+/// digest.
 pub(crate) fn insert_digest(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -120,6 +125,7 @@ pub(crate) fn insert_digest(
     let ancestor = Ancestor { family, created, generation, position, at };
     // An old row of this digest may still exist if the sweep has not removed it yet.
     ctx.write(keys::ancestor(id, digest), &ancestor)?;
+
     let links = keys::generation_links(keys::links(id, family, created), generation);
     ctx.put(keys::link(links, digest), None, vec![FORMAT]);
     Ok(())
@@ -139,8 +145,9 @@ pub(crate) fn start_chain(
     Ok(())
 }
 
-/// Updates the digests after a rotation, which `row` already contains. Adds the successor. Removes
-/// the oldest generation, and the aliases of the generation before the head's predecessor.
+/// Updates the stored digests after a rotation has been applied to `row`. Adds the successor's
+/// digest. Removes the generation that now exceeds `ancestors_max`, and the aliases that are two
+/// generations behind the new head.
 pub(crate) fn record_rotation(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -149,22 +156,26 @@ pub(crate) fn record_rotation(
 ) -> RowsResult<()> {
     let created = row.created;
     let head = row.head.clone();
-    let chain = row.opaque.as_mut().expect("a family of opaque tokens");
+    let chain = row.opaque.as_mut().expect("the family must use opaque tokens");
     let obsolete_aliases = std::mem::replace(&mut chain.spent_aliases, chain.aliases);
     chain.aliases = 0;
     let oldest = head.generation.0.checked_sub(u64::from(chain.ancestors_max) + 1);
+
     if obsolete_aliases > 0 {
-        // The obsolete aliases belong to the generation that is now second in the ring.
+        // Keep the token of that generation that was actually rotated. It is now the second entry
+        // in the ring of spent tokens.
         let retained_digest = row.ring.get(1).map(|spent| spent.digest);
         let generation = Generation(head.generation.0 - 2);
         remove_generation(ctx, id, family, created, generation, retained_digest)?;
     }
+
     if let Some(oldest) = oldest {
         remove_generation(ctx, id, family, created, Generation(oldest), None)?;
     }
     insert_digest(ctx, id, family, created, head.generation, head.digest)
 }
 
+/// Removes all digests of one generation, except `retained_digest`.
 fn remove_generation(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -184,7 +195,8 @@ fn remove_generation(
     Ok(())
 }
 
-/// Removes a link and its digest, unless the digest now belongs to another family or incarnation.
+/// Removes a link from a family to a digest. Also removes the digest's row, unless another family,
+/// or a newer family with the same id, now uses that digest.
 fn remove_link(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -194,6 +206,7 @@ fn remove_link(
     value: &Bytes,
 ) -> RowsResult<()> {
     ctx.delete(link, value);
+
     let Some(digest) = keys::link_target(link) else { return Ok(()) };
     let key = keys::ancestor(id, digest);
     if let Some(row) = ctx.tables.get(&key)? {
@@ -205,10 +218,11 @@ fn remove_link(
     Ok(())
 }
 
-/// Called by the sweep for a chain; may visit up to `rows_max` more rows. Digests are not needed
-/// once the family has ended, the retention has passed, and its access tokens have expired.
+/// Handles the sweep's visit to a family's digests, and removes about `rows_max` rows at most. The
+/// digests are removed once the family has ended, the retention period has passed, and its access
+/// tokens have expired.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let (id, family, created) = keys::parse_chain(key).expect("only chains of their kind are due");
+    let (id, family, created) = keys::parse_chain(key).expect("the sweep passes only chain keys");
     if let Some(row) = ctx.tables.get(&keys::family(&id, family))? {
         let row = FamilyRow::decode(&row)?;
         let retained_until = outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())?;
@@ -217,6 +231,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
             return Ok(VisitResult::Later(ends_at, None));
         }
     }
+
+    // Each token has two rows: its link and its digest.
     let (from, to) = keys::range(keys::links(&id, family, created));
     let links_max = limits::ANCESTORS_RECLAIMED.min(rows_max as usize / 2).max(1);
     let links = ctx.tables.scan(&from, &to, links_max)?;
@@ -224,6 +240,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
     for (link, value) in &links {
         remove_link(ctx, &id, family, created, link, value)?;
     }
+
+    // After a full batch, more links may remain, so schedule another visit right away.
     let next = (links.len() == links_max).then(|| ctx.now.plus(DurationMs(1)));
     Ok(VisitResult::Bulk { rows, next })
 }

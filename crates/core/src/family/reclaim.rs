@@ -11,24 +11,31 @@ use crate::revocation::outliving;
 use crate::rows::keys::{self, Root};
 use crate::tables::RowsResult;
 
+/// Handles the sweep's visit to a family: removes its row, or prunes it and schedules the next
+/// visit.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let mut row = FamilyRow::decode(bytes)?;
-    let (id, family) = keys::parse_family(key).expect("only keys of families are of their kind");
+    let (id, family) = keys::parse_family(key).expect("the sweep passes only family keys");
+
+    // Access tokens may outlive the family. Keep the row for them, but drop the seal.
     if let Some(retained_until) =
         outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())?
     {
         let changed = row.head.seal.take().map(|_| row.encode());
         return Ok(VisitResult::Later(retained_until, changed));
     }
+
     if ctx.now >= row.forgotten_at() {
         index::remove(ctx, &id, family, &row)?;
         outliving::store_denial(ctx, &id, Root::Family(family), row.idle_expires_at)?;
         index::decrement_count(ctx, &id)?;
         return Ok(VisitResult::Remove);
     }
+
     if row.ends_at().passed(limits::RETENTION, ctx.now) {
         index::retire(ctx, &id, family, &row)?;
     }
+
     let mut has_changed = prune_expired_data(&mut row, ctx.now);
     if let Some(tenant) = ctx.tenant(&id)? {
         has_changed |= grace::erase_old_seal(ctx.tenant_rows(&tenant), family, &mut row)?;
@@ -37,7 +44,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     Ok(VisitResult::Later(next_visit(&row, ctx.now), changed))
 }
 
-/// Removes data that no reply can contain any more. Returns whether it removed anything.
+/// Removes old request ids from `row` and, after the retention period, also its seal, payload and
+/// attributes. Returns whether the row changed.
 fn prune_expired_data(row: &mut FamilyRow, now: UnixMs) -> bool {
     let mut changed = trail::erase_old(row, now);
     if row.ends_at().passed(limits::RETENTION, now) {
@@ -53,8 +61,10 @@ fn prune_expired_data(row: &mut FamilyRow, now: UnixMs) -> bool {
 pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
     let mut due = row.forgotten_at();
     let ended = row.ends_at() <= now;
+
     if row.head.seal.is_some() {
-        // An outage or a suspension may keep the seal beyond its usual end.
+        // An outage or a suspension may extend the seal's lifetime. Once its nominal lifetime is
+        // over, check periodically.
         let nominal_end = row.seal_ends_at(row.head.made_at);
         due = due.min(if now < nominal_end {
             nominal_end
@@ -62,11 +72,14 @@ pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
             now.plus(limits::SEAL_SWEEP_INTERVAL)
         });
     }
+
     if !ended && (row.head.seal.is_none() || row.grace.is_until_used()) {
-        // A rotation may add a seal at any time, without an entry in the expiry index. And if the
-        // grace lasts until the successor is used, that use ends the seal.
+        // Check periodically, because the expiry index is not updated when a seal changes. A
+        // rotation may add a seal at any time. And if the grace lasts until the successor is used,
+        // that use makes the seal obsolete.
         due = due.min(now.plus(limits::SEAL_SWEEP_INTERVAL));
     }
+
     if ended && !row.ends_at().passed(limits::RETENTION, now) {
         due = due.min(row.ends_at().plus(limits::RETENTION));
     }

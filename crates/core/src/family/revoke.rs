@@ -25,14 +25,15 @@ pub(crate) fn mark_revoked(
     loaded.row.emit_login_event(ctx, id, family, LoginEventKind::Revoked(by.clone()));
     loaded.row.mark_revoked(by);
     loaded.row.check();
+
     let key = std::mem::take(&mut loaded.key);
     ctx.put(key, Some(&loaded.bytes), loaded.row.encode());
     ctx.event(id, Some(family), EventKind::FamilyRevoked { cause });
 }
 
-/// Marks a family that has already ended with one of its roots, and notifies views. Views don't
-/// track parents, and an access token need not name its session or device. Other consumers get no
-/// second notification.
+/// Marks a family as revoked after one of its roots has already ended it, and sends that change to
+/// views. Views can't derive it themselves: they don't track parent families, and an access token
+/// need not name its session or device. Other consumers are not notified a second time.
 pub(crate) fn notify_views(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -43,9 +44,12 @@ pub(crate) fn notify_views(
     if ctx.level < Level::OF_INDIRECT_ENDS || loaded.row.dead.is_some() {
         return Ok(());
     }
+
     if ended::has_streams(ctx, id)? {
+        // `true` means that clients with back-channel logout have already been notified, too.
         ended::record_already_ended(ctx, id, true);
     }
+
     ctx.changes.push((id.clone(), Change::FamilyRevoked { family, cause: by.cause }));
     loaded.row.mark_revoked(by);
     ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
@@ -58,6 +62,7 @@ pub(crate) fn revoke_family(
     command: &RevokeFamily,
 ) -> Outcome {
     command.check()?;
+
     let rows = outliving::revocable_rows(ctx, tenant)?;
     let loaded = super::load(rows, command.family)?;
     let as_of = rows.now;
@@ -65,12 +70,14 @@ pub(crate) fn revoke_family(
     else {
         return Ok(Done::NothingToRevoke);
     };
+
     let by = ctx.revocation(RevocationCause::Family, command.reason.clone());
     revoke_loaded(ctx, tenant, as_of, command.family, loaded, by)
 }
 
-/// Any authenticated ancestor revokes the family just like the head. Another client's token is
-/// refused, and the reply reveals nothing about it.
+/// Revokes the family of a refresh token (RFC 7009). Any authentic token of the family will do,
+/// even a spent one. A token of another client is refused, without revealing anything about its
+/// family.
 pub(crate) fn revoke_token(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -80,35 +87,41 @@ pub(crate) fn revoke_token(
     let found = opaque::resolve(rows, &command.token)?;
     let as_of = rows.now;
     let Some((token, loaded)) = found else {
+        // The token may be imported later, so remember that it was revoked.
         if let Presented::Opaque(digest) = command.token {
             import::remember_revoked(ctx, &tenant.id, digest)?;
         }
         return Ok(Done::NothingToRevoke);
     };
+
     let family = token.family;
     if loaded.liveness(as_of, as_of) == Liveness::Gone {
         return Ok(Done::NothingToRevoke);
     }
+
     if command.client != loaded.row.client {
         let presented = command.client.clone();
         ctx.event(&tenant.id, Some(family), EventKind::ClientMismatch { presented });
         return Err(Refusal::ClientMismatch.into());
     }
+
     match loaded.row.locate(&token) {
         ChainLocation::Head | ChainLocation::Ring(_) => {}
-        // A MAC proves nothing if its key is compromised, and the digest is not in the row.
+        // The row has no digest for this token, so only its MAC authenticates it. With a
+        // compromised key, the token could be forged.
         ChainLocation::Older | ChainLocation::Foreign if tenant.is_compromised(token.kid) => {
             return Ok(Done::NothingToRevoke);
         }
         ChainLocation::Older => {}
-        // A genuine token that this store has not issued: raise an event. Its owner still wants it
-        // revoked.
+        // The MAC is valid, but the token is not in the stored chain. Report the inconsistency, and
+        // still revoke the family as the client requested.
         ChainLocation::Foreign => {
             let presented = token.generation;
             let head = loaded.row.head.generation;
             ctx.event(&tenant.id, Some(family), EventKind::Integrity { presented, head });
         }
     }
+
     let by = ctx.revocation(RevocationCause::Token, None);
     revoke_loaded(ctx, tenant, as_of, family, loaded, by)
 }
@@ -131,9 +144,10 @@ fn revoke_loaded(
     Ok(Done::Revoked { already })
 }
 
-/// Whether a family still needs to be revoked. A suspended family does, because it may be resumed.
-/// So does a family that has expired, alone or with its session or parent: a request that began
-/// before the expiry may still use it, and its access tokens may outlive it.
+/// Returns whether a revocation still has to mark this family. This includes a suspended family,
+/// which could be resumed. It also includes a family that has expired, alone or with its session or
+/// parent: a request that began before the expiry may still use the family, and its access tokens
+/// may outlive it.
 pub(crate) fn needs_revocation(
     rows: TenantRows<'_>,
     level: Level,
@@ -144,7 +158,8 @@ pub(crate) fn needs_revocation(
         Liveness::Gone => false,
         Liveness::Revoked(by) => {
             let lasting = level >= Level::OF_LASTING_REVOCATIONS;
-            // The expiry may hide a later revocation.
+            // `by` is only the earliest cause. If it is the expiry of a session or parent, check
+            // whether the family was also revoked afterwards.
             lasting && by.is_expiry() && super::find_revocation(rows, family)?.is_none()
         }
         Liveness::Active | Liveness::Suspended(_) | Liveness::Expired { .. } => true,

@@ -1,21 +1,21 @@
 //! `Rotate`: exchanges a refresh token for its successor. It implements the table in
 //! docs/reference/tokens.md, in the same order.
 //!
-//! [`apply_table`] decides and changes nothing, so apply and reads share it. Grace, expiry and the
-//! comparison with the head use the time when the token was first presented (the clock minus the
-//! request's age). So a request that waited in a queue is not mistaken for theft. Retention and the
-//! rotation limit use the current clock.
+//! [`apply_table`] only decides and writes nothing, so both commands and reads use it. It evaluates
+//! grace, expiry and the comparison with the head (the family's newest token) at the time when the
+//! token was first presented: the clock minus the request's age. A request that waited in a queue
+//! is therefore not mistaken for theft. Retention and the rate limit use the current clock.
 //!
-//! Within grace, a thief can't be distinguished from a sibling: another process of the same client.
-//! RFC 9700 §4.14.2 allows this for clients that lose replies. After grace, the first spent token
-//! that is presented again revokes the family, whether the client or the thief has the head. If a
-//! family's grace lasts until the successor is used, this applies only to the direct predecessor,
-//! in addition to the usual time. The same holds for the time that outages and suspensions add
-//! ([`grace`]).
+//! Within the grace, a thief can't be distinguished from a *sibling*: another process of the same
+//! client. RFC 9700 §4.14.2 allows this for clients that lose replies. After the grace, presenting
+//! a spent token revokes the family, whether the client or the thief has the head. Only the head's
+//! direct predecessor can have a longer grace: until its successor is used, if the family is
+//! configured that way, or because of outages and suspensions ([`grace`]).
 //!
 //! Native and opaque tokens follow the same table, with three differences. Opaque tokens are looked
-//! up by digest (`opaque`). An opaque successor must be new to the store. A loser may have its own
-//! opaque successor adopted.
+//! up by digest (`opaque`). An opaque successor must be new to the store. And if two requests
+//! rotate the same opaque token, the second request's successor may be adopted as an alias of the
+//! first.
 
 use bytes::Bytes;
 
@@ -51,21 +51,22 @@ impl Presentation<'_> {
     }
 }
 
-/// A presentation with all rows that were read for it.
+/// The stored data that is needed to evaluate a presented token.
 pub(crate) struct RotationCase {
     pub(crate) loaded: LoadedFamily,
     /// The presented token, resolved to its family and generation.
     pub(crate) token: PresentedToken,
     /// The existing token with the successor's digest, if any. Only looked up for opaque tokens.
     existing_successor: Option<Ancestor>,
-    /// Whether the token is older than the ring, and this same request rotated it.
+    /// Whether this request has already rotated the token, so long ago that the token has left the
+    /// ring of recently spent tokens.
     is_late_retry: bool,
     /// The start of the token's grace, if the token is the head's direct predecessor.
     grace_start: UnixMs,
 }
 
 impl RotationCase {
-    /// Compares the origin of the presentation with the family's device and address.
+    /// Compares the request's device and IP address with those stored in the family.
     fn origin_match(&self, presentation: &Presentation<'_>) -> OriginMatch {
         let row = &self.loaded.row;
         let origin = &presentation.command.origin;
@@ -77,8 +78,8 @@ impl RotationCase {
         }
     }
 
-    /// Whether this exact token was presented in the rotation of `spent`. An alias has the same
-    /// generation, but can't open the seal.
+    /// Returns whether the presented token is exactly the token that `spent` records. An alias of
+    /// that token has the same generation, but can't open the sealed successor.
     fn matches_spent(&self, spent: &Spent) -> bool {
         spent.digest == self.token.digest
     }
@@ -91,7 +92,7 @@ pub(crate) enum RotationDecision {
     Refused(Refusal),
     /// Row 4: the token belongs to another client.
     ClientMismatch,
-    /// Row 4: the caller didn't prove a key that the family is bound to.
+    /// Row 4: the caller didn't prove possession of the key that the family is bound to.
     BindingMismatch,
     /// Row 5: the token is authentic, but not part of the stored chain.
     Integrity,
@@ -101,7 +102,8 @@ pub(crate) enum RotationDecision {
     Rotate,
     /// Rows 7 and 8: repeat the reply of the original rotation, with this seal.
     Replay(Bytes, OriginMatch),
-    /// Row 8: the loser's own successor becomes an alias of the winner's.
+    /// Row 8: another request rotated the token first. This request's successor becomes an alias of
+    /// that rotation's successor.
     Adopt(OriginMatch),
     /// Row 8, retried: the successor already became an alias at the position `since`.
     Adopted { since: Position, at: UnixMs, origin_match: OriginMatch },
@@ -121,28 +123,34 @@ pub(crate) fn apply_table(
     let command = presentation.command;
     let presented_at = presentation.presented_at();
 
-    // 1, 2, 3: forgotten, revoked, expired.
+    // Rows 1 to 3: the family is no longer retained, is revoked, or has expired.
     if let Some(refusal) = case.loaded.liveness(presentation.now, presented_at).refusal() {
         return RotationDecision::Refused(refusal);
     }
-    // 4: a mismatch must not revoke the family, or anyone could do that.
+
+    // Row 4: the client or the key binding differs. This must not revoke the family, because anyone
+    // who has seen a token could then log its user out.
     if command.client != row.client {
         return RotationDecision::ClientMismatch;
     }
     if !satisfies_binding(&row.binding, &command.binding) {
         return RotationDecision::BindingMismatch;
     }
-    // 5: never revokes. The store was rolled back or forked, and a revocation would not help.
+
+    // Row 5: the token is authentic, but not in the stored chain. The store was rolled back or
+    // forked, so revoking the family would not help.
     let location = row.locate(&case.token);
     if location == ChainLocation::Foreign {
         return RotationDecision::Integrity;
     }
+
     if reuses_request_id(case, location, presentation) {
         return RotationDecision::Refused(Refusal::NameReused);
     }
+
     let ring = match location {
         ChainLocation::Ring(index) => Some((index, &row.ring[index])),
-        // 6: the head. The rate limit is checked first, and changes nothing.
+        // Row 6: the token is the head. A request that exceeds the rate limit changes nothing.
         ChainLocation::Head => {
             return match check_rate_limit(row.arrival, tenant, presentation.now) {
                 Ok(_) if case.existing_successor.is_some() => {
@@ -154,9 +162,12 @@ pub(crate) fn apply_table(
         }
         ChainLocation::Older | ChainLocation::Foreign => None,
     };
+
     if let Some((index, spent)) = ring {
+        // Only the head is sealed, so only its direct predecessor (index 0) can be replayed.
         let seal = row.replayable_seal(case.grace_start, presentation.now).filter(|_| index == 0);
-        // 7: a retry, which is allowed even after the grace window.
+
+        // Row 7: a retry of the request that spent the token. It is allowed even after the grace.
         if is_retry(spent, presentation) {
             return match seal {
                 Some(seal) => {
@@ -165,6 +176,8 @@ pub(crate) fn apply_table(
                 None => RotationDecision::Superseded { older_than_ring: false },
             };
         }
+
+        // Shortly after the successor's first use, replays stop and an extended grace ends.
         let settled = row
             .head
             .confirmed_at
@@ -180,7 +193,8 @@ pub(crate) fn apply_table(
         if Fault::SecondSuccessor.is_planted() && within_grace && index == 0 {
             return RotationDecision::Rotate;
         }
-        // 8: a sibling presented the token; it gets the same successor.
+
+        // Row 8: another process of the client presented the token. It gets the same successor.
         if let Some(seal) = seal
             && within_grace
             && !settled
@@ -188,27 +202,31 @@ pub(crate) fn apply_table(
         {
             return decision;
         }
-        // 9: a sibling has a newer token.
+
+        // Row 9: the token is within its grace, but its successor can't be returned any more.
         if within_grace {
             return RotationDecision::Superseded { older_than_ring: false };
         }
     } else if case.is_late_retry {
-        // 7: a retry whose token has already left the ring.
+        // Row 7: a retry whose token has already left the ring of recently spent tokens.
         return RotationDecision::Superseded { older_than_ring: false };
     } else if row
         .ring
         .last()
         .is_some_and(|oldest| !oldest.rotated_at.passed(row.grace.time(), presented_at))
     {
-        // 9: rotated so fast that the ring no longer contains the token.
+        // Row 9: the family rotates so fast that even the oldest token in the ring is within its
+        // grace. The presented token is older, but may be within its grace, too.
         return RotationDecision::Superseded { older_than_ring: true };
     }
-    // 10: any other authenticated ancestor.
+
+    // Row 10: any other authentic spent token is a reuse.
     RotationDecision::Reuse(classify_reuse(case, tenant, presentation, ring))
 }
 
-/// Row 8: decides how a sibling shares in a rotation. Returns `None` if the successor was not
-/// sealed for the sibling's token.
+/// Decides row 8, where a second request presents a spent token within its grace: either replays
+/// the successor or adopts an alias. Returns `None` if the successor was not sealed for the
+/// presented token.
 fn decide_for_sibling(
     case: &RotationCase,
     presentation: &Presentation<'_>,
@@ -217,6 +235,7 @@ fn decide_for_sibling(
 ) -> Option<RotationDecision> {
     let row = &case.loaded.row;
     let origin_match = case.origin_match(presentation);
+
     if let (Losers::Adopt, Some(chain)) = (presentation.command.losers, &row.opaque) {
         match &case.existing_successor {
             Some(alias) if alias.is_head_of(case.token.family, row) => {
@@ -233,18 +252,21 @@ fn decide_for_sibling(
             None => {}
         }
     }
+
     (case.matches_spent(spent) && !seal.is_empty())
         .then(|| RotationDecision::Replay(seal.clone(), origin_match))
 }
 
-/// Whether the caller proved every key that the family is bound to. Other keys don't matter.
+/// Returns whether the caller proved possession of every key (DPoP or mTLS) that the family is
+/// bound to. Additional keys in `proved` are ignored.
 pub(crate) fn satisfies_binding(bound: &Binding, proved: &Binding) -> bool {
     let jkt = bound.jkt.is_none() || bound.jkt == proved.jkt;
     jkt && (bound.x5t_s256.is_none() || bound.x5t_s256 == proved.x5t_s256)
 }
 
-/// Whether this request rotated `spent`. Retries are recognized for as long as replies are cached.
-/// After that, a captured request is treated like any other.
+/// Returns whether the request is a retry of the rotation that spent this token. The request id is
+/// honoured only for [`REPLY_RETENTION`], so that an attacker can't resend a captured request
+/// later.
 fn is_retry(spent: &Spent, presentation: &Presentation<'_>) -> bool {
     spent.request == presentation.request.id
         && !spent.rotated_at.passed(REPLY_RETENTION, presentation.now)
@@ -268,9 +290,11 @@ fn classify_reuse(
     presentation: &Presentation<'_>,
     ring: Option<(usize, &Spent)>,
 ) -> Reuse {
+    // Reuse revokes nothing in shadow mode, or if the token could be forged with a leaked key.
     let is_exempt = tenant.settings.shadow || tenant.is_compromised(case.token.kid);
     let head = case.loaded.row.head.generation;
     let OriginMatch { same_device, same_ip } = case.origin_match(presentation);
+
     Reuse {
         class: match ring {
             Some((0, _)) => ReuseClass::Predecessor,
@@ -290,9 +314,11 @@ fn classify_reuse(
 /// delay.
 fn check_rate_limit(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<UnixMs, DurationMs> {
     let settings = &tenant.settings;
+    // A rate of 0 disables the limit.
     let Some(interval) = 1_000_u64.checked_div(u64::from(settings.rotations_per_s)) else {
         return Ok(arrival);
     };
+
     let burst_tolerance =
         DurationMs(interval * u64::from(settings.rotation_burst.saturating_sub(1)));
     let delay = arrival.since(now.plus(burst_tolerance));
@@ -302,7 +328,8 @@ fn check_rate_limit(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<Uni
     }
 }
 
-/// Reads the rows for a rotation and evaluates it. `None` if there is no such family.
+/// Loads the token's family and decides the rotation, without writing. The returned case is `None`
+/// if the request is invalid or the family doesn't exist.
 pub(crate) fn decide(
     rows: TenantRows<'_>,
     presentation: &Presentation<'_>,
@@ -310,8 +337,11 @@ pub(crate) fn decide(
     if let Err(violation) = presentation.command.check() {
         return Ok((None, RotationDecision::Refused(violation.into())));
     }
+
     let decided = decide_at(rows, presentation)?;
-    // A family that expired by a clock jump may become active again, so reuse must still revoke it.
+
+    // If the family has expired only because of a clock jump, undoing the jump would reactivate it.
+    // So also check for reuse at the time without the jump.
     let has_expired = match &decided.1 {
         RotationDecision::Refused(Refusal::Expired { .. } | Refusal::NotFound) => true,
         RotationDecision::Refused(Refusal::Revoked(by)) => by.is_expiry(),
@@ -335,11 +365,13 @@ fn decide_at(
     let Some((token, loaded)) = found else {
         return Ok((None, RotationDecision::Refused(Refusal::NotFound)));
     };
+
     let existing_successor = match loaded.row.opaque {
         Some(_) => opaque::find(rows, presentation.command.successor)?,
         None => None,
     };
     let existing_successor = existing_successor.map(|(ancestor, _)| ancestor);
+
     let is_late_retry = trail::contains(
         rows,
         token.family,
@@ -347,12 +379,14 @@ fn decide_at(
         token.generation,
         presentation.request.id,
     )?;
+
     let head = &loaded.row.head;
     let grace_start = if head.generation.0.checked_sub(1) == Some(token.generation.0) {
         grace::start(rows, token.family, &loaded.row)?
     } else {
         head.made_at
     };
+
     let case = RotationCase { loaded, token, existing_successor, is_late_retry, grace_start };
     let decision = apply_table(&case, rows.tenant, presentation);
     Ok((Some(case), decision))
@@ -366,6 +400,7 @@ pub(crate) fn build_reply(
 ) -> Reply {
     let row = case.map(|case| &case.loaded.row);
     let head = row.map_or(Generation(0), |row| row.head.generation);
+
     let outcome = match decision {
         RotationDecision::Refused(refusal) => Err(refusal),
         RotationDecision::ClientMismatch => Err(Refusal::ClientMismatch),
@@ -378,10 +413,12 @@ pub(crate) fn build_reply(
         | RotationDecision::Replay(..)
         | RotationDecision::Adopt(_)
         | RotationDecision::Adopted { .. } => {
-            let case = case.expect("only a family that was read is rotated");
+            let case = case.expect("these decisions require a loaded family");
             let row = &case.loaded.row;
             let head = &row.head;
             let rotated = row.head_reply(case.token.family);
+
+            // A repeated reply carries the position and time of the original command.
             let (position, at, done) = match decision {
                 RotationDecision::Replay(seal, origin_match) => {
                     let successor = head.digest;
@@ -402,7 +439,7 @@ pub(crate) fn build_reply(
     new_reply(outcome)
 }
 
-/// Applies `Rotate` in an entry.
+/// Applies a `Rotate` command: decides it, writes the changes, and returns the reply.
 pub(crate) fn rotate(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -428,6 +465,7 @@ fn apply_decision(
     let id = &tenant.id;
     let family = Some(case.token.family);
     let presented = case.token.generation;
+
     match decision {
         RotationDecision::Rotate => advance_head(ctx, tenant, presentation, case)?,
         RotationDecision::Adopt(_) => adopt(ctx, id, presentation, case)?,
@@ -445,6 +483,7 @@ fn apply_decision(
         }
         RotationDecision::Reuse(reuse) => {
             ctx.event(id, family, EventKind::Reuse(reuse.clone()));
+
             let row = &case.loaded.row;
             let origin = &presentation.command.origin;
             let release = row.attributes.iter().find(|(name, _)| **name == *"release");
@@ -456,6 +495,7 @@ fn apply_decision(
                 ..row.event(ctx, case.token.family, LoginEventKind::Reused(reuse.clone()))
             };
             ctx.replies.login(id, &row.subject, event);
+
             if reuse.revoked {
                 let by = ctx.revocation(RevocationCause::Reuse, None);
                 super::revoke::mark_revoked(ctx, id, case.token.family, &mut case.loaded, by);
@@ -470,7 +510,8 @@ fn apply_decision(
     Ok(())
 }
 
-/// Row 6: the head becomes the newest predecessor, and the successor becomes the head.
+/// Rotates the head (row 6 of the rotation table): moves the presented token into the ring of spent
+/// tokens, and makes its successor the new head.
 fn advance_head(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -483,9 +524,11 @@ fn advance_head(
     assert_eq!(loaded.revoked, None, "a revoked family can't rotate");
     let before = row.head.generation;
     let idle_time = now.since(row.head.made_at);
+
     if let Ok(arrival) = check_rate_limit(row.arrival, tenant, now) {
         row.arrival = arrival;
     }
+
     let request = presentation.request.id;
     let evicted = if row.ring.len() == limits::RING_LEN { row.ring.pop() } else { None };
     row.ring.insert(0, Spent { digest: token.digest, request, rotated_at: now });
@@ -503,7 +546,8 @@ fn advance_head(
     if presentation.command.origin.ip.is_some() {
         row.ip = presentation.command.origin.ip.clone();
     }
-    assert!(row.head.generation > before, "generations only grow");
+    assert!(row.head.generation > before, "the generation must increase");
+
     if let Some(evicted) = evicted {
         trail::extend(ctx, &tenant.id, token.family, row, &evicted)?;
     }
@@ -511,15 +555,18 @@ fn advance_head(
         opaque::record_rotation(ctx, &tenant.id, token.family, row)?;
     }
     row.check();
+
     if idle_time >= limits::LOGIN_IDLE_THRESHOLD {
         row.emit_login_event(ctx, &tenant.id, token.family, LoginEventKind::Refreshed(idle_time));
     }
+
     let key = std::mem::take(&mut loaded.key);
     ctx.put(key, Some(&loaded.bytes), row.encode());
     Ok(())
 }
 
-/// Row 8: the loser's own successor becomes an alias of the head, until the head is rotated.
+/// Stores the request's successor as an alias of the head, because another request has rotated the
+/// token first (row 8 of the rotation table). The alias is spent when the head is rotated.
 fn adopt(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -528,6 +575,7 @@ fn adopt(
 ) -> RowsResult<()> {
     let RotationCase { loaded, token, .. } = case;
     assert_eq!(loaded.revoked, None, "a revoked family can't adopt a token");
+
     let family = token.family;
     let head = loaded.row.head.generation;
     opaque::insert_digest(
@@ -538,9 +586,11 @@ fn adopt(
         head,
         presentation.command.successor,
     )?;
+
     let chain = loaded.row.opaque.as_mut().expect("native tokens are never adopted");
     chain.aliases += 1;
     loaded.row.check();
+
     let key = std::mem::take(&mut loaded.key);
     ctx.put(key, Some(&loaded.bytes), loaded.row.encode());
     Ok(())

@@ -6,9 +6,10 @@
 //!    └ seal: the head's token, sealed for the holder of ring[0]
 //! ```
 //!
-//! The ring does not store generations: they follow from the head's. There is only one seal,
-//! because only the direct predecessor can be exchanged for its successor again. A rotation also
-//! shows when the rotated token was used; so only the head needs a field for its confirmation.
+//! The head is the newest token, and the ring holds the most recently spent tokens. The ring does
+//! not store generations, because they follow from the head's. There is only one seal, because only
+//! the direct predecessor can be replayed. Only the head stores when the client confirmed its
+//! receipt: for a spent token, its rotation already proves that.
 
 use std::sync::Arc;
 
@@ -52,11 +53,12 @@ pub(crate) struct FamilyRow {
     pub(crate) dead: Option<RevokedBy>,
     /// The suspension of the family itself. Suspensions of its roots are looked up separately.
     pub(crate) suspended: Option<Suspended>,
-    /// The state of the digest chain; `None` for a family of native tokens.
+    /// The bookkeeping for the digests of opaque tokens; `None` for a family of native tokens.
     pub(crate) opaque: Option<Chain>,
-    /// Counts updates, not rotations.
+    /// The version for compare-and-set. `UpdateFamily` increments it, and rotations don't.
     pub(crate) version: u64,
-    /// Position of its creation or last update. The head has the position of the last rotation.
+    /// The position of the family's creation or last `UpdateFamily`. Rotations set `head.position`
+    /// instead.
     pub(crate) updated: Position,
     pub(crate) subject: SubjectId,
     pub(crate) client: ClientId,
@@ -66,7 +68,8 @@ pub(crate) struct FamilyRow {
     pub(crate) binding: Binding,
     pub(crate) created: Position,
     pub(crate) created_at: UnixMs,
-    /// The position that cutoffs are compared with: never after `created`.
+    /// The position at which the login began, at or before `created`. A cutoff at a later position
+    /// revokes the family.
     pub(crate) origin: Position,
     /// Position at which the user's credentials were checked, if the caller or the session provided
     /// it.
@@ -82,8 +85,9 @@ pub(crate) struct FamilyRow {
     pub(crate) is_brief: bool,
 }
 
-/// Fields that few families have and that were added later. They are written last, and only if one
-/// of them is set. Add new fields here and in `codec/since.rs`.
+/// The family fields that newer releases have added, and that few families use. They are encoded
+/// after all other fields, and only if at least one is set. Add new fields here and in
+/// `codec/since.rs`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "Links")]
 pub(crate) struct Links {
@@ -91,16 +95,18 @@ pub(crate) struct Links {
     pub(crate) grant: Option<GrantId>,
     /// The family whose token was exchanged for this one.
     pub(crate) parent: Option<FamilyId>,
-    /// The newest marks of the family's [trail](super::trail).
+    /// The newest entries of the family's [trail](super::trail), which identifies the requests of
+    /// rotations that have left the ring.
     #[serde(default)]
     pub(crate) trail: Bytes,
 }
 
-/// The retention limit and alias counts of a chain of opaque tokens.
+/// The settings and counters of a family with opaque tokens, which determine the digests to remove
+/// at each rotation.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Chain {
-    /// The number of generations kept before the head: the tenant's setting at the family's
-    /// creation.
+    /// The number of spent generations whose digests are kept. It is copied from the tenant's
+    /// settings when the family is created.
     pub(crate) ancestors_max: u32,
     /// Number of aliases of the head.
     pub(crate) aliases: u16,
@@ -121,8 +127,8 @@ pub(crate) struct Head {
     pub(crate) made_at: UnixMs,
     /// When `Touch` confirmed that the client received the token.
     pub(crate) confirmed_at: Option<UnixMs>,
-    /// The token itself, sealed for the holder of its predecessor; empty if the caller provided no
-    /// seal. Erased when no reply can contain it any more.
+    /// The token itself, encrypted so that only the holder of its predecessor can read it. Empty if
+    /// the caller provided no seal. Erased once the rotation can no longer be replayed.
     pub(crate) seal: Option<Bytes>,
 }
 
@@ -172,11 +178,12 @@ rare!(RevokedBy, Suspended);
 /// The location of a presented token in its family's chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ChainLocation {
-    /// Newer than the head, or with a different secret than the row stores for its generation.
+    /// The token is not in the stored chain: its generation is newer than the head's, or its digest
+    /// differs from the stored digest of that generation.
     Foreign,
     /// The head itself.
     Head,
-    /// In the ring of the last predecessors, with this index.
+    /// The token is at this index in the ring of recently spent tokens. Index 0 is the newest.
     Ring(usize),
     /// Older than the ring, so only the MAC authenticates the token.
     Older,
@@ -200,11 +207,15 @@ impl FamilyRow {
         let Some((form, body)) = bytes.split_first() else { return Ok(None) };
         let reader = &mut Reader::new(body, *form == COMPACT_FORM);
         let generation = Generation::read(reader)?;
+
+        // Skip the rest of `head`, and `ring`. The order must match the `plain!` layouts above.
         <((SecretDigest, Kid), (Position, UnixMs))>::skip(reader)?;
         Option::<UnixMs>::skip(reader)?;
         Option::<Bytes>::skip(reader)?;
         Vec::<Spent>::skip(reader)?;
         let (idle_expires_at, _arrival) = <(UnixMs, UnixMs)>::read(reader)?;
+
+        // Skip `ip`. The next two bytes are the option tags of `dead` and `suspended`.
         Option::<Bytes>::skip(reader)?;
         let is_active = <[u8; 2]>::read(reader)? == [0, 0];
         Ok((generation > Generation(0) && is_active).then_some(idle_expires_at))
@@ -216,10 +227,10 @@ impl FamilyRow {
         assert_eq!(self.ring.len(), spent.min(limits::RING_LEN), "the ring lost a predecessor");
         assert!(self.ring.first().is_none_or(|s| s.rotated_at == self.head.made_at));
         assert!(self.ring.is_sorted_by(|new, old| new.rotated_at >= old.rotated_at));
-        assert!(self.idle_expires_at <= self.expires_at, "idle outlives the family");
-        assert!(self.created <= self.updated, "it was created before it was updated");
+        assert!(self.idle_expires_at <= self.expires_at, "the idle expiry is after the expiry");
+        assert!(self.created <= self.updated, "the update is before the creation");
         assert!(self.origin <= self.created, "the origin is after the creation");
-        assert!(self.authenticated_at.is_none_or(|at| self.origin <= at), "an origin is oldest");
+        assert!(self.authenticated_at.is_none_or(|at| self.origin <= at), "the origin is after the authentication");
         assert!(self.head.seal.is_none() || !self.ring.is_empty(), "a seal needs a predecessor");
         let aliases = self.opaque.as_ref().map_or(0, |chain| chain.aliases);
         assert!(aliases <= limits::ALIASES_MAX, "too many aliases");
@@ -275,10 +286,12 @@ impl FamilyRow {
         let Some(gap) = self.head.generation.0.checked_sub(token.generation.0) else {
             return ChainLocation::Foreign;
         };
+
         let Some(ring_offset) = gap.checked_sub(1) else {
             let genuine = is_verified || token.digest == self.head.digest;
             return if genuine { ChainLocation::Head } else { ChainLocation::Foreign };
         };
+
         match usize::try_from(ring_offset)
             .ok()
             .and_then(|index| Some((index, self.ring.get(index)?)))
@@ -291,20 +304,22 @@ impl FamilyRow {
         }
     }
 
-    /// Returns the head's seal if a reply may still contain it. The grace counts from
-    /// `grace_start`.
+    /// Returns the sealed head if its rotation can still be replayed at `now`, given that the grace
+    /// began at `grace_start`.
     pub(crate) fn replayable_seal(&self, grace_start: UnixMs, now: UnixMs) -> Option<&Bytes> {
         self.head.seal.as_ref().filter(|_| now < self.seal_ends_at(grace_start))
     }
 
     /// Returns when the head's seal expires. A request that arrives later gets `Superseded`.
     pub(super) fn seal_ends_at(&self, grace_start: UnixMs) -> UnixMs {
+        // The seal must outlast both the grace and the time in which the request may be retried.
         let time = self.grace.time().max(limits::REQUEST_TTL).0.saturating_add(1);
         let window = if self.grace.is_until_used() {
             self.expires_at
         } else {
             grace_start.plus(DurationMs(time))
         };
+
         match self.head.confirmed_at {
             Some(confirmed_at) => window.min(confirmed_at.plus(limits::SUCCESSOR_SETTLE_TIME)),
             None => window,
@@ -355,7 +370,8 @@ impl FamilyRow {
         self.expires_at.plus(limits::RETENTION)
     }
 
-    /// Returns when the family ended or will expire. Ignores cutoffs, because they can move.
+    /// Returns the earlier of the family's own revocation time and its idle expiry. Ignores
+    /// cutoffs, because a newer cutoff can replace an older one and so change that time.
     pub(crate) fn ends_at(&self) -> UnixMs {
         self.dead.as_ref().map_or(self.idle_expires_at, |by| by.at.min(self.idle_expires_at))
     }
@@ -370,18 +386,21 @@ pub(super) fn new(
 ) -> FamilyRow {
     let now = ctx.now;
     let settings = &tenant.settings;
-    // The tenant's maximum may since be lower than its own default, but a command with a longer
-    // lifetime was refused.
+
+    // The lifetime defaults to the tenant's maximum. It needs no clamping, because a command with a
+    // longer lifetime has already been refused.
     let expires_at = now.plus(command.lifetime.unwrap_or(settings.family_lifetime_max));
-    // A bound family ends with its session at the latest, so the session's row exists as long as
-    // the family.
+    // A family must not outlive its session. This guarantees that the session's row exists for as
+    // long as the family does.
     let expires_at = session.map_or(expires_at, |session| expires_at.min(session.expires_at));
+
     let authenticated_at = match (command.authenticated_at, session) {
         (Some(checked_at), Some(session)) => Some(checked_at.min(session.authenticated_at)),
         (checked_at, session) => checked_at.or(session.map(|session| session.authenticated_at)),
     };
-    // The user of an imported token has authenticated before the import.
+    // The user of an imported token authenticated before the import, so use the import's position.
     let authenticated_at = authenticated_at.or(command.issued_at.map(|_| ctx.position));
+
     let idle = command.idle.unwrap_or(settings.idle_default);
     FamilyRow {
         is_brief: ctx.level >= Level::OF_BRIEF_FAMILIES,

@@ -1,8 +1,9 @@
-//! `Touch`: the client confirms that it received its newest token. The predecessor can be exchanged
-//! for it for a moment longer ([`limits::SETTLE`]), and then no more.
+//! `Touch`: the client confirms that it has received its newest token. After
+//! [`limits::SUCCESSOR_SETTLE_TIME`], the rotation that issued this token can no longer be
+//! replayed.
 //!
-//! Only the first confirmation of a token is saved. A repetition changes nothing, so the reply need
-//! not be remembered.
+//! Only the first confirmation of a token is stored. The command is therefore idempotent, and its
+//! reply is not cached.
 
 use crate::command::{RequestName, Touch};
 use crate::context::Context;
@@ -24,6 +25,7 @@ pub(crate) fn touch(
     let (token, mut loaded) = found.ok_or(Refusal::NotFound)?;
     let presented_at = ctx.now.minus(request.age);
     loaded.liveness(ctx.now, presented_at).require_active()?;
+
     let head = loaded.row.head.generation;
     match loaded.row.locate(&token) {
         ChainLocation::Foreign => {

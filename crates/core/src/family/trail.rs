@@ -1,19 +1,21 @@
-//! The trail of a family: which requests made the rotations that have left its ring. With it, a
-//! late copy of an answered rotation is recognized for [`REMEMBERED`], however many rotations came
-//! between. It contains no seal, so it can never lead to a token.
+//! A family's *trail* records the requests of rotations that no longer fit into its ring of
+//! recently spent tokens. A delayed duplicate of such a request is then recognized as a retry for
+//! [`REPLY_RETENTION`], however many rotations have followed. The trail contains no seals, so such
+//! a retry never receives a token. This example shows where each generation is stored:
 //!
 //! ```text
 //!   page 0 (0 to 15)    page 1 (16 to 31)    in the family's row (32, 33)    ring (34 to 37)
 //! ```
 //!
-//! Only a family that rotates more often within that time than its ring holds has a trail. Each
-//! rotation adds a mark of eight bytes to its row. The last generation of a page moves the marks to
-//! a row of their own, which expires. So the family's row stays small, and one of 16 such rotations
-//! writes more than that row.
+//! A family has a trail only if it rotates more often within that time than its ring has entries.
+//! Each such rotation appends an entry of eight bytes, called a *mark*, to the family's row. Every
+//! 16th generation moves the marks to a separate row, a *page*, which expires. So the family's row
+//! stays small, and only one in 16 of these rotations writes additional rows.
 //!
-//! A mark is a hash of the request id, and the time until the next rotation. Marks have no gaps, so
-//! their generations and instants follow from the rotation after the last one. Another id has the
-//! same hash once in 2³² attempts, and each attempt that fails revokes the family.
+//! A mark consists of a hash of the request id and the time until the next rotation. Marks cover
+//! consecutive generations, so their generations and times can be computed backwards from the
+//! rotation after the last mark. A thief can guess an id with the same hash once in 2³² attempts,
+//! but the first failed attempt revokes the family.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -33,13 +35,14 @@ use crate::tenant::TenantRows;
 
 /// The number of generations per page.
 const PAGE_LEN: u64 = 16;
-/// The size of a mark: four bytes of hash, and four for the milliseconds until the next rotation.
+/// The size of one trail entry: four bytes for the hash of the request id, and four for the
+/// milliseconds until the next rotation.
 const MARK_BYTES: usize = 8;
 
-/// The marks of the last generations of a page, oldest first.
+/// The request hashes and times of up to [`PAGE_LEN`] consecutive rotations, oldest first.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TrailPage {
-    /// When the generation after the page was rotated.
+    /// The time of the first rotation after this page. The page's times are computed from it.
     pub(crate) followed_at: UnixMs,
     marks: Bytes,
 }
@@ -49,8 +52,8 @@ impl TrailPage {
         self.followed_at.plus(REPLY_RETENTION)
     }
 
-    /// Returns the request hash and time of the rotation `offset` generations before the page's
-    /// last.
+    /// Returns the request hash and the time of one rotation. `offset` counts backwards, so 0 is
+    /// the newest rotation in the page.
     fn rotation(&self, offset: usize) -> Option<([u8; 4], UnixMs)> {
         let marks = self.marks.as_chunks::<MARK_BYTES>().0.iter().rev();
         let mut rotations = marks.scan(self.followed_at, |at, &[a, b, c, d, interval @ ..]| {
@@ -70,7 +73,8 @@ fn newest_evicted(row: &FamilyRow) -> Option<u64> {
     row.head.generation.0.checked_sub(limits::RING_LEN as u64 + 1)
 }
 
-/// Adds the rotation that has just left the ring of `row`.
+/// Appends `evicted`, the rotation that has just left the ring of `row`, to the family's trail.
+/// Clears the trail in the row instead if that rotation is too old to be retried.
 pub(super) fn extend(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -86,6 +90,7 @@ pub(super) fn extend(
     {
         return Ok(());
     }
+
     // The interval is shorter than the retention of replies, so it fits in 32 bits.
     let interval = next.rotated_at.since(evicted.rotated_at).0 as u32;
     let marks =
@@ -94,12 +99,15 @@ pub(super) fn extend(
         row.links.trail = marks;
         return Ok(());
     }
+
+    // This generation completes a page, so move the marks to a separate row.
     let page = TrailPage { followed_at: next.rotated_at, marks };
     let key = keys::trail_page(id, family, generation / PAGE_LEN);
     expiry::write(ctx, key, &page, page.forgotten_at())
 }
 
-/// Whether `request` recently rotated this generation. `false` for generations in the ring.
+/// Returns whether the trail shows that `request` rotated `generation` within [`REPLY_RETENTION`].
+/// Returns `false` for a generation that is still in the ring.
 pub(super) fn contains(
     rows: TenantRows<'_>,
     family: FamilyId,
@@ -113,20 +121,24 @@ pub(super) fn contains(
     if generation > newest || Fault::ForgottenRotation.is_planted() {
         return Ok(false);
     }
+
     let page_number = generation / PAGE_LEN;
     let last = page_number * PAGE_LEN + (PAGE_LEN - 1);
+    // An incomplete page is still stored in the family's row.
     let page = if last > newest {
         Some(TrailPage { followed_at: next.rotated_at, marks: row.links.trail.clone() })
     } else {
         read_row(rows.tables, &keys::trail_page(rows.id(), family, page_number))?
     };
+
     let found = page.and_then(|page| page.rotation((last.min(newest) - generation) as usize));
     Ok(found.is_some_and(|(request_hash, at)| {
         request_hash == hash(request) && !at.passed(REPLY_RETENTION, rows.now)
     }))
 }
 
-/// Removes the marks in a family's row if all of them are too old. Returns whether it did.
+/// Clears the trail in a family's row if none of its rotations can be retried any more. Returns
+/// whether the row changed.
 pub(super) fn erase_old(row: &mut FamilyRow, now: UnixMs) -> bool {
     let is_old = row.ring.last().is_some_and(|next| next.rotated_at.passed(REPLY_RETENTION, now));
     is_old && !std::mem::take(&mut row.links.trail).is_empty()

@@ -14,14 +14,18 @@ pub(crate) fn update(
     command: &UpdateFamily,
 ) -> Outcome {
     command.check()?;
+
     let loaded = super::load(ctx.tenant_rows(tenant), command.family)?;
     let mut loaded = loaded.ok_or(Refusal::NotFound)?;
     let requested_at = ctx.now.minus(request.age);
     loaded.liveness(ctx.now, requested_at).require_active()?;
+
     let row = &mut loaded.row;
     Refusal::check_version(Some(command.version), row.version)?;
+
     // Erase an expired seal first, so that a longer grace can't make it valid again.
     super::grace::erase_old_seal(ctx.tenant_rows(tenant), command.family, row)?;
+
     row.version += 1;
     row.updated = ctx.position;
     if let Some(attributes) = &command.attributes {
@@ -33,6 +37,7 @@ pub(crate) fn update(
     if let Some(grace) = command.grace {
         row.grace = grace;
     }
+
     row.check();
     let version = row.version;
     ctx.put(loaded.key, Some(&loaded.bytes), row.encode());

@@ -1,8 +1,8 @@
-//! `Acquire` and `Withdraw`: get a lock or a place in its queue, and give that up.
+//! `Acquire` takes a lock or joins its wait queue. `Withdraw` cancels an `Acquire`.
 //!
 //! | the request | the lock | reply |
 //! |---|---|---|
-//! | got the lock, and still holds it | | `GRANTED`, the same |
+//! | got the lock, and still holds it | | the original `GRANTED` |
 //! | got the lock, and lost it since | | `LOST` |
 //! | waits already | | `QUEUED`, with the same place |
 //! | was refused | | the same refusal |
@@ -11,9 +11,9 @@
 //! | | held, and 10,000 callers wait | `LIMIT_REACHED` |
 //! | | held | `QUEUED` |
 //!
-//! The reply is remembered by its request id, like any other. While the request waits, the
-//! remembered reply contains its place; the grant then replaces it. The queue is part of the state,
-//! so a crash does not change it.
+//! The reply is cached under its request id, like other replies. While the request waits, the
+//! cached reply contains its position in the queue. Granting the lock replaces the cached reply.
+//! The queue is part of the replicated state, so it survives a crash.
 
 use super::row::Waiter;
 use super::transitions::LoadedLock;
@@ -36,21 +36,26 @@ pub(crate) fn acquire(
     command: &Acquire,
 ) -> RowsResult<Reply> {
     let digest = request::digest(operation);
-    // If the id belongs to another request, the lock must not even be read.
+    // Return a refusal from the reply cache before touching the lock. This includes the case in
+    // which a different request has already used this id.
     let is_retry = match request::find_reply(ctx, id, name, digest)? {
         ReplyLookup::Reply(refused) if refused.outcome.is_err() => return Ok(refused),
         ReplyLookup::Reply(_) => true,
         ReplyLookup::Missing(_) => false,
     };
+
     if let Err(violation) = command.check() {
         let reply = ctx.reply(Err(violation.into()));
         let old = request::row(ctx.tables, id, name.id)?;
         request::store_reply(ctx, id, name, digest, operation, &reply, old.as_ref())?;
         return Ok(reply);
     }
+
     let mut lock = LoadedLock::load(ctx, id, &command.lock)?;
     lock.settle(ctx)?;
-    // Settling may have granted the lock to this request.
+
+    // Read the cached reply again, because the previous step may have granted the lock to this
+    // request.
     let cached = if is_retry { request::stored_reply(ctx.tables, id, name.id)? } else { None };
     if let Some(reply) = cached
         && let Some(retry_reply) = reply_to_retry(ctx, id, command, &mut lock, reply)?
@@ -58,8 +63,10 @@ pub(crate) fn acquire(
         lock.store(ctx);
         return Ok(retry_reply);
     }
+
     let reply = grant_or_queue(ctx, name, command, &mut lock);
     lock.store(ctx);
+
     let old = request::row(ctx.tables, id, name.id)?;
     request::store_reply(ctx, id, name, digest, operation, &reply, old.as_ref())?;
     Ok(reply)
@@ -103,9 +110,11 @@ fn grant_or_queue(
     let holder = command.holder.clone();
     let ttl = command.ttl;
     let asked = ctx.position;
+    // The time since the request's first attempt counts towards its wait.
     let remaining_wait = DurationMs(command.wait.0.saturating_sub(name.age.0));
     let deadline = ctx.lease_now.plus(remaining_wait);
     let waiter = Waiter { holder, ttl, request: name.id, asked, deadline };
+
     let Some(held) = &lock.row.held else { return lock.grant(ctx, waiter, false) };
     if remaining_wait.0 == 0 {
         let refusal = held.refusal(ctx.lease_now);
@@ -115,6 +124,7 @@ fn grant_or_queue(
         let max = limits::LOCK_WAITERS_MAX as usize;
         return ctx.reply(Err(Refusal::limit("LOCK_WAITERS_MAX", max)));
     }
+
     lock.queue(ctx, &waiter)
 }
 
@@ -126,10 +136,13 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
     }
     let id = admission::tenant(command)?;
     ctx.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
+
     let Some(reply) = request::stored_reply(ctx.tables, id, withdraw.acquire)? else {
         return Ok(Done::Withdrawn);
     };
+
     let mut lock = LoadedLock::load(ctx, id, &withdraw.lock)?;
+    // If the withdrawal names an attempt, it must not cancel a newer retry of the same request.
     let is_same_attempt =
         |attempt: Position| withdraw.asked.is_none_or(|expected| expected == attempt);
     match reply.outcome {
@@ -152,6 +165,7 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
         }
         _ => {}
     }
+
     lock.settle(ctx)?;
     lock.store(ctx);
     Ok(Done::Withdrawn)

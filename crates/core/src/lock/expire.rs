@@ -1,9 +1,9 @@
-//! `ExpireLeases`: ends leases, waits and results when lease time reaches their end. The leader
-//! proposes it when something is due. Apply checks that again, because only the entries determine
-//! lease time.
+//! `ExpireLeases`: removes the leases, waiters and published results that have expired. The leader
+//! proposes the command when it expects an expiry. The state machine checks each expiry again,
+//! because lease time is defined only by the log entries.
 //!
-//! The index by lease time has exactly one entry for each held lock, each waiter and each result.
-//! The command can be repeated: a crash leaves it either undone or done.
+//! The lease index has exactly one entry for each held lock, each waiter and each result. The
+//! command is atomic, and safe to repeat after a crash.
 
 use super::row::Waiter;
 use super::transitions::LoadedLock;
@@ -24,10 +24,12 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     let scan_end = LeaseMs(ctx.lease_now.0.saturating_add(1));
     let from = keys::lease_due_from(LeaseMs(0));
     let to = keys::lease_due_from(scan_end);
-    // Read one more than may be visited, to find out whether more entries are due.
+
+    // Read one extra entry to detect whether more entries are due than this command may visit.
     let mut due = ctx.tables.scan(&from, &to, rows_max as usize + 1)?;
     let mut more = due.len() > rows_max as usize;
     due.truncate(rows_max as usize);
+
     let mut visited = 0;
     let mut reclaimed = 0;
     for (entry, value) in &due {
@@ -36,25 +38,29 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             break;
         }
         visited += 1;
+
         // An earlier visit may have removed this row together with its entry.
         if ctx.tables.get(entry)?.as_ref() != Some(value) {
             continue;
         }
+
         let found = keys::due_target(entry);
         let target = found.and_then(|(due, key)| Some((LeaseMs(due), key, keys::parse_lock(key)?)));
         let Some((due_at, key, (id, lock, _))) = target else {
             ctx.delete(entry, value);
             continue;
         };
+        // Skip the rows of a deleted tenant.
         if tenant::is_leftover(ctx, key)? {
             ctx.delete(entry, value);
             continue;
         }
+
         let ended = match key[0] {
             kind::LOCK => visit_lock(ctx, &id, &lock, due_at, key)?,
             kind::LOCK_WAITER => visit_waiter(ctx, &id, &lock, key)?,
             kind::LOCK_RESULT => visit_result(ctx, due_at, key)?,
-            other => unreachable!("no row of kind {other} is ended by lease time"),
+            other => unreachable!("rows of kind {other} are never in the lease index"),
         };
         reclaimed += u32::from(ended);
     }
@@ -82,12 +88,14 @@ fn visit_lock(
         }
         _ => true,
     };
+
     lock.settle(ctx)?;
     lock.store(ctx);
     Ok(ended)
 }
 
-/// Ends a wait that has timed out. The waiter gets a refusal, or the lock if it is free.
+/// Handles a waiter whose wait has timed out: refuses its request, or grants the lock if it is
+/// free. Returns `false` if the waiter had already left the queue.
 fn visit_waiter(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -96,20 +104,23 @@ fn visit_waiter(
 ) -> RowsResult<bool> {
     let mut lock = LoadedLock::load(ctx, id, name)?;
     lock.settle(ctx)?;
+
     let Some(bytes) = ctx.tables.get(key)? else {
         lock.store(ctx);
         return Ok(false);
     };
     let waiter: Waiter = decode_row(&bytes)?;
+
     match &lock.row.held {
         Some(held) => {
             let reply = ctx.reply(Err(held.refusal(ctx.lease_now)));
             lock.remove_waiter(ctx, key, &bytes, &waiter);
             lock.send_reply(ctx, key, reply);
         }
-        // The lock is free and no other caller is still waiting: a late grant is better than none.
+        // The lock is free and no other caller is still waiting, so grant it despite the timeout.
         None => lock.grant_to_waiter(ctx, key, &bytes, waiter)?,
     }
+
     lock.store(ctx);
     Ok(true)
 }

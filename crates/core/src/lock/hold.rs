@@ -1,5 +1,6 @@
-//! Commands of lock holders: `Renew`, `Release`, `Publish`. All of them compare lock, holder and
-//! fence. A holder that is too late gets `LOST`, and changes nothing of the next holder's lease.
+//! The commands of lock holders: `Renew`, `Release` and `Publish`. Each command must name the
+//! current holder and fence of the lock. A holder whose lease has expired gets `LOST`, and can't
+//! affect the next holder's lease.
 
 use super::row::FlightResult;
 use super::transitions::LoadedLock;
@@ -16,6 +17,7 @@ use crate::rows::keys;
 /// but never shorten it.
 pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, command: &Renew) -> Outcome {
     command.check()?;
+
     let mut lost = Vec::new();
     for (index, lease) in (0..).zip(&command.leases) {
         let mut lock = LoadedLock::load(ctx, id, &lease.lock)?;
@@ -37,14 +39,17 @@ pub(crate) fn release(ctx: &mut Context<'_>, id: &TenantId, command: &Release) -
     if is_holder {
         lock.vacate(ctx);
     }
+
     lock.settle(ctx)?;
     lock.store(ctx);
     if is_holder { Ok(Done::Released) } else { Err(Refusal::Lost.into()) }
 }
 
-/// Publishes a result for the waiters. The holder keeps the lock or releases it.
+/// Publishes the result of a single flight for the waiting callers. Also releases the lock if the
+/// command asks for that.
 pub(crate) fn publish(ctx: &mut Context<'_>, id: &TenantId, command: &Publish) -> Outcome {
     command.check()?;
+
     let mut lock = LoadedLock::load(ctx, id, &command.lease.lock)?;
     let is_holder = lock.is_held_by(ctx, &command.lease);
     if is_holder {
@@ -52,19 +57,22 @@ pub(crate) fn publish(ctx: &mut Context<'_>, id: &TenantId, command: &Publish) -
         let old = ctx.tables.get(&key)?;
         if let Some(old) = &old {
             let old: FlightResult = decode_row(old)?;
-            assert!(old.fence <= command.lease.fence, "fences only grow");
+            assert!(old.fence <= command.lease.fence, "a result's fence must not decrease");
             unschedule(ctx, old.expires, &key);
         }
+
         let expires = ctx.lease_now.plus(command.ttl);
         let result =
             FlightResult { fence: command.lease.fence, sealed: command.sealed.clone(), expires };
         schedule(ctx, expires, &key);
         ctx.put(key, old.as_ref(), encode(&result));
+
         lock.notify_changed(ctx);
         if command.release {
             lock.vacate(ctx);
         }
     }
+
     lock.settle(ctx)?;
     lock.store(ctx);
     if is_holder { Ok(Done::Published) } else { Err(Refusal::Lost.into()) }

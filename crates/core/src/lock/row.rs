@@ -10,7 +10,7 @@ use crate::reply::{HeldView, Refusal};
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LockRow {
     pub(crate) held: Option<CurrentLease>,
-    /// The number of waiters that have a row.
+    /// The number of [`Waiter`] rows of this lock.
     pub(crate) waiters: u32,
 }
 
@@ -21,8 +21,8 @@ pub(crate) struct CurrentLease {
     pub(crate) fence: Fence,
     pub(crate) ttl: DurationMs,
     pub(crate) expires: LeaseMs,
-    /// When the lock's entry in the lease index is due: never after `expires`. Only the visit moves
-    /// it; renewals don't.
+    /// When the lock's entry in the lease index is due, at or before `expires`. A renewal leaves
+    /// the entry unchanged. `ExpireLeases` reschedules it when it becomes due.
     pub(crate) visit: LeaseMs,
     /// Id of the request that got the lock.
     pub(crate) request: RequestId,

@@ -15,8 +15,8 @@ use crate::request;
 use crate::rows::keys;
 use crate::tables::{Pages, RowsResult};
 
-/// The number of waiters per scan. Waiters that have timed out stay queued until their expiry is
-/// processed.
+/// The number of waiters to read at a time when searching for the next holder. The search may have
+/// to skip waiters that have timed out, but have not been removed yet.
 const WAITER_PAGE_ROWS: usize = 32;
 
 /// A lock that a command is changing. Its row is written once, at the end.
@@ -75,20 +75,23 @@ impl<'a> LoadedLock<'a> {
         ctx.replies.lease(LeaseNotice::Changed { tenant, lock });
     }
 
-    /// Grants the lock, which must be free. `waited` is whether the caller was queued.
+    /// Grants the lock, which must be free, and returns the reply. `waited` is true if the caller
+    /// had been in the queue.
     pub(super) fn grant(&mut self, ctx: &mut Context<'_>, waiter: Waiter, waited: bool) -> Reply {
         assert!(self.row.held.is_none(), "only a free lock can be granted");
         assert!(
             self.granted.is_none(),
-            "one command grants a lock once: its position is the fence"
+            "a second grant by the same command would reuse its fence"
         );
         self.granted = Some(ctx.position);
+
         let Waiter { holder, ttl, request, asked, .. } = waiter;
         let mut fence = Fence::from(ctx.position);
         let expires = ctx.lease_now.plus(ttl);
         if Fault::RepeatedFence.is_planted() {
             fence.0 &= !0 << (Position::PLACE_BITS + 4);
         }
+
         schedule(ctx, expires, &self.key);
         self.row.held =
             Some(CurrentLease { holder, fence, ttl, expires, visit: expires, request, asked });
@@ -100,6 +103,7 @@ impl<'a> LoadedLock<'a> {
         if self.row.held.is_some() || self.row.waiters == 0 {
             return Ok(());
         }
+
         let waiter_key = |position| keys::lock_waiter(self.id, self.name, Position(position));
         let mut waiters = Pages::new((waiter_key(0), waiter_key(u64::MAX)), WAITER_PAGE_ROWS);
         while let Some(page) = waiters.next(ctx.tables)? {
@@ -113,7 +117,7 @@ impl<'a> LoadedLock<'a> {
         Ok(())
     }
 
-    /// Ends a wait with a grant. The lock must be free.
+    /// Removes a waiter from the queue, grants it the lock, and notifies it. The lock must be free.
     pub(super) fn grant_to_waiter(
         &mut self,
         ctx: &mut Context<'_>,
@@ -159,11 +163,13 @@ impl<'a> LoadedLock<'a> {
         ctx.reply(Ok(Done::Queued { asked: waiter.asked }))
     }
 
-    /// Writes the row if it changed.
+    /// Writes the lock's row if it has changed. Deletes the row if the lock has no holder and no
+    /// waiters.
     pub(super) fn store(self, ctx: &mut Context<'_>) {
         if self.row == self.before {
             return;
         }
+
         match (&self.old, self.row == LockRow::default()) {
             (Some(old), true) => ctx.delete(&self.key, old),
             (None, true) => {}

@@ -1,5 +1,5 @@
-//! Reads of locks and single flights. They use lease time as of the last entry. So they may report
-//! a lease for a moment longer than it lasts, but never for a shorter time.
+//! Reads of locks and single flights. They use the lease time of the last applied entry, so they
+//! may report a lease as held shortly after its expiry, but never report an expiry too early.
 
 use super::row::{FlightResult, LockRow};
 use crate::codec::read_row;
@@ -15,7 +15,8 @@ use crate::tenant::Tenant;
 /// Returns the holder of a lock and the number of waiters. A lock that was never used is free.
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+/// [`Refusal::TenantUnknown`] if the tenant doesn't exist, and [`Error::Failed`] if the rows can't
+/// be read.
 pub fn lock(
     tables: &dyn ReadTables,
     meta: &Meta,
@@ -28,11 +29,12 @@ pub fn lock(
     Ok(LockView { held: held.and_then(|held| held.view(meta.lease_clock)), waiters })
 }
 
-/// Returns the state of a single flight, for a caller that needs the result of a later grant than
-/// `after`.
+/// Returns the state of a single flight: its published result, if that has not expired and its
+/// fence is greater than `after`. Otherwise, reports whether the lock is held.
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+/// [`Refusal::TenantUnknown`] if the tenant doesn't exist, and [`Error::Failed`] if the rows can't
+/// be read.
 pub fn flight(
     tables: &dyn ReadTables,
     meta: &Meta,
@@ -48,12 +50,13 @@ pub fn flight(
     {
         return Ok(Flight::Landed { fence, sealed });
     }
+
     Ok(held.map_or(Flight::Grounded, Flight::Flying))
 }
 
-/// Returns the result of an `Acquire` that was queued at `queued_at`, for nodes that may have
-/// missed the notice. Returns `None` while the request waits, or if this node has not applied that
-/// position yet.
+/// Returns the final reply to an `Acquire` that was queued at `queued_at`. A node calls this if it
+/// may have missed the notification that the wait is over. Returns `None` while the request is
+/// still waiting, or if this node has not applied `queued_at` yet.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -70,11 +73,13 @@ pub fn acquire_result(
     {
         return Ok(None);
     }
+
     let position = meta.position;
     let at = meta.clock;
     let row: Option<LockRow> = read_row(tables, &keys::lock(tenant, lock))?;
     let held = row.and_then(|row| row.held);
     let cached_reply = request::stored_reply(tables, tenant, acquire)?;
+
     let outcome = match (cached_reply, held) {
         (Some(reply @ Reply { outcome: Ok(Done::Granted(granted)), .. }), held) => {
             if held.is_some_and(|held| held.fence == granted.fence) {

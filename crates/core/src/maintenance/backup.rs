@@ -1,36 +1,38 @@
 //! Decides which data a backup contains, and how a restore changes it.
 //!
-//! A backup contains all rows at one position, except for those that could be used to return a
-//! secret or a lock twice ([`strip`]): seals of refresh tokens, remembered replies, and everything
-//! about leases. It also omits the names of members, because other nodes will serve the data.
+//! A backup contains all rows at one position, except for data with which a restored cluster could
+//! return a secret or grant a lock a second time ([`strip`]): seals of refresh tokens, cached
+//! replies, and all lease data. It also omits the members' certificate names, because the restored
+//! cluster has different nodes.
 //!
-//! A restore creates a new cluster from a backup. The new cluster doesn't know what happened after
-//! the backup, so nothing that may have ended since may become active again. [`restore`] writes one
-//! mark into each tenant, with a position above everything ever issued. Every rule that could
-//! otherwise be wrong checks that mark:
+//! A restore creates a new cluster from a backup. That cluster doesn't know which tokens were
+//! revoked or used after the backup, and must not reactivate them. [`restore`] therefore stores a
+//! restore marker in each tenant, with a position above all positions ever issued. The rules check
+//! that marker, with these effects:
 //!
 //! | what | after a restore |
 //! |---|---|
 //! | families and sessions, and what is created from older ones | revoked, as by a cutoff |
 //! | access tokens | denied, as by that cutoff; watchers receive it |
-//! | records with an end, a root or a family | gone, except for tombstones, which still work |
+//! | records with an expiry, a root or a family | gone, except for tombstones, which still work |
 //! | records of kinds that are consumed, or declared to hold logins | the same |
 //! | records without roots, of kinds that are declared to hold no logins | as other records |
 //! | other records | readable; can't be consumed until they are written again |
 //! | `SeenOnce` | `REPLAY` for proofs that may be older, and expire by [`Plan::proofs_until`] |
-//! | a request whose first attempt was earlier | `STALE_REQUEST`: its reply is not remembered |
+//! | a request whose first attempt was earlier | `STALE_REQUEST`: its reply is not cached |
 //! | keys of the Redis protocol | gone |
 //! | locks | free; new fences are larger than all earlier ones |
 //!
-//! A kind counts as consumed if the backup contains a tombstone of it, or a record with
-//! preconditions. For a tenant, an operator may waive all rows except for the last one
-//! ([`Plan::keep`]).
+//! A kind counts as consumed if the backup contains a tombstone of that kind, or a record with
+//! preconditions. An operator may exempt a tenant from all effects in the table, except the effect
+//! on locks ([`Plan::keep`]).
 //!
-//! Credentials stay valid, since nobody could call the new cluster without them. The [`Survey`]
-//! lists them for the operator, who can end them ([`Plan::ends_credentials`]).
+//! Credentials stay valid, because no program could call the new cluster without them. The
+//! [`Survey`] lists them, and the operator can choose to revoke them
+//! ([`Plan::revokes_credentials`]).
 //!
-//! Like the whole crate, this module has no side effects. Time and ids come from the caller. The
-//! code that writes the rows is responsible for what a crash leaves behind.
+//! Like the whole crate, this module does no I/O. The caller provides the time and the ids, and is
+//! responsible for writing the rows in a crash-safe way.
 
 mod credentials;
 mod restorable_records;
@@ -61,10 +63,12 @@ use crate::tenant::{self, Restored, TenantRow};
 pub use credentials::{Credential, CredentialKind};
 pub use restorable_records::RestorableRecord;
 
-/// The lifetime of proofs that a restore assumes if the operator gives none.
+/// The maximum lifetime of one-time proofs (`SeenOnce`) that a restore assumes, unless the operator
+/// specifies another.
 pub const DEFAULT_PROOF_LIFETIME: DurationMs = DurationMs::from_secs(24 * 3_600);
 
-/// If there are more kinds of consumed records than this, all kinds count as consumed.
+/// The maximum number of one-time record kinds that a restore tracks per tenant. If a tenant has
+/// more, all its kinds are treated as one-time kinds.
 const ONE_TIME_KINDS_MAX: usize = 256;
 /// The maximum size of an encoded header.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
@@ -78,7 +82,7 @@ pub struct Header {
     pub cluster: ClusterId,
     /// The node that wrote the backup.
     pub node: u64,
-    /// Counters of the state, including the rows that the backup omits.
+    /// The state machine's counters. Their digest also covers the rows that the backup omits.
     pub meta: Meta,
     /// When the backup was taken, by the writing node's wall clock.
     pub made_at: UnixMs,
@@ -107,7 +111,7 @@ impl Header {
 /// Returns the value of a row for a backup; `None` if the backup omits the row.
 ///
 /// # Errors
-/// [`TablesError`] if it isn't a row that this machine wrote.
+/// [`TablesError`] if the row can't be decoded.
 pub fn strip(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
     dispatch::keep(key, value)
 }
@@ -143,21 +147,24 @@ pub struct Survey {
     pub level: Level,
     /// API keys, certificate names, client secrets and streams, in the order of their rows.
     pub credentials: Vec<Credential>,
-    /// Each tenant's kinds of one-time records. `None` means too many to list, so all kinds count.
+    /// For each tenant, the kinds whose records can be used only once. `None` means that there are
+    /// too many to list, so all of the tenant's kinds are treated that way.
     one_time_kinds: BTreeMap<TenantId, Option<BTreeSet<RecordKind>>>,
     /// The number of records without an expiry, roots or a family, by tenant and kind.
     permanent_counts: BTreeMap<(TenantId, RecordKind), u64>,
 }
 
 impl Survey {
-    /// Adds one row.
+    /// Validates one row of the backup, and adds it to the summary.
     ///
     /// # Errors
-    /// [`TablesError`] if the state machine did not write this row.
+    /// [`TablesError`] if the row can't be decoded, or requires a level that this release doesn't
+    /// support.
     pub fn add(&mut self, key: &[u8], value: &Bytes) -> Result<(), TablesError> {
         self.rows += 1;
         self.digest = self.digest.wrapping_add(row_digest(key, value));
         *self.kinds.entry(inspect::kind_name(key)).or_default() += 1;
+
         if key.first() == Some(&kind::LEVEL) {
             self.level = decode_row(value)?;
             return self
@@ -165,6 +172,7 @@ impl Survey {
                 .check_supported(Level::KNOWN)
                 .map_err(|error| TablesError(Box::new(error)));
         }
+
         self.credentials.extend(credentials::from_row(key, value)?);
         let Some((first, (tenant, _))) = key.first().zip(keys::split_tenant(key)) else {
             return inspect::check(key, value);
@@ -177,6 +185,7 @@ impl Survey {
             }
             _ => {}
         }
+
         inspect::check(key, value)
     }
 }
@@ -184,15 +193,18 @@ impl Survey {
 /// The parameters of a restore.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// The base of the new cluster, above all indexes and bases that were ever used.
+    /// The offset from which the new cluster computes its positions. It must exceed all log indexes
+    /// and bases that were ever used, so that positions keep increasing.
     pub base: u64,
     /// The log index assigned to the restore.
     pub index: LogIndex,
     /// The current time by the wall clock.
     pub now: UnixMs,
-    /// Proofs that expire by then may have been presented after the backup.
+    /// One-time proofs that expire by this time may have been used after the backup was taken, so
+    /// the restored cluster must treat them as possible replays.
     pub proofs_until: UnixMs,
-    /// Tenants for which the operator waives the cutoff.
+    /// The tenants whose logins stay active, because the operator has exempted them from the
+    /// restore's revocation.
     pub keep: BTreeSet<TenantId>,
     /// Whether the restore revokes all [credentials](Survey::credentials).
     pub revokes_credentials: bool,
@@ -205,7 +217,7 @@ pub enum RestoreError {
     /// New positions would not be larger than old ones.
     #[error(
         "the restore's position {new} would not be above the backup's {old}: this machine's \
-         clock is behind; set it right and try again"
+         clock is behind; correct it and try again"
     )]
     PositionTooLow {
         /// First position of the restored cluster.
@@ -215,7 +227,7 @@ pub enum RestoreError {
     },
     /// The clock is behind that of the backed-up cluster.
     #[error(
-        "this machine's clock is {behind_ms} ms behind the backup's: set it right and try again"
+        "this machine's clock is {behind_ms} ms behind the backup's: correct it and try again"
     )]
     ClockBehind {
         /// How far the clock is behind, in milliseconds.
@@ -229,7 +241,7 @@ pub enum RestoreError {
     Tables(#[from] TablesError),
 }
 
-/// How far a clock may be behind the backup's before it counts as wrong.
+/// The maximum amount by which the local clock may lag behind the backup's clock in a restore.
 const CLOCK_BEHIND_MAX: DurationMs = DurationMs::from_secs(10);
 
 /// Checks whether a backup can be restored with this plan, before anything is written.
@@ -242,10 +254,12 @@ pub fn check_restorable(header: &Header, survey: &Survey, plan: &Plan) -> Result
     if new <= old || plan.base <= header.meta.base {
         return Err(RestoreError::PositionTooLow { new, old });
     }
+
     let behind = header.meta.clock.since(plan.now);
     if behind > CLOCK_BEHIND_MAX {
         return Err(RestoreError::ClockBehind { behind_ms: behind.0 });
     }
+
     let missing = plan.keep.iter().find(|tenant| !survey.tenants.contains(*tenant));
     missing.map_or(Ok(()), |tenant| Err(RestoreError::NoTenant(tenant.clone())))
 }
@@ -273,6 +287,7 @@ pub fn restore(
     plan: &Plan,
 ) -> Result<Meta, RestoreError> {
     check_restorable(header, survey, plan)?;
+
     let mut meta = Meta {
         base: plan.base,
         clock: header.meta.clock.max(plan.now),
@@ -293,15 +308,19 @@ pub fn restore(
         is_erasure: false,
         changes: Vec::new(),
     };
+
     if survey.tenants != plan.keep {
-        // Older releases can't read a mark that ends records, so none of them may join.
+        // The restore marker will set `ends_records`, which older releases can't decode. Raise the
+        // level so that they can't join the cluster.
         let raised = level::raise(&mut ctx, Level::KNOWN);
         ctx.reply_from_outcome(raised)?;
         backfill::begin(&mut ctx, level)?;
     }
+
     if plan.revokes_credentials {
         credentials::revoke_all(&mut ctx)?;
     }
+
     let mut tenants = Pages::new(keys::all(kind::TENANT), PAGE_ROWS);
     while let Some(page) = tenants.next(ctx.tables)? {
         for (key, row) in &page {
@@ -331,17 +350,22 @@ fn mark_restored(
         ends_records: !kept,
     };
     let tokens_expire_at = tenant.tokens_expired_at(ctx.now);
-    // If this restore revokes nothing, the mark of an earlier restore stays.
+
+    // If this restore revokes nothing, keep an earlier restore's marker, so that the logins which
+    // that restore revoked stay revoked.
     let restored = match tenant.restored.clone().filter(|earlier| kept && !earlier.kept) {
         Some(earlier) => Restored { at: ctx.now, ..earlier },
         None => restored,
     };
     tenant::store(ctx, id, &TenantRow { restored: Some(restored), ..tenant })?;
+
     if kept {
         return Ok(());
     }
     redis::flush::begin_all(ctx, id)?;
-    // Watchers, and callers that read a snapshot, must receive the cutoff.
+
+    // Publish the restore as a cutoff of the whole tenant, so that watchers and snapshots of the
+    // revocation feed include it.
     let cut = Change::Cutoff {
         subject: None,
         client: None,

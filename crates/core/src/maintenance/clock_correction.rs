@@ -1,13 +1,13 @@
-//! Sets the clock back after a jump. The instants in rows that were written since the jump are
-//! corrected.
+//! Sets the clock back after a jump, and corrects the timestamps that were written since the jump.
 //!
-//! In rows that were created since the jump, all instants are corrected. In older rows, only the
-//! instants of later events, and those derived from them, are corrected; the row's own expiry
-//! stays. Instants from a caller (`exp` claims, absolute ends of records and keys) also stay,
-//! because the caller has its own clock. But what was written and has ended since the jump stays
-//! ended.
+//! In a row that was created after the jump, all timestamps are corrected. In an older row, only
+//! the times of events after the jump, and values derived from them, are corrected. Its original
+//! expiry doesn't change. Times that a caller supplied (`exp` claims, absolute expiries of records
+//! and keys) don't change either, because they come from the caller's clock. The exception is data
+//! that was both written and expired after the jump: its expiry is shifted, so that it stays
+//! expired.
 //!
-//! Entries of the expiry index are corrected together with the rows that they were created with.
+//! The entries of the expiry index are rescheduled together with their rows.
 
 use std::collections::BTreeSet;
 
@@ -48,8 +48,9 @@ type CorrectedRow = RowsResult<Option<Vec<u8>>>;
 #[derive(Clone, Copy)]
 pub(crate) struct ClockCorrection {
     jump: Jump,
+    /// The amount by which the clock is set back.
     offset: DurationMs,
-    /// The correct time now.
+    /// The current time after the correction.
     correct_now: UnixMs,
     level: Level,
 }
@@ -60,34 +61,41 @@ pub(crate) fn set_clock_back(ctx: &mut Context<'_>, command: SetClockBack) -> Ou
         let problem = "it has not jumped since it was last set back: there is nothing to take back";
         return Err(Refusal::invalid("clock", problem).into());
     };
+
+    // The clock never goes back further than to the time that it would show without the jump.
     let correct_now = command.to.max(jump.time_without_jump(ctx.now));
     if correct_now >= ctx.now {
         let problem = "it is not ahead of the time that it is to be set back to";
         return Err(Refusal::invalid("clock", problem).into());
     }
+
     let offset = ctx.now.since(correct_now);
     let correction = ClockCorrection { jump, offset, correct_now, level: ctx.level };
     correction.correct_rows(ctx)?;
     ctx.now = correct_now;
+
+    // The fields within a Redis key can have expiries of their own.
     for_each_row(ctx, keys::all(kind::REDIS_KEY), |ctx, key, bytes| {
         redis::correct_field_expiries(ctx, key, bytes, |end, changed| {
             correction.correct_key_expiry(end, changed)
         })
     })?;
+
     clock::record_set_back(ctx)?;
     Ok(Done::ClockSetBack(offset))
 }
 
 impl ClockCorrection {
-    /// Corrects all rows with wrong instants, and their entries in the expiry index.
+    /// Corrects the timestamps in all rows, and reschedules their entries in the expiry index.
     fn correct_rows(&self, ctx: &mut Context<'_>) -> RowsResult<()> {
         let mut rescheduled_keys = BTreeSet::new();
-        // The expiry index is between these two ranges. It is processed afterwards.
+        // First correct all rows except the expiry index, which lies between these two key ranges.
         for (from, to) in [(kind::TENANT, kind::EXPIRY), (kind::EXPIRY + 1, u8::MAX)] {
             for_each_row(ctx, (vec![from], vec![to]), |ctx, key, bytes| {
                 if key[0] == kind::RECORD {
                     return self.correct_record(ctx, key, bytes);
                 }
+
                 let mut moves_expiry_entry = true;
                 if let Some(row) =
                     dispatch::correct(self, ctx.tables, key, bytes, &mut moves_expiry_entry)?
@@ -98,6 +106,8 @@ impl ClockCorrection {
                 Ok(())
             })?;
         }
+
+        // Then move the expiry entries of the affected rows.
         let due = (keys::expiry_from(self.jump.to), vec![kind::EXPIRY + 1]);
         for_each_row(ctx, due, |ctx, entry, mark| {
             if let Some((mut due, target)) =
@@ -112,6 +122,8 @@ impl ClockCorrection {
             }
             Ok(())
         })?;
+
+        // The cached tenants may contain uncorrected timestamps.
         ctx.tenants.clear();
         Ok(())
     }
@@ -129,21 +141,23 @@ impl ClockCorrection {
         at.is_some_and(|at| self.shift(at))
     }
 
-    /// Corrects an expiry that was set since the jump. An absolute expiry changes only if it has
-    /// passed.
+    /// Corrects an expiry that was set after the jump, and returns whether it changed. An absolute
+    /// expiry comes from the caller's clock, so it is shifted only if it has already passed. This
+    /// keeps expired data expired.
     fn shift_expiry(&self, at: &mut UnixMs, is_absolute: bool) -> bool {
         (!is_absolute || *at <= self.correct_now.plus(self.offset)) && self.shift(at)
     }
 
-    /// Whether a position is at or after the jump.
+    /// Returns whether the command at `position` was applied at or after the clock jump.
     pub(crate) fn is_new(&self, position: Position) -> bool {
         position >= self.jump.since
     }
 
-    /// Whether a row without instants, but with an entry in the expiry index, was created since the
-    /// jump.
+    /// Returns whether a row that contains no timestamp counts as created after the jump. The row
+    /// itself needs no correction, but its entry in the expiry index does.
     fn is_new_untimed_row(&self, key: &[u8]) -> bool {
-        // Older releases treat every key of the same length as a chain's key.
+        // Older releases don't check the kind, and mistake any key of the same length for the key
+        // of an opaque token chain. Below this level, do the same so that all replicas agree.
         let may_be_chain =
             key[0] == kind::ANCESTOR || self.level < Level::OF_EXACT_CLOCK_CORRECTION;
         matches!(
@@ -208,11 +222,14 @@ impl ClockCorrection {
             let is_exact = self.level >= Level::OF_EXACT_CLOCK_CORRECTION;
             *moves_expiry_entry =
                 row.end.as_mut().is_some_and(|end| self.correct_key_expiry(end, row.changed));
-            // The sweep must visit a key with an owner before a cutoff of that owner is removed.
+
+            // Don't leave the next visit far in the future. If the key's owner is logged out, the
+            // sweep must visit the key before that cutoff is removed.
             let is_late = row
                 .due
                 .is_some_and(|due| due > self.correct_now.plus(redis::OWNED_KEY_SWEEP_INTERVAL));
             *moves_expiry_entry |= is_exact && is_late && row.owner.is_some();
+
             if *moves_expiry_entry {
                 self.shift_optional(row.due.as_mut());
             }
@@ -222,6 +239,7 @@ impl ClockCorrection {
 
     /// Corrects the expiry of a key or field, which was set at or before the position `changed`.
     fn correct_key_expiry(&self, end: &mut KeyEnd, changed: Position) -> bool {
+        // An expiry without a position is an absolute time from the client's clock.
         let is_absolute =
             self.level >= Level::OF_EXACT_CLOCK_CORRECTION && end.set == Position::default();
         self.is_new(if is_absolute { changed } else { end.set })
@@ -232,8 +250,9 @@ impl ClockCorrection {
         row.sessions.iter_mut().fold(false, |moved, session| self.shift(&mut session.at) | moved)
     }
 
-    /// Corrects a cached reply. The jump's row is replaced, so an older reply must store its own
-    /// retention deadline.
+    /// Corrects the time of a cached reply, and returns whether the row changed. The jump extended
+    /// the retention of older replies. Because the correction overwrites the jump's record, each
+    /// such reply now stores its extended deadline itself.
     pub(crate) fn correct_reply(&self, row: &mut Remembered) -> bool {
         let retention = self
             .jump
@@ -249,7 +268,9 @@ impl ClockCorrection {
 
     pub(crate) fn correct_tenant(&self, row: &mut TenantRow) -> bool {
         let mut moved = self.shift(&mut row.created_at);
-        // An access token that was issued before now expires by then, whichever clock was used.
+
+        // Every access token issued so far expires within the maximum lifetime from the corrected
+        // time.
         let last = self.correct_now.plus(limits::ACCESS_TTL_MAX);
         if row.older_tokens_until > last {
             row.older_tokens_until = last;
@@ -263,15 +284,16 @@ impl ClockCorrection {
         self.shift(&mut row.at) | done
     }
 
-    pub(crate) fn correct_issuer(&self, correct_issuer: &mut Issuer) -> bool {
+    pub(crate) fn correct_issuer(&self, issuer: &mut Issuer) -> bool {
         let mut moved = false;
-        for key in &mut correct_issuer.keys {
+        for key in &mut issuer.keys {
             moved |= self.shift(&mut key.signs_from) | self.shift_optional(key.ends_at.as_mut());
         }
         moved
     }
 
-    /// Whether a family's absolute expiry is that of a session or family from before the jump.
+    /// Returns whether a family inherited its expiry from a session or parent family that was
+    /// created before the jump. Such an expiry is correct, and must not be shifted.
     fn ends_with_older_root(
         &self,
         tables: &dyn ReadTables,
@@ -279,6 +301,7 @@ impl ClockCorrection {
         row: &FamilyRow,
     ) -> RowsResult<bool> {
         let Some((id, _)) = keys::parse_family(key) else { return Ok(false) };
+
         if let Some(parent) = row.links.parent
             && let Some(parent) = tables.get(&keys::family(&id, parent))?
         {
@@ -295,6 +318,7 @@ impl ClockCorrection {
                 return Ok(true);
             }
         }
+
         let Some(name) = &row.session else { return Ok(false) };
         let session: Option<SessionRow> = read_row(tables, &keys::session(&id, name))?;
         Ok(session
@@ -309,14 +333,17 @@ impl ClockCorrection {
         for spent in &mut row.ring {
             moved |= self.shift(&mut spent.rotated_at);
         }
+
         if self.is_new(row.created) {
             moved |= self.shift(&mut row.created_at);
             moved |= !fixed_end && self.shift(&mut row.expires_at);
         }
+
         if self.shift(&mut row.head.made_at) {
             row.idle_expires_at = row.head.made_at.plus(row.idle).min(row.expires_at);
             moved = true;
         }
+
         row.check();
         moved
     }
@@ -324,13 +351,16 @@ impl ClockCorrection {
     fn shift_session_times(&self, row: &mut SessionRow) -> bool {
         let mut moved = self.shift_optional(row.dead.as_mut().map(|by| &mut by.at));
         moved |= self.shift_optional(row.proof.as_mut().and_then(|proof| proof.at.as_mut()));
+
         if self.is_new(row.created) {
             moved |= self.shift(&mut row.created_at) | self.shift(&mut row.expires_at);
         }
+
         if self.shift(&mut row.touched_at) {
             row.idle_expires_at = row.touched_at.plus(row.idle).min(row.expires_at);
             moved = true;
         }
+
         row.check();
         moved
     }
@@ -340,6 +370,7 @@ impl ClockCorrection {
         let Some((id, kind, name)) = keys::record::parse_record(key) else { return Ok(()) };
         let old: RecordRow = decode_row(bytes)?;
         let mut new = old.clone();
+
         self.shift(&mut new.created_at);
         self.shift_optional(new.consumed_at.as_mut());
         if self.level >= Level::OF_EXACT_CLOCK_CORRECTION {
@@ -348,6 +379,7 @@ impl ClockCorrection {
             self.shift_optional(new.expires_at.as_mut());
             self.shift_optional(new.last.as_mut());
         }
+
         if new != old {
             let path = RecordPath { id: &id, kind: &kind, key: &name };
             record::write(ctx, path, Some((bytes, &old)), Some(&new))?;
@@ -360,14 +392,17 @@ impl ClockCorrection {
     fn correct_record_expiry(&self, row: &mut RecordRow) {
         let mut renewal = row.last_renewal();
         self.shift_optional(renewal.as_mut());
+
         let end = if row.idle.is_some() { &mut row.last } else { &mut row.expires_at };
         if let Some(end) = end
             && self.is_new(row.end_set.unwrap_or(row.rooted))
         {
             self.shift_expiry(end, row.is_end_absolute);
-            // No record may last longer than the cutoffs that revoke it.
+            // Enforce the maximum lifetime, so that the record can't outlive a cutoff that revokes
+            // it.
             *end = self.correct_now.plus(limits::RECORD_LIFETIME_MAX).min(*end);
         }
+
         match renewal {
             Some(at) => row.renew(at, self.level),
             None if row.idle.is_some() => row.expires_at = row.last,

@@ -1,6 +1,6 @@
-//! Implements the [table](crate::rows::kinds) of all kinds of rows. The functions that the table
-//! names are in `clock_correction.rs`, `personal_data/rows.rs`, `backup.rs`, and next to the type
-//! of each row.
+//! Generates one dispatch function for each maintenance task from the [table](crate::rows::kinds)
+//! of row kinds. The handlers that the table names are defined in `clock_correction.rs`,
+//! `personal_data/rows.rs` and `backup.rs`, or next to the row's type.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -18,10 +18,11 @@ use crate::rows::keys::{self, kind};
 use crate::rows::kinds::every_kind;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 
-/// Decodes a row of a type.
+/// A function that decodes a stored row as a `T`.
 pub(crate) type DecodeRow<T> = fn(&[u8]) -> RowsResult<T>;
 
-/// An operation on a row whose type is known.
+/// An operation that is generic over the row's type. [`visit_row`] calls it with the decoder that
+/// matches the row's key.
 pub(crate) trait RowVisitor {
     type Output;
     fn visit<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output;
@@ -32,6 +33,7 @@ pub(crate) trait RowVisitor {
 #[error("this release doesn't know its kind: a newer release wrote it, and can read it")]
 struct UnknownKind;
 
+// Each of the following macros expands one column of the table into the body of a match arm.
 macro_rules! key {
     ([$($what:ident $($name:ident)?),*] $reader:ident) => {{
         $($reader.$what($(stringify!($name))?)?;)*
@@ -132,10 +134,11 @@ macro_rules! dispatch {
         $(#[$doc:meta])* $number:literal $name:ident $called:ident $fields:tt $value:tt
             clock $clock:tt person $person:tt backup $backup:tt due $due:tt
     )*) => {
-        /// All kinds, in the order of their rows.
+        /// The number and name of each row kind, in key order.
         pub(super) const KINDS: &[(u8, &str)] = &[$((kind::$name, stringify!($called))),*];
 
-        /// Reads the rest of a key after its kind.
+        /// Parses the fields of a key that follow its kind byte. Returns `None` if the key is
+        /// invalid.
         pub(super) fn read_key(reader: &mut Reader<'_>, kind: u8) -> Option<()> {
             match kind {
                 $(kind::$name => key!($fields reader),)*
@@ -143,7 +146,7 @@ macro_rules! dispatch {
             }
         }
 
-        /// Finds the type of a row by its key.
+        /// Calls `visitor` with the decoder for the row type that `key` implies.
         pub(super) fn visit_row<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
             match key.first() {
                 $(Some(&kind::$name) => value!($value key visitor),)*
@@ -177,7 +180,8 @@ macro_rules! dispatch {
             }
         }
 
-        /// Erases the subject's data from a row, as of a cutoff, and returns what remains.
+        /// Erases the subject's data from a row that is older than `cutoff`. Returns what must
+        /// become of the row.
         pub(crate) fn erase(
             ctx: &mut Context<'_>,
             row: Candidate<'_>,
@@ -205,8 +209,8 @@ macro_rules! dispatch {
             }
         }
 
-        /// Decides what the sweep does with a row that is due. If the row must be removed, this
-        /// removes its entries in the index by subject.
+        /// Decides what the sweep does with a row that is due. If the result is `Remove`, also
+        /// removes the row's entries from the index by subject.
         pub(crate) fn visit_due(
             ctx: &mut Context<'_>,
             key: &[u8],
@@ -226,7 +230,7 @@ macro_rules! dispatch {
 }
 every_kind!(dispatch);
 
-/// Selects the row type for the kinds in which it depends on the key.
+/// Selects the decoder for row kinds that contain several value types, based on the key.
 mod which {
     use super::{RowVisitor, decode_row, identity, keys, oauth_client};
     use crate::family::cap::Roster;

@@ -58,10 +58,10 @@ pub fn tenant_of(key: &[u8]) -> Option<TenantId> {
     keys::parse_tenant(target)
 }
 
-/// Checks whether a value can be decoded as its key requires.
+/// Checks that `value` decodes as the row type that `key` implies.
 ///
 /// # Errors
-/// [`TablesError`] if this release did not write it.
+/// [`TablesError`] if the value is corrupt, or has a kind or field that this release doesn't know.
 pub fn check(key: &[u8], value: &Bytes) -> Result<(), TablesError> {
     struct Check<'a>(&'a Bytes);
     impl RowVisitor for Check<'_> {
@@ -70,6 +70,7 @@ pub fn check(key: &[u8], value: &Bytes) -> Result<(), TablesError> {
             read(self.0).map(drop)
         }
     }
+
     visit_row(key, Check(value))
 }
 
@@ -89,7 +90,7 @@ pub fn json(key: &[u8], value: &Bytes) -> String {
 /// Returns the caller's opaque data in a row: a payload or a value.
 ///
 /// # Errors
-/// [`TablesError`] if this release did not write the row.
+/// [`TablesError`] if the row can't be decoded.
 pub fn payload(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
     Ok(match key.first() {
         Some(&kind::FAMILY) => Some(FamilyRow::decode(value)?.payload),
@@ -133,6 +134,7 @@ impl Serialize for RowDump<'_> {
                 }
             }
         }
+
         let mut map = serializer.serialize_map(None)?;
         for (name, field) in key::fields(self.key) {
             map.serialize_entry(name, &field)?;
@@ -154,6 +156,7 @@ mod tests {
             assert_eq!(kind_name(&[*kind, 0, 0]), *name);
             assert_eq!(kind_range(name), Some((vec![*kind], vec![kind + 1])));
         }
+
         assert_eq!(kind_name(&[0xff]), "other");
         assert_eq!(kind_range("other"), None);
     }

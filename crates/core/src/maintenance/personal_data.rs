@@ -4,17 +4,19 @@
 //!  cursor ─▶ each source in order ─▶ rows that are about the subject ─▶ returned, or erased
 //! ```
 //!
-//! An erasure begins with a cutoff: from its position on, nothing of the subject is active. The
-//! older rows are then erased in steps. Records are removed. Rows of families and sessions stay
-//! until their end, marked as revoked and without the subject's name. So the replies about them,
-//! and about their access tokens, stay the same.
+//! An erasure begins with a cutoff, which revokes all logins of the subject. The rows that are
+//! older than the cutoff are then erased in steps. Records are removed. The rows of families and
+//! sessions are anonymized and marked as revoked, and stay until they expire. Requests about them
+//! or their access tokens therefore get the same replies as before.
 //!
-//! Indexes lead to the subject's rows, so the work depends on these rows alone. Each step is one
-//! command of limited work. A crash leaves it either undone or done, and it can be repeated.
+//! The subject's rows are found through indexes, so the cost doesn't depend on other subjects'
+//! data. Each step is one command with a limited budget. It is atomic, and safe to repeat after a
+//! crash.
 //!
-//! The cutoff must remain for access tokens that contain only the subject. So it is kept as long as
-//! the feed contains it. Then it is removed together with a mark of its own. A suspension remains,
-//! too, until `Resume`: asking to be erased must not unblock a user.
+//! The cutoff itself names the subject, but is needed to refuse access tokens that contain only the
+//! subject. It is kept as long as the revocation feed contains it, and is then removed together
+//! with the `ErasureMark` that tracks it. A suspension stays until `Resume`, so that a blocked user
+//! can't lift the block by requesting an erasure.
 
 pub(crate) mod backfill;
 pub(crate) mod rows;
@@ -50,10 +52,12 @@ pub use crate::context::subject_index::erased_subject;
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename = "Erased")]
 pub(crate) struct ErasureMark {
-    /// The cutoff that is removed with this mark.
+    /// The position of the erasure's cutoff. The sweep removes that cutoff together with this row.
     pub(crate) cutoff: Position,
+    /// When the sweep may remove this row and the cutoff.
     pub(crate) until: UnixMs,
-    /// Whether the erasure is unfinished. If so, the cutoff stays, because revoked rows may remain.
+    /// Whether the erasure is unfinished. The cutoff must then be kept, because rows that it
+    /// revokes may not have been erased yet.
     pub(crate) open: bool,
 }
 
@@ -63,8 +67,8 @@ pub type SubjectRow = (Vec<u8>, Bytes);
 /// The bytes charged to a step for reading and removing the index entries of an erased row.
 const INDEX_ENTRIES_COST_BYTES: usize = 8 * 1024;
 
-/// Returns the next rows about a subject, and where to continue if there are more. It visits up to
-/// `rows_max` rows, so it may return none.
+/// Returns the next page of rows with a subject's data, and a cursor if there may be more. Scans at
+/// most `rows_max` rows, so a page may be empty even if more data follows.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -90,32 +94,40 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
         let problem = "not every member can erase subjects yet: upgrade all of them first";
         return Err(Refusal::invalid("subject", problem).into());
     }
+
     let EraseSubject { tenant: id, subject, place, .. } = command;
     let tenant = ctx.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
     let mark = keys::erased(id, subject);
+
+    // The first step, which has no cursor, revokes the subject's logins and records the erasure.
     if place.is_none() {
         ctx.is_erasure = true;
         let matching = Criteria { subject: Some(subject.clone()), ..Criteria::default() };
         revocation::revoke_exact(ctx, &tenant, matching)?;
         restate_suspension(ctx, &tenant, subject)?;
         ctx.is_erasure = false;
+
         let until = tenant.tokens_expired_at(ctx.now);
         let until = feed::retention_end(ctx.now, until);
         let open = ctx.level >= Level::OF_LASTING_REVOCATIONS;
         let erased = ErasureMark { cutoff: ctx.position, until, open };
         expiry::write(ctx, mark.clone(), &erased, until)?;
     }
+
     let Some(ErasureMark { cutoff, until, open }) = read_row(ctx.tables, &mark)? else {
         let problem = "is of another time: begin anew";
         return Err(Refusal::invalid("page_token", problem).into());
     };
+
     let (erased, next) = if ctx.level < Level::OF_SUBJECT_INDEX {
         unindexed::erase(ctx, command, cutoff)?
     } else if backfill::resume(ctx, command.rows_max)? {
+        // The index is still being built, and this step was spent on that work.
         (0, Some(SubjectCursor::default()))
     } else {
         erase_indexed(ctx, command, cutoff)?
     };
+
     if open && next.is_none() {
         ctx.write(mark, &ErasureMark { cutoff, until, open: false })?;
     }
@@ -133,7 +145,7 @@ fn erase_indexed(
     let mut erased = 0;
     while let Some((key, bytes)) = &scan.next(ctx.tables, &step)? {
         if erase_row(ctx, Candidate { id, subject, key, bytes }, cutoff)? {
-            // The replacement is never larger than the original row.
+            // Charge the old row's size for the write, because the anonymized row is never larger.
             step.count_bytes(bytes.len() + INDEX_ENTRIES_COST_BYTES);
             erased += 1;
         }
@@ -141,8 +153,9 @@ fn erase_indexed(
     Ok((erased, scan.into_cursor()))
 }
 
-/// Keeps the subject's suspension, if there is one. The erasure removes the subject's older entries
-/// from the feed, which watchers may not have read yet. So an event repeats the present state.
+/// Emits an event that reports whether the subject is suspended, and preserves its suspension.
+/// Watchers need this event because the erasure removes the subject's older feed entries, which
+/// they may not have read yet.
 fn restate_suspension(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -151,6 +164,7 @@ fn restate_suspension(
     if tenant.suspensions & suspension::SUBJECT == 0 {
         return Ok(());
     }
+
     let what = Suspendable::Subject(subject.clone());
     if ctx.level >= Level::OF_LASTING_SUSPENSIONS
         && suspension::has_row(ctx.tables, &tenant.id, &what)?
@@ -158,15 +172,16 @@ fn restate_suspension(
         suspension::renew(ctx, &tenant.id, &what)?;
         ctx.event(&tenant.id, None, EventKind::Suspended { what });
     } else {
-        // Members with release 0.2.0 lift the suspension.
+        // Release 0.2.0 lifts the suspension in an erasure, so all replicas must do that below this
+        // level.
         ctx.remove(&keys::suspension(&tenant.id, suspension::SUBJECT, subject.as_str()))?;
         ctx.event(&tenant.id, None, EventKind::Resumed { what });
     }
     Ok(())
 }
 
-/// Whether a subject is suspended. From [`Level::OF_LASTING_SUSPENSIONS`] on, it stays so when
-/// it is erased.
+/// Returns whether a subject is suspended. From [`Level::OF_LASTING_SUSPENSIONS`] on, a suspension
+/// survives the subject's erasure.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -189,11 +204,13 @@ pub(crate) struct Candidate<'a> {
 
 /// The result of erasing a subject's data from one row.
 pub(crate) enum Remainder {
-    /// The whole row: it is newer than the cutoff, or expires soon.
+    /// The row stays as it is, because it is newer than the cutoff or expires soon.
     Unchanged,
+    /// The caller must remove the row.
     Nothing,
-    /// Nothing, and the row was already removed together with its index entries.
+    /// The handler has already removed the row and its index entries.
     AlreadyRemoved,
+    /// The caller must replace the row with this anonymized value.
     Row(Vec<u8>),
 }
 
@@ -223,7 +240,8 @@ fn erase_row(
 /// An erased subject, and the position of its erasure.
 pub type Erasure = ((TenantId, SubjectId), Position);
 
-/// Returns up to `rows_max` of the erasures that the store still remembers, after `after`.
+/// Lists up to `rows_max` erasures that follow the cursor `after`. Only erasures whose records have
+/// not expired yet are included.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
@@ -244,7 +262,8 @@ fn erasure_cutoff_key(id: &TenantId, subject: &SubjectId) -> Vec<u8> {
     keys::cutoff(id, revocation::SUBJECT, [Some(subject.as_str()), None, None, None])
 }
 
-/// Called by the sweep for the mark of an erased subject.
+/// Handles the sweep's visit to an [`ErasureMark`]. Once its retention has passed, has the sweep
+/// remove it, and also removes the erasure's cutoff if the erasure has finished.
 pub(crate) fn visit(
     ctx: &mut Context<'_>,
     key: &[u8],
@@ -254,15 +273,16 @@ pub(crate) fn visit(
     if ctx.now < until {
         return Ok(VisitResult::Later(until, None));
     }
-    let (id, subject) = keys::parse_erased(key).expect("only keys of the erased are of their kind");
+
+    let (id, subject) = keys::parse_erased(key).expect("the sweep passes only erasure keys");
     let key = erasure_cutoff_key(&id, &subject);
     if let Some(row) = ctx.tables.get(&key)? {
         let found: Cutoff = decode_row(&row)?;
         if found.position == cutoff && !open {
             ctx.delete(&key, &row)
         } else {
-            // The cutoff must stay, or a later one has replaced it, so it needs an expiry index
-            // entry.
+            // The erasure is unfinished, or a newer cutoff has replaced its cutoff. The row must
+            // stay, so give it back the expiry entry that the erasure may have removed.
             expiry::schedule(ctx, &key, found.ends_at())?
         }
     }

@@ -1,12 +1,12 @@
 //! The sweep: garbage collection of rows that no reply depends on any more.
 //!
-//! Every reply evaluates retention by the machine's clock. The sweep only removes what has already
-//! expired, so it changes no reply. The expiry index has exactly one entry for each row that can
-//! expire. The entry is created with the row, and only the sweep moves it: rotations never write
-//! one.
+//! Commands and reads check expiry and retention against the machine's clock themselves. The sweep
+//! removes only data that they already ignore, so its timing changes no reply. The expiry index has
+//! exactly one entry for each row that can expire. The entry is created with the row, and only the
+//! sweep reschedules it, so rotations never write to that index.
 //!
-//! A sweep is a normal entry of the log. It visits a limited number of rows in the order in which
-//! they were due. It can be repeated: a crash leaves it either undone or done.
+//! A sweep is an ordinary command in the log. It visits a limited number of rows, in the order of
+//! their due times. It is atomic, and safe to repeat after a crash.
 
 use bytes::Bytes;
 
@@ -33,8 +33,9 @@ pub fn next_expiry_due(tables: &dyn ReadTables) -> RowsResult<Option<UnixMs>> {
     Ok(first.first().and_then(|(key, _)| keys::due_target(key)).map(|(due, _)| UnixMs(due)))
 }
 
-/// Decides what to do with a row that is due. A row that must outlast a clock jump is evaluated at
-/// the time without that jump.
+/// Decides whether to remove or reschedule a row that is due. Rows that keep a token revoked or a
+/// proof used are evaluated as if a recent clock jump had not happened, because the jump may still
+/// be undone.
 fn visit_row(
     ctx: &mut Context<'_>,
     key: &[u8],
@@ -48,9 +49,12 @@ fn visit_row(
     {
         ctx.now = without_jump;
     }
+
     let delay = now.since(ctx.now);
     let result = dispatch::visit_due(ctx, key, row, rows_max);
     ctx.now = now;
+
+    // Convert the time of the next visit back to the machine's actual clock.
     Ok(match result? {
         VisitResult::Later(due, changed) if delay > DurationMs(0) => VisitResult::Later(
             due.plus(delay).min(now.plus(clock::LATE_CORRECTION_WINDOW)),
@@ -60,18 +64,21 @@ fn visit_row(
     })
 }
 
-/// Visits rows that are due, at most `rows_max`, until the budget is spent.
+/// Applies `Sweep`: visits due rows until it reaches `rows_max` or the command's budget is spent.
 pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
+    // Remove nothing shortly after a clock jump, which may have expired rows by mistake.
     if Jump::last(ctx.tables)?.is_some_and(|jump| jump.is_doubted(ctx.now)) {
         return Ok(Done::Swept { visited: 0, reclaimed: 0, more: false });
     }
+
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
     let from = keys::expiry_from(UnixMs(0));
     let to = keys::expiry_from(ctx.now.plus(DurationMs(1)));
-    // Read one more than may be visited, to find out whether more rows are due.
+    // Read one extra entry to detect whether more rows are due than this command may visit.
     let mut due = ctx.tables.scan(&from, &to, rows_max as usize + 1)?;
     let mut more = due.len() > rows_max as usize;
     due.truncate(rows_max as usize);
+
     let mut visited = 0;
     let mut reclaimed = 0;
     for (entry, value) in &due {
@@ -80,11 +87,14 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             break;
         }
         visited += 1;
-        // An earlier visit may have removed this row and its entry: a cut removes all matching
-        // records.
+
+        // An earlier visit may have removed this row and its entry, because the visit to a bulk
+        // deletion (`RecordCut`) removes many records.
         if ctx.tables.get(entry)?.is_none() {
             continue;
         }
+
+        // The rows of a deleted tenant are removed without being evaluated.
         let target = keys::expiry_target(entry);
         if let Some(target) = target
             && tenant::is_leftover(ctx, target)?
@@ -94,8 +104,9 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             reclaimed += 1;
             continue;
         }
-        // A visit to a record, or to a cut on an index key, may read more rows than the one that is
-        // due.
+
+        // Records and bulk deletions of records have their own handler. It may read further rows,
+        // which count towards `rows_max`.
         if let Some(target) = target.filter(|key| matches!(key[0], kind::RECORD | kind::RECORD_CUT))
         {
             let visit = reclaim::visit(ctx, entry, target)?;
@@ -107,6 +118,7 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             }
             continue;
         }
+
         expiry::remove(ctx, entry, value)?;
         let Some(target) = target else { continue };
         let Some(row) = ctx.tables.get(target)? else { continue };
@@ -116,7 +128,7 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
                 reclaimed += 1;
             }
             VisitResult::Later(due, changed) => {
-                assert!(due > ctx.now, "a sweep must not come back to the same row at once");
+                assert!(due > ctx.now, "the next visit must be in the future");
                 if let Some(value) = changed {
                     ctx.put(target.to_vec(), Some(&row), value);
                 }
@@ -138,6 +150,7 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             }
         }
     }
-    // The last visit may have left something for the next sweep.
+
+    // If the budget is spent, the last visit may have stopped early, so request another sweep.
     Ok(Done::Swept { visited, reclaimed, more: more || ctx.tables.is_spent() })
 }

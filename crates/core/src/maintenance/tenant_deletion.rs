@@ -1,13 +1,15 @@
 //! Deletes a tenant with all of its rows.
 //!
-//! The first command revokes everything, and replaces the tenant's own row by a mark. From then on
-//! the tenant is unknown. Its other rows are *leftovers*: no rule may read them, since they no
-//! longer fit together. Further commands remove them in steps, and so does the sweep.
+//! The first command revokes everything, and replaces the tenant's own row with a tombstone. From
+//! then on, the tenant is unknown. Its other rows are *leftovers*: no rule may read them, because
+//! their gradual removal makes them inconsistent. Further commands and the sweep remove them in
+//! steps.
 //!
-//! A step is one command: a crash leaves it either undone or done, together with its progress.
+//! Each step is one command, which removes rows and saves its cursor atomically.
 //!
-//! The mark keeps the name taken. Otherwise the old tenant's access tokens and late requests would
-//! be valid in a new one. Only [`reuse_name`] removes the mark, and puts a cutoff in its place.
+//! The tombstone reserves the tenant's name. Otherwise, a new tenant with that name would accept
+//! the old tenant's access tokens and delayed requests. Only [`reuse_name`] removes the tombstone,
+//! and it writes a cutoff for the new tenant instead.
 
 use bytes::Bytes;
 
@@ -29,8 +31,8 @@ use crate::signals::tracked;
 use crate::tables::{Pages, RowsResult};
 use crate::tenant::{self, DeletedTenant, Restored, Tenant};
 
-/// The kinds that the first command removes, because background tasks act on them. They have few
-/// rows.
+/// The row kinds that are removed as soon as a deletion begins, so that background tasks stop
+/// working on the tenant. These kinds have few rows.
 const KINDS_REMOVED_FIRST: [u8; 5] =
     [kind::TENANT, kind::TENANT_KEYS, kind::PREDICATE, kind::ISSUER, kind::STREAM];
 /// The number of rows per scan. It is small because rows may be large.
@@ -42,36 +44,43 @@ const FALLBACK_LAST_KID: Kid = Kid(1 << 15);
 /// Begins a deletion, or continues it.
 pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
     if ctx.level < Level::OF_TENANT_DELETION {
-        let problem = "can't be deleted before every member knows how: upgrade all of them first";
+        let problem = "can't be deleted until all members support it: upgrade all of them first";
         return Err(Refusal::invalid("tenant", problem).into());
     }
+
     if let Some(tenant) = ctx.tenant(&command.tenant)? {
         begin_deletion(ctx, &tenant)?;
     }
+
     let step = step(ctx, &command.tenant, command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX))?;
     let StepResult { visited, reclaimed, more } = step.ok_or(Refusal::TenantUnknown)?;
     Ok(Done::Swept { visited, reclaimed, more })
 }
 
-/// Creates a tenant even if a deleted one had its name. The new tenant doesn't know what the old
-/// one had revoked or seen, so it treats everything older as it would after a restore.
+/// Creates a tenant, even if a deleted tenant had the same name. The old tenant's revocations and
+/// used one-time proofs are lost, so the new tenant refuses older tokens and proofs, as it would
+/// after a restore.
 pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateTenant) -> Outcome {
     let key = keys::deleted_tenant(id);
     let Some(mark) = read_row::<DeletedTenant>(ctx.tables, &key)? else {
         return tenant::create(ctx, id, command);
     };
+
     command.settings.check()?;
     if mark.next.is_some() {
         let problem = "is still being deleted: repeat the deletion, which waits for its end";
         return Err(Refusal::invalid("tenant", problem).into());
     }
+
     let (last_kid, deleted_at) = mark.last_state.unwrap_or((FALLBACK_LAST_KID, ctx.now));
     let deleted_at = deleted_at.min(ctx.now);
-    // Nodes cache keys by id, so an id must never be reused.
+    // Nodes cache MAC keys by key id, so the new tenant must not reuse the old tenant's ids.
     let kid = last_kid.0.checked_add(1).map(Kid);
     let kid = kid.ok_or_else(|| Refusal::limit("Kid", usize::from(u16::MAX)))?;
     tenant::insert(ctx, id, command, kid)?;
     ctx.remove(&key)?;
+
+    // Refuse everything that the old tenant may have issued.
     let mut created = Tenant::require(ctx.tables, id)?;
     created.row.older_tokens_until = deleted_at.plus(limits::ACCESS_TTL_MAX);
     created.row.restored = Some(Restored {
@@ -83,14 +92,16 @@ pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateT
         ends_records: true,
     });
     tenant::store(ctx, id, &created.row)?;
+
     revocation::revoke_exact(ctx, &created, Criteria::default())?;
     tracked::skip_all_earlier(ctx, id)?;
     Ok(Done::TenantCreated)
 }
 
-/// Continues a deletion. Called by the sweep when the deletion mark is due.
+/// Runs the next step of a deletion when the sweep visits the tenant's tombstone. The tombstone
+/// itself is never removed here.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let id = keys::parse_tenant(key).expect("the mark's key names its tenant");
+    let id = keys::parse_tenant(key).expect("a tombstone's key contains its tenant");
     Ok(match step(ctx, &id, rows_max.max(1))?.filter(|step| step.more) {
         Some(step) => VisitResult::Bulk { rows: step.visited, next: Some(ctx.now) },
         None => VisitResult::Later(ctx.now.plus(revocation::CUTOFF_LIFETIME), None),
@@ -102,6 +113,7 @@ fn begin_deletion(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
     revocation::revoke_exact(ctx, tenant, Criteria::default())?;
     feed::record(ctx)?;
     identity::withdraw_grants_in(ctx, id)?;
+
     for kind in KINDS_REMOVED_FIRST {
         let mut pages = Pages::new(keys::tenant_range(kind, id), PAGE_ROWS);
         while let Some(page) = pages.next(ctx.tables)? {
@@ -109,6 +121,7 @@ fn begin_deletion(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
         }
     }
     ctx.tenants.remove(id);
+
     let last_state = (ctx.level >= Level::OF_REUSED_TENANT_NAMES).then_some((tenant.kid, ctx.now));
     let mark = DeletedTenant { position: ctx.position, next: Some(Bytes::new()), last_state };
     expiry::write(ctx, keys::deleted_tenant(id), &mark, ctx.now)
@@ -121,12 +134,16 @@ struct StepResult {
     more: bool,
 }
 
-/// Removes the next batch of leftovers. Returns `None` if no such tenant was deleted.
+/// Removes the next batch of a deleted tenant's rows. Returns `None` if the tenant has no
+/// tombstone.
 fn step(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> RowsResult<Option<StepResult>> {
     let mark_key = keys::deleted_tenant(id);
     let Some(mut mark) = read_row::<DeletedTenant>(ctx.tables, &mark_key)? else { return Ok(None) };
-    // Watchers still need the last revocation, so its feed row expires normally.
+
+    // Keep the tombstone, and the feed row of the final revocation. Watchers still need that row,
+    // so it is left to expire normally.
     let retained = [mark_key.clone(), keys::feed(id, mark.position)];
+
     let mut step = StepResult::default();
     while let Some(from) = &mark.next
         && (step.visited == 0 || step.visited < rows_max && !ctx.tables.is_spent())
@@ -141,6 +158,7 @@ fn step(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> RowsResult<Optio
         }
         mark.next = page.last().map(|(key, _)| keys::successor(key).into());
     }
+
     ctx.write(mark_key, &mark)?;
     Ok(Some(StepResult { more: mark.next.is_some(), ..step }))
 }
@@ -166,9 +184,11 @@ fn next_page(
     rows_max: usize,
 ) -> RowsResult<Vec<(Bytes, Bytes)>> {
     let ranges = KINDS.iter().map(|(kind, _)| match *kind {
+        // These keys don't begin with the tenant, so the whole kind must be scanned.
         kind::OAUTH_CLIENT | kind::EXPIRY | kind::LEASE_DUE => keys::all(*kind),
         kind => keys::tenant_range(kind, id),
     });
+
     for (first, end) in ranges.filter(|(_, end)| from < end.as_slice()) {
         let page = ctx.tables.scan(from.max(&first), &end, rows_max)?;
         if !page.is_empty() {

@@ -1,7 +1,7 @@
 //! Queries for browsing a tenant: the newest logins and revocations, name search, and locks.
 //!
-//! They use only the indexes that the rules need anyway. Each call reads few rows, so that the
-//! caller can pace the steps of a long list.
+//! The queries use only indexes that the state machine maintains anyway. Each call reads a small
+//! number of rows, so that the caller can throttle a long listing.
 
 mod endings;
 mod names;
@@ -44,10 +44,12 @@ impl NewestLogins {
         Self(ReverseScan::new(clients.iter().map(index).collect(), before))
     }
 
-    /// Returns the next logins, possibly none, and the position before which the listing continues.
+    /// Returns the next batch of logins, which may be empty. Also returns the position to pass as
+    /// `before` to resume the listing, or `None` at its end.
     ///
     /// # Errors
-    /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+    /// [`Refusal::TenantUnknown`] if the tenant doesn't exist, and [`Error::Failed`] if the rows
+    /// can't be read.
     pub fn step(
         &mut self,
         tables: &dyn ReadTables,
@@ -58,7 +60,7 @@ impl NewestLogins {
         for (created, key, _) in self.0.step(tables)? {
             let Some((_, family)) = keys::index_target(&key) else { continue };
             let found = ignore_not_found(super::past_family(tables, now, id, family))?;
-            // A newer family may have the same id.
+            // Skip a newer family that has reused the id.
             logins.extend(found.filter(|login| login.created == created));
         }
         Ok((logins, self.0.cursor()))
@@ -68,7 +70,8 @@ impl NewestLogins {
 /// Returns up to `rows_max` locks that are held or waited for: shorter names first.
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+/// [`Refusal::TenantUnknown`] if the tenant doesn't exist, and [`Error::Failed`] if the rows can't
+/// be read.
 pub fn locks(
     tables: &dyn ReadTables,
     meta: &Meta,
@@ -77,9 +80,11 @@ pub fn locks(
     rows_max: usize,
 ) -> Result<Vec<(LockName, LockView)>, Error> {
     Tenant::require(tables, id)?;
+
     let (first, to) = keys::tenant_range(kind::LOCK, id);
     let from = after.map_or(first, |after| keys::successor(&keys::lock(id, after)));
     let rows: Vec<(_, LockRow)> = read_rows(tables, (from, to), rows_max, keys::parse_lock)?;
+
     let locks = rows.into_iter().map(|((_, name, _), LockRow { held, waiters })| {
         (name, LockView { held: held.and_then(|held| held.view(meta.lease_clock)), waiters })
     });

@@ -6,10 +6,11 @@
 //!   cutoff, suspension, … ────┘ the rows that it may concern                └──► counts
 //! ```
 //!
-//! So a revocation stays one row: this module finds what it ended, through the indexes that the
-//! sweep of a predicate uses. Expiry needs no work, because counting compares when each row ends.
-//! While nothing is due, the counts are exact for the state that was read last. Nothing is stored:
-//! after a start, all rows are read once.
+//! Applying a revocation therefore still writes only one row. This module later finds the affected
+//! logins, through the same indexes as the sweep of a predicate. Expiries need no reads, because
+//! the counter keeps each login's expiry time in memory. When no rows are pending, the counts are
+//! exact for the state that was read last. The counts are not persisted, so all rows are read once
+//! after a start.
 //!
 //! Most writes are rotations, which only extend a family's expiry. They carry the new expiry as a
 //! hint, so the row is read again only if a session or a parent family also limits it.
@@ -46,13 +47,15 @@ pub struct LoginCounter {
     tenants: DecodedTenants,
     /// Families and sessions that nothing has revoked or suspended, by the hash of their key.
     active: ActiveRows,
-    /// The index of each owner: a tenant for sessions, or a tenant and client for families.
+    /// The number assigned to each owner. An *owner* is a group that is counted separately: the
+    /// sessions of a tenant (`None`), or the families of one of its clients.
     owners: BTreeMap<(TenantId, Option<ClientId>), u32>,
     /// Keys of written rows that still need to be evaluated.
     due: BTreeSet<Vec<u8>>,
     /// Ranges of rows that still need to be evaluated.
     scans: VecDeque<PendingScan>,
-    /// Exchanged families, as pairs of the parent's key hash and the child's key.
+    /// The families that come from a token exchange, as pairs of the parent's key hash and the
+    /// child's key.
     children: BTreeSet<(u64, Vec<u8>)>,
     /// Each known tenant, with the position of its last restore.
     restores: BTreeMap<TenantId, Option<Position>>,
@@ -60,7 +63,7 @@ pub struct LoginCounter {
     predicates: BTreeSet<Vec<u8>>,
 }
 
-/// Rows to evaluate, in the order of their keys.
+/// A range of families or sessions that must be evaluated again, with the cursor of its scan.
 struct PendingScan {
     tenant: TenantId,
     source: Candidates,
@@ -78,7 +81,9 @@ fn ceil_seconds(at: UnixMs) -> u32 {
 }
 
 impl LoginCounter {
-    /// If this write or removal may change the counts, returns a hint for [`Self::record_write`].
+    /// Returns `None` if writing or removing this row can't affect the counts. Otherwise returns
+    /// the hint for [`Self::record_write`]: a rotated family's new expiry in Unix seconds, or 0 if
+    /// the row must be read again.
     #[must_use]
     pub fn write_hint(key: &[u8], value: Option<&[u8]>) -> Option<u32> {
         if let ([kind::FAMILY, ..], Some(row)) = (key, value)
@@ -86,6 +91,7 @@ impl LoginCounter {
         {
             return Some(ceil_seconds(expiry));
         }
+
         let kinds = [
             kind::FAMILY,
             kind::SESSION,
@@ -102,6 +108,7 @@ impl LoginCounter {
     /// Records that the row with this key was written or removed. Writes must be recorded in order.
     pub fn record_write(&mut self, key: &[u8], hint: u32) {
         let key_hash = hash(key);
+        // Fast path for rotations: update the expiry in memory, unless child families depend on it.
         let is_done = hint != NO_EXPIRY_HINT
             && self.children_of(key_hash).next().is_none()
             && self.active.update_expiry(key_hash, hint);
@@ -128,6 +135,7 @@ impl LoginCounter {
         *self = Self::default();
         let (from, to) = keys::all(kind::TENANT);
         let tenants = tables.scan(&from, &to, limits::TENANTS_MAX)?;
+        // Evaluating a tenant's row for the first time queues scans of all its logins.
         self.due.extend(tenants.into_iter().map(|(key, _)| key.to_vec()));
         Ok(())
     }
@@ -164,6 +172,7 @@ impl LoginCounter {
         let now_s = (now.0 / 1_000) as u32;
         let rows = self.active.count(now_s, self.owners.len());
         let at = UnixMs(u64::from(now_s) * 1_000);
+
         let mut tenants = BTreeMap::new();
         for ((tenant, client), owner) in &self.owners {
             let count = rows[*owner as usize].active;
@@ -181,10 +190,12 @@ impl LoginCounter {
                 }
             }
         }
+
         for logins in tenants.values_mut() {
             logins.clients.sort_by_key(|(_, count)| Reverse(*count));
             logins.clients.truncate(limits::COUNTED_CLIENTS_MAX);
         }
+
         let totals: Vec<_> = rows.iter().map(|rows| rows.total).collect();
         let idle = totals.iter().filter(|totals| **totals == 0).count();
         if idle > IDLE_OWNERS_MAX.max(totals.len() / 2) {
@@ -224,14 +235,17 @@ impl LoginCounter {
     ) -> RowsResult<()> {
         let Some(id) = keys::parse_tenant(&key) else { return Ok(()) };
         let Some(TenantSnapshot(tenant)) = self.tenants.get(tables, &id)? else {
-            // If a counted tenant was deleted, discard the counts.
+            // The tenant doesn't exist. If it was counted before, it has been deleted, so recount
+            // from scratch.
             return if self.restores.contains_key(&id) { self.restart(tables) } else { Ok(()) };
         };
+
         let rows = tenant.rows(tables, now);
         match key[0] {
             kind::FAMILY => return self.recount_family(rows, key),
             kind::SESSION => return self.recount_session(rows, &key),
             kind::TENANT => {
+                // Scan all logins of a tenant that is new to this counter, or has been restored.
                 let restored = tenant.restored.as_ref().map(|restored| restored.position);
                 if self.restores.get(&id) != Some(&restored) {
                     if self.restores.insert(id.clone(), restored).is_none() {
@@ -251,7 +265,8 @@ impl LoginCounter {
                     self.predicates.insert(key);
                     self.queue_scans(&id, &predicate.matching);
                 }
-                // The sweep has rewritten every row that the predicate matched.
+                // The predicate is finished. Its sweep has rewritten every matching row, and each
+                // of those writes is recorded separately.
                 None => {
                     self.predicates.remove(&key);
                 }
@@ -263,6 +278,7 @@ impl LoginCounter {
                     .extend(index.map(|index| PendingScan::new(&id, Candidates::Index(index))));
             }
             _ => {
+                // The row is a cutoff, a required reauthentication or a suspension.
                 if let Some(matching) = criteria_from_key(&key) {
                     self.queue_scans(&id, &matching);
                 }
@@ -271,9 +287,11 @@ impl LoginCounter {
         Ok(())
     }
 
-    /// Queues scans that cover at least all rows that match the exact keys of `matching`.
+    /// Queues scans of all families and sessions with the subject, client, device and session in
+    /// `matching`. The scans may cover additional rows.
     fn queue_scans(&mut self, id: &TenantId, matching: &Criteria) {
         self.scans.push_back(PendingScan::new(id, Candidates::for_families(id, matching)));
+
         if let Some(session) = &matching.session {
             self.due.insert(keys::session(id, session));
         } else if can_match_sessions(matching) {
@@ -282,7 +300,8 @@ impl LoginCounter {
                 |scan: &PendingScan| matches!(scan.source, Candidates::All) && scan.tenant == *id;
             let is_unstarted =
                 |scan: &PendingScan| scan.kind == kind::SESSION && scan.after.is_none();
-            // One pending scan over all sessions is enough.
+            // Don't queue a scan of all the tenant's sessions if such a scan is already waiting to
+            // start.
             if !matches!(source, Candidates::All)
                 || !self.scans.iter().any(|pending| is_full_scan(pending) && is_unstarted(pending))
             {
@@ -303,6 +322,7 @@ impl LoginCounter {
         let PendingScan { tenant: id, source, kind, after } = &scan;
         let (from, to) = source.range(id, *kind, after.as_ref());
         let found = tables.scan(&from, &to, rows_max)?;
+
         for (key, _) in &found {
             let key = match *kind {
                 kind::SESSION => source.session(key).map(|name| keys::session(id, &name)),
@@ -314,6 +334,7 @@ impl LoginCounter {
                 None => {}
             }
         }
+
         if found.len() == rows_max {
             scan.after = found.last().map(|(key, _)| key.to_vec());
             self.scans.push_front(scan);
@@ -324,6 +345,7 @@ impl LoginCounter {
     fn recount_family(&mut self, rows: TenantRows<'_>, key: Vec<u8>) -> RowsResult<()> {
         let Some((_, family)) = keys::parse_family(&key) else { return Ok(()) };
         let loaded = family::load(rows, family)?;
+
         let mut active = None;
         if let Some(loaded) = &loaded {
             if let Some(parent) = loaded.row.links.parent {
@@ -337,9 +359,12 @@ impl LoginCounter {
                 });
             }
         }
+
         let key_hash = hash(&key);
         let is_bound = |row: &FamilyRow| row.session.is_some() || row.links.parent.is_some();
         let is_independent = loaded.as_ref().is_some_and(|loaded| !is_bound(&loaded.row));
+        // A child family ends with its parent, so evaluate the children again if the parent has
+        // changed.
         if self.active.set(key_hash, active, is_independent) != active || loaded.is_none() {
             for child in self.children_of(key_hash).cloned().collect::<Vec<_>>() {
                 if loaded.is_none() {
@@ -355,11 +380,14 @@ impl LoginCounter {
         let Some(name) = keys::parse_session(key) else { return Ok(()) };
         let loaded = session::load(rows, &name)?;
         let active = loaded.filter(|loaded| is_unblocked(loaded.revoked.as_ref()));
+
         let owner = self.owner_index(rows.id(), None);
         let new = active
             .map(|session| ActiveRow { ends_s: ceil_seconds(session.row.idle_expires_at), owner });
         let old = self.active.set(hash(key), new, true);
-        // Suspending a session also suspends its families, so a resume queues them anyway.
+
+        // If a counted session has changed, recount its families. A session that becomes active
+        // again needs no scan here, because lifting its suspension already queues its families.
         if old.is_some() && old != new {
             let bound = keys::family_index(rows.id(), index::SESSION, &[name.as_str()]);
             self.scans.push_back(PendingScan::new(rows.id(), Candidates::Index(bound)));
@@ -406,16 +434,19 @@ fn is_unblocked(revoked: Option<&RevokedBy>) -> bool {
 
 /// Returns when a family expires: the earliest expiry of the family, its session and its parent.
 fn ends_at(rows: TenantRows<'_>, row: &FamilyRow) -> RowsResult<UnixMs> {
-    // A root that is newer than the family is a different root with the same id.
+    // A session or parent that was created after the family has only reused the id of the real
+    // root.
     let is_valid_root = |created: Position, revoked: &Option<RevokedBy>| {
         created <= row.created && is_unblocked(revoked.as_ref())
     };
+
     let mut ends_at = row.idle_expires_at;
     if let Some(session) = &row.session {
         let session = session::load(rows, session)?;
         let session = session.filter(|root| is_valid_root(root.row.created, &root.revoked));
         ends_at = ends_at.min(session.map_or(UnixMs(0), |root| root.row.idle_expires_at));
     }
+
     if let Some(parent) = row.links.parent {
         let parent = family::load(rows, parent)?;
         let parent = parent.filter(|root| is_valid_root(root.row.created, &root.revoked));

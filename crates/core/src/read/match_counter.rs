@@ -17,7 +17,8 @@ use crate::{limits, redis};
 
 /// The number of rows per scan. It is small because rows may be large.
 const PAGE_ROWS: usize = 8;
-/// The maximum number of bytes read per kind, because a count that times out returns nothing.
+/// The maximum number of bytes to read per row kind. An inexact count is more useful than a request
+/// that times out.
 const KIND_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Counts a revocation's matches incrementally, in up to [`limits::COUNT_EXACT_MAX`] rows of each
@@ -25,19 +26,21 @@ const KIND_BYTES_MAX: usize = 16 * 1024 * 1024;
 #[derive(Debug, Clone)]
 pub struct MatchCounter {
     matching: Criteria,
-    /// Whether records count only if they are logins.
+    /// Whether the revocation is a logout of all users, which affects only the records that are
+    /// logins.
     all_users: bool,
     logins: LoginCounter,
     /// The running count; `None` until families and sessions have been counted.
     count: Option<MatchCount>,
-    /// The kinds that are still to be counted, the current one last.
+    /// A stack of the row kinds that remain to be counted. The last element is the current kind.
     kinds: Vec<u8>,
     progress: KindProgress,
 }
 
 #[derive(Debug, Clone, Default)]
 struct KindProgress {
-    /// The prefix of the index entries that lead to the rows. It never changes within a kind.
+    /// The key prefix of the subject index entries to scan, or `None` to scan all the tenant's rows
+    /// of this kind. It is chosen once, before the first page.
     index: Option<Vec<u8>>,
     after: Option<Vec<u8>>,
     rows: u64,
@@ -48,12 +51,14 @@ impl MatchCounter {
     /// Creates a counter for the rows that match the criteria.
     #[must_use]
     pub fn new(matching: Criteria, scope: MatchScope) -> Self {
-        // Predicates match neither kind, and a key has no other root than its subject.
+        // A predicate matches neither records nor Redis keys. A Redis key has only a subject, so it
+        // can't match criteria that name a client, device or session.
         let kinds = match matching.keys() {
             _ if !matching.is_exact() => Vec::new(),
             [_, None, None, None] => vec![kind::REDIS_KEY, kind::RECORD],
             _ => vec![kind::RECORD],
         };
+
         let logins = LoginCounter::new(matching.clone(), scope);
         let progress = KindProgress::default();
         Self { matching, all_users: false, logins, count: None, kinds, progress }
@@ -69,8 +74,9 @@ impl MatchCounter {
     /// Visits up to `rows_max` more rows. Returns the count once it is complete.
     ///
     /// # Errors
-    /// Refused with [`crate::reply::Refusal::TenantUnknown`], or like the same
-    /// [`crate::command::Operation::RevokeWhere`]. Failed if the rows can't be read.
+    /// [`crate::reply::Refusal::TenantUnknown`] if the tenant doesn't exist, or the refusal that
+    /// [`crate::command::Operation::RevokeWhere`] would return for these criteria.
+    /// [`Error::Failed`] if the rows can't be read.
     pub fn count_more(
         &mut self,
         tables: &dyn ReadTables,
@@ -78,11 +84,14 @@ impl MatchCounter {
         tenant: &TenantId,
         rows_max: usize,
     ) -> Result<Option<MatchCount>, Error> {
+        // First count the families and sessions.
         let Some(mut count) = self.count else {
             let logins = self.logins.count_more(tables, now, tenant, rows_max)?;
             self.count = logins.map(|logins| MatchCount { others_exact: true, ..logins });
             return Ok(self.count.filter(|_| self.kinds.is_empty()));
         };
+
+        // Then count the records and Redis keys.
         let decoded = Tenant::require(tables, tenant)?;
         for _ in 0..rows_max.div_ceil(PAGE_ROWS).max(1) {
             let Some(&kind) = self.kinds.last() else { break };
@@ -97,39 +106,46 @@ impl MatchCounter {
                 break;
             }
         }
+
         self.count = Some(count);
         Ok(self.count.filter(|_| self.kinds.is_empty()))
     }
 
-    /// Counts the next rows of a kind. Returns whether they were the last.
+    /// Adds the matches in the next page of a row kind to `count`. Returns whether this was the
+    /// last page.
     fn count_page(
         &mut self,
         rows: TenantRows<'_>,
         kind: u8,
         count: &mut MatchCount,
     ) -> RowsResult<bool> {
+        // Use the subject index if it is complete, and the criteria name a session or a subject.
         if self.progress.after.is_none() && backfill::is_complete(rows.tables)? {
             let Criteria { subject, session, .. } = &self.matching;
             let name = session.as_ref().map(NameDigest::from_session);
             let name = name.or_else(|| subject.as_ref().map(NameDigest::from_subject));
             self.progress.index = name.map(|name| keys::subject::entries(rows.id(), name, kind));
         }
+
         let (first, to) = match &self.progress.index {
             Some(prefix) => keys::range(prefix.clone()),
             None => keys::tenant_range(kind, rows.id()),
         };
         let from = self.progress.after.as_deref().map_or(first, keys::successor);
         let found = rows.tables.scan(&from, &to, PAGE_ROWS)?;
+
         for (entry, value) in &found {
             self.progress.after = Some(entry.to_vec());
             self.progress.rows += 1;
             let (key, row) = match &self.progress.index {
-                // The prefix ends with the first byte of the row's key.
+                // An index entry ends with the row's key, whose kind byte is also the last byte of
+                // the prefix.
                 Some(prefix) => {
                     (&entry[prefix.len() - 1..], rows.tables.get(&entry[prefix.len() - 1..])?)
                 }
                 None => (&entry[..], Some(value.clone())),
             };
+
             let Some(row) = row else { continue };
             self.progress.bytes += row.len();
             match kind {
@@ -160,7 +176,8 @@ impl MatchCounter {
             && !redis::flush::is_flushed(rows.tables, key, &head)?)
     }
 
-    /// Whether the revocation matches these roots, and is the reason that their row ends.
+    /// Returns whether a row with these roots counts: the criteria match it, and this revocation,
+    /// rather than an earlier revocation or an expiry, is what ends it.
     fn matches_roots(
         &self,
         rows: TenantRows<'_>,
@@ -172,6 +189,7 @@ impl MatchCounter {
         if pairs.any(|(wanted, name)| wanted.is_some() && wanted != name) {
             return Ok(false);
         }
+
         let by = roots::revoked_by(rows, roots)?.filter(|by| by.is_permanent());
         let ends_at = expires_at.unwrap_or(UnixMs(u64::MAX));
         Ok(self.logins.applies_to(roots, by.is_none() && rows.now < ends_at, by.as_ref(), ends_at))

@@ -1,8 +1,11 @@
-//! Limits on guessing: in kinds that count misses, a look-up must identify the guesser.
+//! Rate limits against the guessing of record keys. If a kind has such limits, each lookup must
+//! identify the *guesser*, such as a session or an IP address, and failed lookups (*misses*) are
+//! counted.
 //!
-//! Every such look-up is a command, even if it finds the record. If it were a read, a thousand of
-//! them could run before the first miss was counted. A window begins with its first miss. Above the
-//! limit, the record is not looked up at all, so the reply reveals nothing.
+//! Every such lookup is a command in the log, even if it finds the record. If lookups were reads, a
+//! thousand of them could run before the first miss was counted. A counting window begins with its
+//! first miss. Once the limit is reached, the record is not looked up at all, so the reply reveals
+//! nothing.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,21 +22,23 @@ use crate::rows::keys;
 use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
-/// The misses of one guesser, or of the whole tenant, in the window that ends at `ends_at`.
+/// The number of failed lookups by one guesser, or in the whole tenant, during the window that ends
+/// at `ends_at`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Misses {
     count: u32,
     pub(crate) ends_at: UnixMs,
 }
 
-/// The limits for a guesser, in kinds that count misses.
+/// The guesser and limits of an admitted lookup, which [`record_miss`] needs if the lookup fails.
 #[derive(Clone, Copy)]
 pub(crate) struct AttemptGuard<'a> {
     limits: AttemptLimits,
     guesser: &'a KeyDigest,
 }
 
-/// Checks whether a look-up is allowed, and returns its limits.
+/// Refuses a lookup if its guesser or the tenant has too many recent failed lookups. Returns the
+/// guard to pass to [`record_miss`], or `None` if the kind has no limits.
 pub(crate) fn check_limits<'a>(
     rows: TenantRows<'_>,
     kind: &RecordKind,
@@ -46,6 +51,7 @@ pub(crate) fn check_limits<'a>(
         let problem = "missing: this kind counts misses; name the session or address that asks";
         return Err(Refusal::invalid("guesser", problem).into());
     };
+
     let mut delay = None;
     let counts = [(Some(guesser), limits.misses_per_guesser), (None, limits.misses_per_tenant)];
     for (scope, max) in counts {
@@ -54,6 +60,7 @@ pub(crate) fn check_limits<'a>(
             delay = delay.max(Some(misses.ends_at.since(now)));
         }
     }
+
     match delay {
         Some(retry_after) => Err(Refusal::AttemptsExceeded { retry_after }.into()),
         None => Ok(Some(AttemptGuard { limits, guesser })),
@@ -80,7 +87,8 @@ pub(crate) fn record_miss(
     Ok(())
 }
 
-/// Whether a record existed under this key, as far as the store still knows.
+/// Returns whether a row or index entry still exists for the requested key, even if its record has
+/// expired or been revoked.
 fn record_existed(ctx: &Context<'_>, id: &TenantId, command: &LookUpRecord) -> RowsResult<bool> {
     let kind = &command.kind;
     match &command.by {
@@ -92,8 +100,9 @@ fn record_existed(ctx: &Context<'_>, id: &TenantId, command: &LookUpRecord) -> R
     }
 }
 
-/// Returns the first record with an index key. Earlier releases give up after one page of ended
-/// records.
+/// Returns the first visible record that has the index key `index`. Below
+/// [`Level::OF_LASTING_REVOCATIONS`], searches only one page of index entries, as older releases
+/// do.
 fn first_by_index(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -122,11 +131,13 @@ pub(crate) fn look_up(ctx: &mut Context<'_>, tenant: &Tenant, command: &LookUpRe
         RecordName::Key(key) => view::get(ctx.tenant_rows(tenant), &command.kind, key)?,
         RecordName::Index(index) => first_by_index(ctx, tenant, &command.kind, index)?,
     };
+
     match found {
         Some(view) => Ok(Done::RecordFound(Box::new(view))),
         None => {
-            // A caller that asks for a record that has ended knows its key, so this is not a guess:
-            // for example, a device that continues to poll. Earlier releases count it.
+            // Looking up an expired or revoked record is not a guess, because the caller knew a
+            // real key. An example is a device that continues to poll. Older releases count it as a
+            // miss anyway.
             let guessed =
                 ctx.level < Level::OF_GRANTS || !record_existed(ctx, &tenant.id, command)?;
             if guessed {

@@ -17,6 +17,7 @@ use crate::tenant::Tenant;
 pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectExpired) -> Outcome {
     let id = &tenant.id;
     let rows_max = command.rows_max.clamp(1, limits::COLLECT_ROWS_MAX) as usize;
+
     // Like the sweep, skip records that have expired only because of a doubted clock jump.
     let now = if ctx.level >= Level::OF_DOUBTED_JUMPS {
         clock::certain_time(ctx.tables, ctx.now)?
@@ -24,22 +25,27 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
         ctx.now
     };
     let before = command.before.min(now.plus(DurationMs(1)));
+
     let kind = &command.kind;
     let from = keys::record::collectable_from(id, kind, UnixMs(0));
     let to = keys::record::collectable_from(id, kind, before);
+    // Read one extra entry to detect whether more records remain.
     let mut due = ctx.tables.scan(&from, &to, rows_max + 1)?;
     let mut more = due.len() > rows_max;
     due.truncate(rows_max);
+
     let mut count = 0;
     for (entry, _) in &due {
         if ctx.tables.is_spent() {
             more = true;
             break;
         }
+
         let Some(key) = keys::record::indexed_key(entry) else { continue };
         let Some(loaded) = super::load(ctx.tenant_rows(tenant), kind, &key)? else {
             continue;
         };
+
         count += u32::from(loaded.existing(ctx.now).is_some());
         let bytes = &loaded.bytes;
         let row: RecordRow = decode_row(bytes)?;

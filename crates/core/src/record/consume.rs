@@ -8,18 +8,19 @@
 //! | 4 | past its expiry | `EXPIRED` | none |
 //! | 5 | otherwise | `FIRST{value}` | a tombstone |
 //!
-//! Row 2 comes before any row that reveals whether the record was used. So the wrong client can
-//! neither consume a code nor learn anything about it. Tombstones are evaluated without their
-//! roots: a code that is presented again revokes what it created even if its session has ended.
+//! Case 2 is checked before any case that reveals whether the record was used. A different client
+//! can therefore neither consume a code nor learn anything about it. Tombstones are evaluated
+//! without their roots, so a replayed code revokes the tokens issued for it even if its session has
+//! ended.
 //!
-//! The value moves from the row into the remembered reply of the winner. So there is only one copy,
-//! and none after the time for the winner's retries. The winner can also leave the value in the
-//! row, for callers that must later prove what was consumed. Even then, only one caller can consume
-//! the record.
+//! Consuming moves the value from the row into the cached reply of the successful request. The
+//! value is then stored only once, and disappears when that reply expires. A caller that must later
+//! prove what it consumed can ask to keep the value in the row. Even then, the record can be
+//! consumed only once.
 //!
-//! If a record is presented again, its family and everything that belongs to its grant are revoked.
-//! If only access tokens were issued, the family with this id does not exist. Then all access
-//! tokens with this family id are denied.
+//! If a consumed record is presented again, its family and everything that belongs to its grant are
+//! revoked. If only access tokens were issued for the record, no family with the recorded id
+//! exists. All access tokens that carry this family id are then denied.
 
 use bytes::Bytes;
 
@@ -38,7 +39,7 @@ use crate::revocation::{denial, grant, outliving};
 use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 
-/// Applies `Consume` in an entry.
+/// Applies a `Consume` command: returns the record's value, and leaves a tombstone.
 pub(crate) fn consume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Consume) -> Outcome {
     command.check("record.preconditions")?;
     let loaded = check_code(ctx, tenant, command)?;
@@ -46,7 +47,8 @@ pub(crate) fn consume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Consume)
     Ok(Done::Consumed(Box::new(consumed)))
 }
 
-/// Evaluates rows 1 to 4 of the module's table, and applies the side effects of a refusal.
+/// Returns the record if it can be consumed (cases 1 to 4 of the module's table). A refusal may
+/// have side effects: it counts a failed lookup, or revokes the tokens of a replayed code.
 pub(crate) fn check_code(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -56,20 +58,23 @@ pub(crate) fn check_code(
     let rows = ctx.tenant_rows(tenant);
     let guard = attempts::check_limits(rows, &command.kind, command.guesser.as_ref())?;
     let loaded = super::load(rows, &command.kind, &command.key)?;
-    // 1: no such record.
+
+    // Case 1: the record doesn't exist.
     let found = loaded.filter(|record| record.unspent().is_some() || record.tombstone().is_some());
     let Some(loaded) = found else {
         attempts::record_miss(ctx, id, &command.kind, guard)?;
         return Err(Refusal::NotFound.into());
     };
-    // 2: the caller must provide exactly the required preconditions. Additional ones are also
-    // refused: a verifier for a code that was issued without a challenge is a downgrade (RFC 9700
-    // §4.8.2).
+
+    // Case 2: the caller must provide exactly the stored preconditions, and no others. For example,
+    // a PKCE verifier for a code that was issued without a challenge indicates a downgrade attack
+    // (RFC 9700 §4.8.2).
     if loaded.row.preconditions != command.preconditions {
         attempts::record_miss(ctx, id, &command.kind, guard)?;
         return Err(Refusal::PreconditionFailed.into());
     }
-    // 3: already consumed.
+
+    // Case 3: the record was already consumed.
     if let Some(at) = loaded.row.consumed_at {
         let family = loaded.row.family;
         ctx.event(id, family, EventKind::RecordReplayed { kind: command.kind.clone() });
@@ -85,10 +90,12 @@ pub(crate) fn check_code(
         }
         return Err(Refusal::Already { at, family }.into());
     }
-    // 4: expired.
+
+    // Case 4: the record has expired.
     if let Some(at) = loaded.row.expires_at.filter(|at| ctx.now >= *at) {
         return Err(Refusal::Expired { absolute: at, idle: at }.into());
     }
+
     Ok(loaded)
 }
 
@@ -96,10 +103,12 @@ pub(crate) fn check_code(
 fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, family: FamilyId) -> RowsResult<()> {
     let rows = outliving::revocable_rows(ctx, tenant)?;
     let Some(mut loaded) = family::load(rows, family)? else {
-        // Earlier releases do nothing here.
+        // No family exists, so deny the access tokens that carry its id. Older releases don't, so
+        // this depends on the level.
         let can_deny = ctx.level >= Level::OF_GRANTS;
         return if can_deny { denial::deny_family(ctx, tenant, family) } else { Ok(()) };
     };
+
     let is_revoked = loaded.revoked.as_ref().is_some_and(RevokedBy::is_permanent);
     let needs_revocation =
         !is_revoked || family::revoke::needs_revocation(rows, ctx.level, family, &loaded)?;
@@ -111,8 +120,8 @@ fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, family: FamilyId) -> RowsResul
     family::revoke::notify_views(ctx, &tenant.id, family, loaded, by)
 }
 
-/// Row 5: replaces the record with a tombstone, which names the family that will be created from
-/// it.
+/// Consumes a record that [`check_code`] has accepted, and returns its content. The record becomes
+/// a tombstone that stores `family`, so that a replay can revoke that family.
 pub(crate) fn spend(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -121,7 +130,8 @@ pub(crate) fn spend(
     family: Option<FamilyId>,
 ) -> RowsResult<ConsumedRecord> {
     let LoadedRecord { bytes, row: old, .. } = loaded;
-    assert_eq!(old.consumed_at, None, "a record is consumed once");
+    assert_eq!(old.consumed_at, None, "the record is already consumed");
+
     let mut row = old.clone();
     if !command.keep_value {
         row.value = Bytes::new();
@@ -130,8 +140,10 @@ pub(crate) fn spend(
     row.consumed_at = Some(ctx.now).filter(|_| !Fault::ReusableCode.is_planted());
     row.version = row.version.saturating_add(1);
     row.family = family.or(row.family);
+
     let path = RecordPath { id, kind: &command.kind, key: &command.key };
     super::write(ctx, path, Some((&bytes, &old)), Some(&row))?;
+
     Ok(ConsumedRecord {
         value: old.value,
         created_at: old.created_at,

@@ -1,8 +1,8 @@
-//! `DeleteRecord`, and `DeleteRecords`: a cut on an index key.
+//! `DeleteRecord` deletes one record. `DeleteRecords` deletes all records with a given index key.
 //!
-//! The cut is one row. All records that already had the index key are deleted at once for readers.
-//! The sweep then removes them by the index, and removes the cut after the last of them. So there
-//! are only as many cuts as the sweep still has to process.
+//! Such a bulk deletion writes a single row, called a *cut*. Reads immediately treat all records
+//! that already had the index key as deleted. The sweep later removes those records through the
+//! index, and then removes the cut, so cuts don't accumulate.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,8 @@ pub(crate) struct RecordCut {
     pub(crate) swept: Option<KeyDigest>,
 }
 
-/// Whether a cut applies to a record with these index keys.
+/// Returns whether a bulk deletion has deleted a record with these index keys. A deletion applies
+/// only if the record had the index key before it.
 pub(crate) fn is_cut(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -51,18 +52,22 @@ pub(crate) fn delete(ctx: &mut Context<'_>, tenant: &Tenant, command: &DeleteRec
         if target.is_some() {
             delete_if_hidden_by_jump(ctx, tenant, command)?;
         }
+
+        // A missing record is an error only for a conditional deletion.
         return match (command.version, command.created) {
             (None, None) => Ok(Done::RecordDeleted { existed: false }),
             _ => Err(Refusal::NotFound.into()),
         };
     };
+
     Refusal::check_version(command.version, row.version)?;
     let path = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
     super::write(ctx, path, Some((&loaded.bytes, row)), tombstone(row).as_ref())?;
     Ok(Done::RecordDeleted { existed: true })
 }
 
-/// Deletes a record that is hidden only because the clock has jumped. The reply doesn't report it.
+/// Deletes a record that has expired only because of a clock jump, so that it doesn't reappear if
+/// the jump is undone. The caller still reports the record as missing.
 fn delete_if_hidden_by_jump(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -89,10 +94,13 @@ pub(crate) fn tombstone(row: &RecordRow) -> Option<RecordRow> {
     Some(RecordRow { deleted: true, index: Vec::new(), value, value_kept, ..row.clone() })
 }
 
+/// Applies `DeleteRecords`: stores a [`RecordCut`], and schedules the sweep that removes its
+/// records.
 pub(crate) fn cut(ctx: &mut Context<'_>, id: &TenantId, command: &DeleteRecords) -> Outcome {
     let key = keys::record_cut(id, &command.kind, &command.index);
     let old: Option<RecordCut> = read_row(ctx.tables, &key)?;
-    assert!(old.is_none_or(|old| old.position < ctx.position), "cuts only move forward");
+    assert!(old.is_none_or(|old| old.position < ctx.position), "the stored cut must be older");
+
     let cut = RecordCut { position: ctx.position, swept: None };
     expiry::write(ctx, key, &cut, ctx.now)?;
     Ok(Done::Cut)

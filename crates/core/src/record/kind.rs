@@ -1,4 +1,5 @@
-//! `SetRecordKind`: settings for all records of a kind. Without them, a kind has defaults.
+//! `SetRecordKind`: stores the settings for all records of a kind. A kind without stored settings
+//! uses the defaults.
 
 use serde::{Deserialize, Serialize};
 
@@ -56,6 +57,7 @@ pub(crate) fn settings(
 pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetRecordKind) -> Outcome {
     let id = &tenant.id;
     command.check()?;
+
     let key = keys::record_kind(id, &command.kind);
     let old: Option<KindRow> = read_row(ctx.tables, &key)?;
     if old.is_none() {
@@ -65,6 +67,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetRecordKin
             return Err(Refusal::limit("RECORD_KINDS_MAX", limits::RECORD_KINDS_MAX).into());
         }
     }
+
     let RecordKindSettings { on_expiry, attempts } = command.settings;
     let mut row = KindRow { on_expiry, attempts, ..old.unwrap_or_default() };
     // Preserve the declaration if the caller omits it, as older clients do.
@@ -72,6 +75,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetRecordKin
         let previous = row.declaration.unwrap_or_default();
         row.declaration = Some(previous.redeclare(tenant, logins, ctx.position));
     }
+
     ctx.write(key, &row)?;
     Ok(Done::RecordKindSet)
 }

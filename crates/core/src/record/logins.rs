@@ -1,18 +1,19 @@
-//! Decides which records a logout of all users ends.
+//! Decides which records count as logins, and are therefore revoked by a logout of all users.
 //!
-//! That logout is an ordinary cutoff of the tenant, so it replaces the tenant's previous cutoff.
-//! Records that are not logins ignore it. They are compared with the last revocation of the whole
-//! tenant instead, whose position stays in the tenant's row.
+//! That logout is stored as an ordinary cutoff of the tenant, and so overwrites the tenant's
+//! previous cutoff. Records that are not logins must ignore the logout, but not an earlier
+//! revocation of the whole tenant. The tenant's row therefore keeps the position of the last such
+//! revocation.
 //!
 //! | # | a record | is a login |
 //! |---|---|---|
 //! | 1 | with a session or a family as its root | always, because it ends with that root |
 //! | 2 | of a kind that is declared | as declared at the time of the logout |
-//! | 3 | of a kind in which an adapter stores other things | no |
-//! | 4 | otherwise | unless it is [lasting](RecordRow::is_lasting) |
+//! | 3 | of a kind in which an adapter stores data other than logins | no |
+//! | 4 | otherwise | unless it is [permanent](RecordRow::is_permanent) |
 //!
-//! Rows 3 and 4 are evaluated at every read. Never change them for logouts that have already
-//! happened: records would return, or vanish.
+//! Rules 3 and 4 are evaluated at every read. Never change them for logouts that have already
+//! happened, because revoked records would reappear, or active records would vanish.
 
 use serde::{Deserialize, Serialize};
 
@@ -50,31 +51,36 @@ const NON_LOGIN_OIDC_MODELS: [&str; 4] =
 /// The positions of the latest tenant-wide cutoffs. Stored from the first logout of all users on.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) struct TenantCutoffs {
+    /// The position of the last logout of all users.
     all_users: Position,
     /// The position of the last revocation of the whole tenant; zero if there was none.
     whole_tenant: Position,
-    /// The tenant-wide revocation before `whole_tenant`, kept so that no record is counted for
-    /// both.
+    /// The position of the tenant-wide revocation before `whole_tenant`. Records that it had
+    /// already revoked must not be counted again as matches of `whole_tenant`.
     previous: Position,
 }
 
 /// Declares whether a kind holds logins, and preserves the effect of earlier logouts and restores.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct LoginDeclaration {
-    /// `None`: the default rules decide.
+    /// Whether the kind's records are logins. If `None`, the default rules decide for each record.
     pub(super) logins: Option<bool>,
     /// The declaration applies to the logouts and restores after this position.
     since: Position,
-    /// The last logout before `since` that ended the records that are logins by default.
+    /// The position of the last logout before `since` that revoked those of the kind's records that
+    /// the default rules classify as logins.
     logins_ended: Position,
-    /// The last logout before `since` that ended the records that are not logins by default.
+    /// The position of the last logout before `since` that revoked those of the kind's records that
+    /// the default rules don't classify as logins.
     others_ended: Position,
-    /// The last restore before `since` that ended the records without roots.
+    /// The position of the last restore before `since` that invalidated the kind's records without
+    /// roots.
     restored: Position,
 }
 
 impl LoginDeclaration {
-    /// Returns the declaration that follows this one at `since`. It neither ends nor revives any
+    /// Returns a new declaration that takes effect at `since`. It records the effects of all
+    /// earlier logouts and restores, so changing the declaration neither revokes nor reactivates a
     /// record.
     pub(super) fn redeclare(&self, tenant: &Tenant, logins: bool, since: Position) -> Self {
         Self {
@@ -86,8 +92,8 @@ impl LoginDeclaration {
         }
     }
 
-    /// Returns the last logout of all users that ended the kind's records with this default, or
-    /// zero.
+    /// Returns the position of the last logout of all users that applies to a record of this kind,
+    /// or zero if none does. `is_login_by_default` is how the default rules classify that record.
     fn last_logout(&self, tenant: &Tenant, is_login_by_default: bool) -> Position {
         let is_login = self.logins.unwrap_or(is_login_by_default);
         match tenant.cutoffs {
@@ -97,7 +103,8 @@ impl LoginDeclaration {
         }
     }
 
-    /// Returns the last restore that ended the kind's expiring records without roots, or zero.
+    /// Returns the position of the last restore that invalidated those of the kind's records that
+    /// expire and have no roots. Returns zero if there was none.
     fn last_restore(&self, tenant: &Tenant) -> Position {
         let restore = tenant.restored.as_ref().filter(|_| self.logins != Some(false));
         let restore = restore.filter(|restore| restore.ends_record(self.since));
@@ -105,8 +112,9 @@ impl LoginDeclaration {
     }
 }
 
-/// Saves the position of a revocation without criteria, before its cutoff is written. Returns the
-/// tenant if its row has changed.
+/// Updates the tenant's [`TenantCutoffs`] for a tenant-wide revocation or a logout of all users.
+/// Must be called before the new cutoff is written. Returns the updated tenant, or `None` if
+/// nothing changed.
 pub(crate) fn record_cutoff(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -119,12 +127,15 @@ pub(crate) fn record_cutoff(
             TenantCutoffs { whole_tenant: ctx.position, previous: cutoffs.whole_tenant, ..cutoffs }
         }
         None if command.all_users => {
+            // This is the first logout of all users. Save the position of the cutoff that it will
+            // overwrite.
             let previous = read_row::<Cutoff>(ctx.tables, &keys::cutoff(&tenant.id, 0, [None; 4]))?;
             let whole_tenant = previous.map(|cutoff| cutoff.position).unwrap_or_default();
             TenantCutoffs { all_users: ctx.position, whole_tenant, previous: Position::default() }
         }
         None => return Ok(None),
     };
+
     let mut changed = tenant.clone();
     changed.row.cutoffs = Some(cutoffs);
     tenant::store(ctx, &changed.id, &changed.row)?;
@@ -141,8 +152,8 @@ pub(crate) fn is_login(
     Ok(is_bound_to_login(row) || declared.unwrap_or_else(|| is_login_by_default(kind, row)))
 }
 
-/// Returns the roots of a stored record. If it was written after a logout, it has survived that
-/// logout, even if the write has made it a login.
+/// Returns the roots against which a stored record is checked for revocation. A logout of all users
+/// before the record's last write is ignored, even if that write turned the record into a login.
 pub(crate) fn stored_roots<'a>(
     rows: TenantRows<'_>,
     kind: &RecordKind,
@@ -151,8 +162,11 @@ pub(crate) fn stored_roots<'a>(
     roots_since(rows, kind, row, row.rooted)
 }
 
-/// Returns the roots of a record that is about to replace the active record `before`. An origin
-/// before a logout marks a late write, unless the record is a new version of one that survived the
+/// Returns the roots against which `row` is checked before it is written. `previous` is the active
+/// record that it replaces, if any.
+///
+/// A logout of all users after the row's origin normally applies to it, so that a delayed write
+/// can't recreate a login. The exception is a new version of a record that has survived that
 /// logout.
 pub(super) fn new_roots<'a>(
     rows: TenantRows<'_>,
@@ -164,8 +178,9 @@ pub(super) fn new_roots<'a>(
     roots_since(rows, kind, row, if is_continued { row.rooted } else { row.origin })
 }
 
-/// Whether a restore has ended a record because it may be a login. A record with roots always
-/// ends, since a root may have been revoked after the backup.
+/// Returns whether a restore has invalidated this record because it could be a login. That is
+/// always the case for a restored record with roots, because a root may have been revoked after the
+/// backup.
 pub(super) fn is_ended_by_restore(
     rows: TenantRows<'_>,
     kind: &RecordKind,
@@ -178,7 +193,8 @@ pub(super) fn is_ended_by_restore(
     Ok(!row.roots.is_empty() || row.rooted < declaration(rows, kind)?.last_restore(rows.tenant))
 }
 
-/// Returns the roots of a record that only the logouts of all users after `since` can end.
+/// Returns a record's roots, and exempts them from the latest logout of all users unless a logout
+/// after `since` applies to the record.
 fn roots_since<'a>(
     rows: TenantRows<'_>,
     kind: &RecordKind,
@@ -200,7 +216,8 @@ fn roots_since<'a>(
 }
 
 fn declaration(rows: TenantRows<'_>, kind: &RecordKind) -> RowsResult<LoginDeclaration> {
-    // The row is in memory, and replicas of earlier releases don't read it.
+    // Don't charge this read to the budget. The row is in memory, and replicas that run older
+    // releases, which don't read it, must compute the same cost.
     let row = unmetered(rows.tables, |tables| kind::load(tables, rows.id(), kind))?;
     Ok(row.declaration.unwrap_or_default())
 }
@@ -213,12 +230,16 @@ fn is_login_by_default(kind: &RecordKind, row: &RecordRow) -> bool {
     let kind = kind.as_str();
     let is_non_login_model = row.roots.subject.is_none()
         && NON_LOGIN_OIDC_MODELS.iter().any(|model| kind.ends_with(model));
-    // A consent of node-oidc-provider. An app's own `RefreshGrant` must not count as one.
+
+    // node-oidc-provider stores consents in the kind `Grant`, possibly after a prefix and a
+    // separator. An application's own kind, such as `RefreshGrant`, must not match.
     let is_consent =
         kind.strip_suffix("Grant").is_some_and(|prefix| !prefix.ends_with(char::is_alphanumeric));
+
     // The Go vault creates each entry from an expiring placeholder, which must not count as a
     // login.
     let is_non_login_kind =
         NON_LOGIN_KINDS.contains(&kind) || kind == "vault" && row.roots.is_empty();
+
     !(row.is_permanent() || is_non_login_kind || is_non_login_model || is_consent)
 }

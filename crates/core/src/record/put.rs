@@ -1,4 +1,5 @@
-//! `PutRecord`: creates a record, replaces it at a version, or either.
+//! `PutRecord`: creates a record, replaces it if it has the expected version, or writes it
+//! unconditionally.
 
 use super::{IndexKey, LoadedRecord, RecordPath, RecordRow, kind, logins};
 use crate::command::{OnExpiry, PutRecord, PutWhen, RecordKey};
@@ -17,8 +18,10 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     let id = &tenant.id;
     command.check()?;
     admission::check_authenticated_at(command.authenticated_at, ctx.position)?;
+
     let loaded = super::load(ctx.tenant_rows(tenant), &command.kind, &command.key)?;
     check_replaceable(loaded.as_ref(), ctx, command)?;
+
     let before = loaded.as_ref().and_then(|loaded| loaded.visible(ctx.now));
     let keep = kind::settings(ctx.tables, id, &command.kind)?.on_expiry == OnExpiry::Keep;
     let ends_at = ends_at(ctx, command.lifetime, command.ends_at)?;
@@ -26,6 +29,7 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     if let Some(source) = &command.made_from {
         inherit(ctx, tenant, source, &mut row)?;
     }
+
     if let Some(name) = &command.roots.session
         && let Some(session) = session::load(ctx.tenant_rows(tenant), name)?
     {
@@ -36,11 +40,14 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
         );
         row.origin = row.origin.min(session_auth);
     }
+
     let new_roots = logins::new_roots(ctx.tenant_rows(tenant), &command.kind, &row, before)?;
     if let Some(by) = roots::revoked_by(ctx.tenant_rows(tenant), &new_roots)? {
         return Err(by.refusal().into());
     }
-    // A restore ends new records, too, if they are made from an older code or authentication.
+
+    // After a restore, also refuse a new record that derives from a code or authentication from
+    // before the restore. That code or login may have been revoked after the backup.
     if let Some(restored) =
         tenant.restored.as_ref().filter(|restore| restore.ends_record(row.origin))
         && before.is_none()
@@ -48,12 +55,14 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     {
         return Err(restored.to_revocation().refusal().into());
     }
+
     let old = loaded.as_ref().map(|loaded| (&loaded.bytes, &loaded.row));
     super::write(ctx, RecordPath { id, kind: &command.kind, key: &command.key }, old, Some(&row))?;
     Ok(Done::RecordPut { version: row.version })
 }
 
-/// Checks whether the current record can be replaced. A consumed record never can.
+/// Checks that the command may write to this key, given its conditions and the stored record. A
+/// consumed or suspended record can't be replaced.
 fn check_replaceable(
     loaded: Option<&LoadedRecord>,
     ctx: &Context<'_>,
@@ -64,6 +73,7 @@ fn check_replaceable(
     {
         return Err(Refusal::NotFound);
     }
+
     if let Some(row) = loaded.and_then(LoadedRecord::tombstone)
         && let Some(at) = row.consumed_at
     {
@@ -72,6 +82,7 @@ fn check_replaceable(
     if let Some(by) = loaded.and_then(|loaded| loaded.suspended(ctx.now)) {
         return Err(Refusal::Suspended(by.clone()));
     }
+
     match (loaded.and_then(|loaded| loaded.visible(ctx.now)), command.when) {
         (None, _) if command.created.is_some() => Err(Refusal::NotFound),
         (Some(_), PutWhen::Absent) => Err(Refusal::AlreadyExists),
@@ -116,15 +127,16 @@ pub(super) fn index_keys(
     index.iter().map(|digest| IndexKey { digest: *digest, since: since(digest) }).collect()
 }
 
-/// Passes the origin and grant of `source` on to a record that is created from it. The source is
-/// usually consumed already.
+/// Copies the origin and grant of the record `source` to `row`, which is derived from it. Refuses
+/// if the source is missing, revoked or suspended. The source is usually a consumed code.
 fn inherit(
     ctx: &Context<'_>,
     tenant: &Tenant,
     source: &RecordKey,
     row: &mut RecordRow,
 ) -> Result<(), Error> {
-    // In kinds that count misses, naming a record that was not consumed could be a guess.
+    // If the source's kind limits failed lookups, accept only a consumed source. Otherwise callers
+    // could use this command to guess keys without being counted.
     let counts_misses = kind::settings(ctx.tables, &tenant.id, &source.kind)?.attempts.is_some();
     let loaded = super::load(ctx.tenant_rows(tenant), &source.kind, &source.key)?;
     let is_usable = |record: &LoadedRecord| {
@@ -134,10 +146,12 @@ fn inherit(
     let Some(LoadedRecord { row: source, .. }) = loaded.filter(is_usable) else {
         return Err(Refusal::NotFound.into());
     };
+
     let source_roots = logins::stored_roots(ctx.tenant_rows(tenant), source_kind, &source)?;
     if let Some(by) = roots::revoked_by(ctx.tenant_rows(tenant), &source_roots)? {
         return Err(by.refusal().into());
     }
+
     row.origin = row.origin.min(source.origin);
     let authentications = row.authenticated_at.into_iter().chain(source.authenticated_at);
     row.authenticated_at = authentications.min();
@@ -155,6 +169,7 @@ fn new_row(
     let position = ctx.position;
     let created = before.map_or(position, |row| row.created);
     let origin = before.map_or(position, |row| row.origin);
+
     let mut row = RecordRow {
         value: command.value.clone(),
         version: before.map_or(0, |row| row.version).saturating_add(1),

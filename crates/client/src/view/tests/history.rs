@@ -1,5 +1,5 @@
-//! Random histories of one tenant, the events that watchers must receive, and the access tokens
-//! that were issued meanwhile.
+//! Generates random histories of requests to one tenant. Each history also records the events that
+//! watchers must receive, and the access tokens that were issued during it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,9 +22,11 @@ pub(super) fn tenant() -> TenantId {
     TenantId::new("acme").unwrap()
 }
 
-/// A random request. Its numbers are taken modulo the number of available choices.
+/// The random input from which `History::operation` builds a request. `kind` and `target` are taken
+/// modulo the number of available choices, so every value is valid.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Action {
+    /// Selects the type of operation.
     pub(super) kind: u8,
     /// Bits that select the subject, client and device, and the optional fields to set.
     pub(super) flags: u8,
@@ -96,12 +98,13 @@ impl Replies for CollectedReplies {
 #[derive(Default)]
 pub(super) struct History {
     pub(super) committed: Vec<Entry>,
-    /// The events that every watcher must receive, in order. They come from the replies, not from
-    /// the feed.
+    /// The events that every watcher must receive, in order. They are derived from the commands'
+    /// replies, so they are independent of the revocation feed that is being tested.
     pub(super) expected: Vec<(Position, Change)>,
     pub(super) tokens: Vec<Token>,
     pub(super) machine: Machine,
     pub(super) tables: MemTables,
+    /// The time that has passed since `START_TIME`.
     pub(super) clock: DurationMs,
     sessions: Vec<Session>,
     families: Vec<Family>,
@@ -120,6 +123,7 @@ impl History {
         };
         let key = KeyMaterial([7; 32]);
         let operation = Operation::CreateTenant(CreateTenant { settings, key, reuse_name: false });
+
         let replies = history.commit(vec![operation]);
         assert!(replies[0].outcome.is_ok());
         history
@@ -135,6 +139,7 @@ impl History {
         }
     }
 
+    /// Applies `operations` as one log entry, and returns their replies.
     pub(super) fn commit(&mut self, operations: Vec<Operation>) -> Vec<Reply> {
         let commands = operations.into_iter().map(|operation| {
             let maintenance = matches!(operation, Operation::Sweep(_));
@@ -146,9 +151,11 @@ impl History {
                 if maintenance { (None, None) } else { (Some(tenant()), Some(request)) };
             Arc::new(Command { tenant, request, operation })
         });
+
         let commands = commands.collect();
         let stamp = START_TIME.plus(self.clock);
         let entry = Entry { stamp, lease_advance: DurationMs(0), commands };
+
         let index = LogIndex(self.committed.len() as u64 + 1);
         let mut replies = CollectedReplies::default();
         self.machine.apply(&mut self.tables, index, &entry, &mut replies).unwrap();
@@ -163,22 +170,27 @@ impl History {
         SecretDigest(digest)
     }
 
+    /// Builds the operation that `action` selects.
     pub(super) fn operation(&mut self, action: Action) -> Operation {
         let Action { kind, flags, target } = action;
         let subject = SubjectId::new(["alice", "bob"][usize::from(flags & 1)]).unwrap();
         let client = ClientId::new(["web", "app"][usize::from(flags >> 1 & 1)]).unwrap();
         let device = DeviceId::new(["phone", "desk"][usize::from(flags >> 2 & 1)]).unwrap();
+
+        // While no family or session exists yet, fall back to ids that the tenant doesn't know.
         let family = self.families.get(usize::from(target) % self.families.len().max(1));
         let family_id = family.map_or(FamilyId([0xff; 16]), |family| family.id);
         let session = self.sessions.get(usize::from(target) % self.sessions.len().max(1)).cloned();
         let session_id =
             session.as_ref().map_or(SessionId::new("none").unwrap(), |session| session.id.clone());
+
         let root = match target % 8 {
             0 => Suspendable::Tenant,
             1 | 2 => Suspendable::Subject(subject.clone()),
             3 | 4 => Suspendable::Client(client.clone()),
             _ => Suspendable::Family(family_id),
         };
+
         match kind % 20 {
             0 | 1 => Operation::CreateSession(Box::new(CreateSession {
                 session: SessionId::new(&format!("session {}", self.id_counter)).unwrap(),
@@ -195,9 +207,11 @@ impl History {
                 let session = session.filter(|_| flags & 16 != 0);
                 let session_device = session.as_ref().map(|session| session.device.clone());
                 let requested_device = (flags & 8 != 0).then_some(device);
-                // A session's families have its device.
+                // A family that is bound to a session must not name a different device than the
+                // session.
                 let device = session_device
                     .map_or(requested_device.clone(), |device| device.and(requested_device));
+
                 let mut id = [1; 16];
                 id[..8].copy_from_slice(&self.id_counter.to_le_bytes());
                 let cap = FamilyCap {
@@ -205,6 +219,7 @@ impl History {
                     scope: CapScope::SubjectClient,
                     policy: CapPolicy::EvictOldest,
                 };
+
                 Operation::CreateFamily(Box::new(CreateFamily {
                     device: match &session {
                         Some(session) => device.and(session.device.clone()),
@@ -225,9 +240,11 @@ impl History {
                 let successor = self.next_digest();
                 let family = self.families.get(usize::from(target) % self.families.len().max(1));
                 let Some(family) = family else {
+                    // There is no family to rotate yet, so create one.
                     return self.operation(Action { kind: 2, ..action });
                 };
-                // Now and then, presents a spent token.
+
+                // Occasionally present a spent token, which revokes the family for reuse.
                 let generations_back = if kind % 20 == 9 && flags & 192 == 0 { 1 } else { 0 };
                 let generation = (family.digests.len() - 1).saturating_sub(generations_back);
                 let token = PresentedToken {
@@ -236,6 +253,7 @@ impl History {
                     generation: Generation(generation as u64),
                     digest: family.digests[generation],
                 };
+
                 Operation::Rotate(Box::new(Rotate {
                     token: token.into(),
                     successor,
@@ -270,9 +288,12 @@ impl History {
             15 | 16 => {
                 let token = self.tokens.get(usize::from(target) % self.tokens.len().max(1));
                 let Some(token) = token else {
+                    // There is no access token to revoke yet. Creating a family issues one.
                     return self.operation(Action { kind: 2, ..action });
                 };
-                // A revocation that names another client has no effect.
+
+                // Occasionally name a random client. Unless it is the token's own client, the
+                // revocation doesn't affect the token.
                 let token_client = token.claims.client.clone().unwrap();
                 Operation::RevokeAccessToken(RevokeAccessToken {
                     jti: token.claims.jti.clone().unwrap(),
@@ -303,6 +324,7 @@ impl History {
                 let revocations =
                     evicted.map(|family| family_revoked(*family, RevocationCause::Evicted));
                 self.expected.extend(revocations.map(|change| (reply.position, change)));
+
                 self.families.push(Family {
                     id: command.family,
                     subject: command.subject,
@@ -315,7 +337,7 @@ impl History {
             }
             (Operation::Rotate(command), outcome) => {
                 let Presented::Native(token) = command.token else {
-                    unreachable!("all are native")
+                    unreachable!("these histories use only native tokens")
                 };
                 match outcome {
                     Ok(Done::Rotated(_)) => {
@@ -346,12 +368,13 @@ impl History {
             (Operation::RevokeAccessToken(command), Ok(Done::Revoked { .. })) => {
                 let denied_until = command.expires_at.unwrap_or(reply.at.plus(ACCESS_TTL));
                 let name = (command.jti, command.client);
-                // If a token is already denied as long, there is no new event. If its end moves,
-                // there is one.
+                // Revoking a token again produces a new event only if it extends the time for which
+                // the token is denied.
                 let known = self.denied.get(&name).filter(|known| denied_until <= **known);
                 if known.is_some() {
                     return;
                 }
+
                 self.denied.insert(name.clone(), denied_until);
                 Change::AccessTokenRevoked { jti: name.0, client: name.1 }
             }
@@ -363,6 +386,7 @@ impl History {
             }
             _ => return,
         };
+
         self.expected.push((reply.position, change));
     }
 
@@ -372,6 +396,7 @@ impl History {
         let session =
             self.sessions.iter().find(|session| Some(&session.id) == family.session.as_ref());
         let session_device = session.and_then(|session| session.device.clone());
+
         let claims = AccessClaims {
             subject: Some(family.subject.clone()),
             client: Some(family.client.clone()),
@@ -383,7 +408,7 @@ impl History {
         self.record_token(claims, reply);
     }
 
-    /// Issues an access token without a family, from a sign-on alone.
+    /// Issues an access token that belongs to a session, but not to a family.
     fn issue_for_session(&mut self, session: usize, reply: &Reply) {
         let session = &self.sessions[session];
         let claims = AccessClaims {
@@ -404,6 +429,7 @@ impl History {
             issued_at: Some(reply.at),
             ..claims
         };
+
         let issued_position = reply.position;
         let expires_at = reply.at.plus(ACCESS_TTL);
         self.tokens.push(Token { claims, issued_position, expires_at });

@@ -1,7 +1,8 @@
 //! Decides which replies report that a token or session was invalidated, based on the
 //! classification of their operations.
 //!
-//! A repeated invalidation counts although it changes nothing, because its caller relies on it.
+//! Invalidating a token a second time changes nothing, but is treated like the first time: the
+//! second caller also relies on no node accepting the token after the reply.
 
 use crate::command::ending::LocalImpact;
 use crate::command::{Consume, Operation, Part, Transact};
@@ -9,10 +10,11 @@ use crate::ids::{Position, RecordKind};
 use crate::planted::Fault;
 use crate::reply::{CodeRefusal, Done, Refusal, Reply, TransactionRun};
 
-/// Whether nodes check the records of a kind locally.
+/// A callback that returns whether nodes check the records of a kind locally.
 type IsLocal<'a> = &'a dyn Fn(&RecordKind) -> bool;
 
-/// If a reply reports an invalidation, returns the position that all later local checks must see.
+/// Returns the position that every later local check must have applied, if `reply` reports that a
+/// token or session was invalidated. Returns `None` for all other replies.
 #[must_use]
 pub fn invalidation_position(
     operation: &Operation,
@@ -23,6 +25,7 @@ pub fn invalidation_position(
         LocalImpact::Never => false,
         LocalImpact::Always => true,
         LocalImpact::Records(kind) => {
+            // Only a change to an existing record can invalidate it. Version 1 is a new record.
             let creates = matches!(operation, Operation::PutRecord(_))
                 && matches!(reply.outcome, Ok(Done::RecordPut { version: 1 }));
             is_local(kind) && !creates
@@ -32,6 +35,7 @@ pub fn invalidation_position(
     invalidates.then_some(reply.position)
 }
 
+/// Implements [`invalidation_position`] for operations whose effect depends on their outcome.
 fn position_from_reply(
     operation: &Operation,
     reply: &Reply,
@@ -45,9 +49,11 @@ fn position_from_reply(
         );
         is_local(&code.kind) || is_replay && code.revoke_on_replay
     };
+
     let invalidates = match operation {
         Operation::Rotate(_) => match outcome {
-            // The retry of a reuse also gets this refusal.
+            // This may be the retry of a request that revoked the family for reuse, so the reply
+            // must wait for that revocation.
             Err(Refusal::Revoked(by)) => return Some(by.position),
             Err(Refusal::Reused(reuse)) => reuse.revoked,
             _ => false,
@@ -68,6 +74,7 @@ fn position_from_reply(
     invalidates.then_some(reply.position)
 }
 
+/// Returns the highest invalidation position among the steps of a transaction.
 fn position_from_transaction(
     transact: &Transact,
     reply: &Reply,
@@ -77,6 +84,7 @@ fn position_from_transaction(
     let part_position = |(part, reply): (&Part, &Reply)| {
         invalidation_position(&part.clone().into(), reply, is_local)
     };
+
     let branch = transact.branch(done.unmet.is_none());
     let (executed_position, is_complete) = match &done.ran {
         TransactionRun::Through(replies) => {
@@ -86,7 +94,9 @@ fn position_from_transaction(
             (branch.get(*operation as usize).and_then(|part| part_position((part, answer))), false)
         }
     };
-    // The transaction may have failed because another caller has just invalidated its target.
+
+    // If the `then` branch didn't run to its end, include its steps anyway. The transaction may
+    // have failed because another caller has just invalidated the same token or record.
     let intended = transact.then.iter().filter(|_| !is_complete);
     intended.filter_map(|part| part_position((part, reply))).chain(executed_position).max()
 }

@@ -54,6 +54,7 @@ pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>>
         found.push(Credential { name: name.to_owned(), tenant: tenant.cloned(), kind, ends_at });
     };
     let has_kind = |kind| key.first() == Some(&kind);
+
     if has_kind(kind::IDENTITY)
         && let Some(name) = keys::parse_identity(key)
     {
@@ -77,6 +78,7 @@ pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>>
     {
         add(id.as_str(), Some(&tenant), CredentialKind::Stream, None);
     }
+
     Ok(found)
 }
 
@@ -87,10 +89,12 @@ pub(super) fn revoke_all(ctx: &mut Context<'_>) -> RowsResult<()> {
         stored.identity.certificates.clear();
         stored.version += 1;
     })?;
+
     update_rows(ctx, keys::all_oauth_clients(), |stored: &mut KeptOauthClient| {
         stored.client.secrets.clear();
         stored.version += 1;
     })?;
+
     update_rows(ctx, keys::all(kind::STREAM), |stored: &mut StoredStream| {
         stored.stream.status = Status::Disabled;
         stored.stream.reason = "restored from a backup".into();

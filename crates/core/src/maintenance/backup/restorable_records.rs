@@ -1,8 +1,9 @@
 //! Selects the records that can be restored from a backup, into a new cluster or a running one.
 //!
-//! A cluster remembers all revocations, but not who deleted a record, or why: a deleted session is
-//! a logout. So a record is restorable only if it is permanent and can't represent a login: it has
-//! no expiry, roots or family, and its kind is never consumed.
+//! A cluster remembers its revocations, but not why a record was deleted. The deletion may have
+//! been a logout, which restoring the record would undo. A record is therefore restorable only if
+//! it is permanent and can't represent a login: it has no expiry, roots or family, and its kind is
+//! never consumed.
 
 use std::collections::BTreeSet;
 
@@ -28,19 +29,20 @@ pub struct RestorableRecord {
     pub value: Bytes,
     /// Additional keys for finding the record.
     pub index: Vec<KeyDigest>,
-    /// The position that revocations are compared with.
+    /// The record's origin. A revocation at a later position applies to the record.
     pub origin: Position,
 }
 
 impl Survey {
     pub(super) fn add_tenant(&mut self, id: TenantId, tenant: TenantRow) {
-        // Records that an earlier restore has hidden are still in the backup. They must stay hidden
-        // even if no consumed record of their kind is left.
+        // Carry over the one-time kinds of an earlier restore. The records that it hid are still in
+        // the backup, and must stay hidden even if no consumed record of their kind is left.
         match tenant.restored.filter(|restored| !restored.kept).map(|restored| restored.one_time) {
             Some(Some(kinds)) => kinds.into_iter().for_each(|kind| self.add_one_time(&id, kind)),
             Some(None) => drop(self.one_time_kinds.insert(id.clone(), None)),
             None => {}
         }
+
         self.tenants.insert(id);
     }
 
@@ -68,6 +70,7 @@ impl Survey {
         if let Some(listed) = kinds {
             listed.insert(kind);
         }
+        // Above the limit, replace the list with `None`, which stands for all kinds.
         kinds.take_if(|listed| listed.len() > ONE_TIME_KINDS_MAX);
     }
 
@@ -103,6 +106,7 @@ impl Survey {
         if self.is_one_time(tenant, &kind) {
             return Ok(None);
         }
+
         let row: RecordRow = decode_row(value)?;
         let is_permanent = row.is_permanent();
         let index = row.index.iter().map(|key| key.digest).collect();

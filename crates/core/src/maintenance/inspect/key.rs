@@ -14,7 +14,7 @@ use crate::rows::keys::index;
 pub(crate) enum Field {
     Text(String),
     Millis(u64),
-    /// A digest. Contains only its number of bytes.
+    /// A digest or secret name, of which only the length in bytes is displayed.
     Redacted(usize),
     /// The key of the row that an index entry points to.
     Row(Fields),
@@ -40,13 +40,16 @@ impl Serialize for Field {
 pub(crate) fn fields(key: &[u8]) -> Fields {
     let mut reader = Reader { rest: key.get(1..).unwrap_or_default(), fields: Vec::new() };
     reader.push("kind", Field::Text(kind_name(key).to_owned()));
+
     let read = key.first().and_then(|kind| read_key(&mut reader, *kind));
     if read.is_none() || !reader.rest.is_empty() {
-        reader.push("damaged_key", Field::Text("the key is none of this release".to_owned()));
+        reader.push("damaged_key", Field::Text("this release can't parse the key".to_owned()));
     }
     reader.fields
 }
 
+/// Parses a key from left to right. Each parsing method consumes a part of the key and adds it to
+/// `fields`, or returns `None` if the key is invalid.
 pub(crate) struct Reader<'k> {
     rest: &'k [u8],
     fields: Fields,
@@ -135,7 +138,8 @@ impl Reader<'_> {
         self.push_text("chain", chain)
     }
 
-    /// Calls `read` unless the key ends here, as the key of a kind's counter row does.
+    /// Calls `read`, unless the whole key has been consumed. Some kinds have a counter row whose
+    /// key lacks the remaining fields.
     fn read_unless_empty(&mut self, read: impl FnOnce(&mut Self) -> Option<()>) -> Option<()> {
         if self.rest.is_empty() { Some(()) } else { read(self) }
     }
@@ -174,6 +178,7 @@ impl Reader<'_> {
     }
 
     pub(crate) fn cutoff(&mut self) -> Option<()> {
+        // The mask has one bit for each root that the key names.
         let mask = self.byte()?;
         for (bit, name) in revocation::BIT_NAMES {
             if mask & bit != 0 {
@@ -214,10 +219,13 @@ impl Reader<'_> {
             index::ROSTER_CLIENT => ("roster_client", &["subject", "client"]),
             _ => return None,
         };
+
         self.push_text("index", index_name)?;
         for name in names {
             self.text(name)?;
         }
+
+        // A roster is a single row, so its key names no family.
         if index_name.starts_with("roster") {
             return Some(());
         }
@@ -261,14 +269,18 @@ mod tests {
         let hex = "ab".repeat(16);
         let expected = format!(r#"{{"kind":"family","tenant":"acme","family":"{hex}"}}"#);
         assert_eq!(to_json(&family), expected);
+
         let due = keys::expiry(UnixMs(7), &family);
         assert_eq!(
             to_json(&due),
             format!(r#"{{"kind":"expiry","due_unix_ms":7,"of":{expected}}}"#)
         );
+
+        // The mask 9 selects the subject and the session.
         let cutoff = keys::cutoff(&id, 9, [Some("alice"), None, None, Some("sid")]);
         let expected = r#"{"kind":"cutoff","tenant":"acme","subject":"alice","session":"sid"}"#;
         assert_eq!(to_json(&cutoff), expected);
+
         let feed = keys::feed(&id, Position(u64::MAX));
         assert!(to_json(&feed).ends_with(r#""position":"18446744073709551615"}"#));
     }

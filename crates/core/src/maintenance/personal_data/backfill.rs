@@ -1,13 +1,13 @@
 //! Adds the rows from before [`Level::OF_SUBJECT_INDEX`] to the [index by
 //! subject](crate::context::subject_index).
 //!
-//! The command that raises the level takes the first step, which is enough for a new cluster. If
-//! rows remain, one row records the progress, and the sweep continues. So does every erasure, which
-//! needs the whole index. The last step removes that row.
+//! The command that raises the level runs the first step, which is enough for a new cluster. If
+//! rows remain, it stores a cursor in a progress row, and the sweep runs further steps. Erasures
+//! also run steps, because they need the complete index. The last step removes the progress row.
 //!
-//! A step is one command: a crash leaves it either undone or done, together with its progress. Rows
-//! may change between steps. A row behind the progress has its entries and keeps them up to date,
-//! and a row ahead of it is still visited.
+//! Each step is one command, which updates the index and the cursor atomically. Rows may safely
+//! change between steps: writes keep the entries of rows before the cursor up to date, and rows
+//! after the cursor will still be visited.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
 use crate::{family, limits};
 
-/// The kinds that the index lists, in the order of their rows.
+/// The row kinds that the index by subject covers, in key order.
 const INDEXED_KINDS: [u8; 7] = [
     kind::FAMILY,
     kind::EXPIRY,
@@ -46,7 +46,8 @@ pub(crate) fn is_complete(tables: &dyn ReadTables) -> RowsResult<bool> {
     Ok(has_index && tables.get(&keys::subject::backfill())?.is_none())
 }
 
-/// Takes the first step if the level has just risen from `before` to one with the index.
+/// Starts the backfill if the level has just risen from `old_level` to [`Level::OF_SUBJECT_INDEX`]
+/// or higher.
 pub(crate) fn begin(ctx: &mut Context<'_>, before: Level) -> RowsResult<()> {
     if before < Level::OF_SUBJECT_INDEX
         && ctx.level >= Level::OF_SUBJECT_INDEX
@@ -62,7 +63,8 @@ pub(super) fn resume(ctx: &mut Context<'_>, rows_max: u32) -> RowsResult<bool> {
     let key = keys::subject::backfill();
     let Some(old) = ctx.tables.get(&key)? else { return Ok(false) };
     if let VisitResult::Bulk { next: None, .. } = visit(ctx, &key, rows_max)? {
-        // The sweep removes its entry in the expiry index, which is due.
+        // The backfill has finished. The progress row's expiry entry is already due, so the next
+        // sweep removes that entry.
         ctx.delete(&key, &old);
     }
     Ok(true)
@@ -70,7 +72,7 @@ pub(super) fn resume(ctx: &mut Context<'_>, rows_max: u32) -> RowsResult<bool> {
 
 /// Runs another step of the backfill. Called by the sweep.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let old = ctx.tables.get(key)?.expect("the caller has found it");
+    let old = ctx.tables.get(key)?.expect("the caller has checked that the progress row exists");
     let progress = step(ctx, decode_row(&old)?, rows_max)?;
     if let Some(progress) = &progress {
         ctx.put(key.to_vec(), Some(&old), encode(progress));
@@ -78,7 +80,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
     Ok(VisitResult::Bulk { rows: 0, next: progress.map(|_| ctx.now) })
 }
 
-/// Writes the missing entries of the next rows. Returns the new progress; `None` at the end.
+/// Adds the missing index entries for the next batch of rows. Returns the new cursor, or `None` if
+/// the backfill has finished.
 fn step(
     ctx: &mut Context<'_>,
     Backfill { mut after }: Backfill,
@@ -95,12 +98,14 @@ fn step(
                 }
                 _ => indexed_names(ctx.tables, &key, &value)?,
             };
+
             for entry in names.into_iter().map(|name| keys::subject::entry(name, &key)) {
                 if step.metered(ctx.tables).get(&entry)?.is_none() {
                     step.count_bytes(entry.len());
                     ctx.put(entry, None, vec![FORMAT]);
                 }
             }
+
             after = key;
             if !step.admits_row(ctx.tables) {
                 return Ok(Some(Backfill { after }));

@@ -1,6 +1,6 @@
-//! Functions that find a subject's data in each kind of rows, and decide what remains after an
-//! erasure. The [table](crate::rows::kinds) names them. All functions of one type have the same
-//! arguments.
+//! The handlers for personal data that the [table of row kinds](crate::rows::kinds) names. Some
+//! decide whether a row belongs to a subject, and the `erase_*` handlers decide what remains of the
+//! row. All handlers of a group take the same arguments, even if they don't use them.
 
 use bytes::Bytes;
 
@@ -84,7 +84,10 @@ pub(crate) fn erase_family(
     if row.created >= cutoff {
         return Ok(Remainder::Unchanged);
     }
+
     index::remove(ctx, candidate.id, family, &row)?;
+
+    // Keep the row as a revoked family, but clear every field that could identify the user.
     match &mut row.dead {
         Some(dead) => dead.reason = None,
         None => row.mark_revoked(cutoff_revocation(ctx, cutoff)),
@@ -116,9 +119,11 @@ pub(crate) fn erase_session(
     if row.created >= cutoff {
         return Ok(Remainder::Unchanged);
     }
+
     if let Some(session) = keys::parse_session(candidate.key) {
         devices::remove(ctx, candidate.id, &session, &row)?;
     }
+
     let dead = row.dead.take().map(|dead| RevokedBy { reason: None, ..dead });
     row.dead = Some(dead.unwrap_or_else(|| cutoff_revocation(ctx, cutoff)));
     row.subject = erased_subject();
@@ -134,7 +139,9 @@ pub(crate) fn owns_record(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsRe
     Ok(first_root(tables, row)?.is_some())
 }
 
-/// Returns the first root by which a record belongs to the subject.
+/// Returns the digest of the root that links a record to the subject: the subject itself, or else
+/// one of its sessions, or else one of its families. Returns `None` if the record isn't the
+/// subject's.
 pub(super) fn first_root(
     tables: &dyn ReadTables,
     row: Candidate<'_>,
@@ -143,10 +150,13 @@ pub(super) fn first_root(
     let Candidate { id, subject, .. } = row;
     let roots = &record.roots;
     let mut family = record.owning_family();
-    // Earlier releases only know a record's roots.
+
+    // Older releases consider only a family that is among the record's roots. Below this level, do
+    // the same so that all replicas agree.
     if family != roots.family && level::in_force(tables)? < Level::OF_SUBJECT_INDEX {
         family = None;
     }
+
     Ok(if roots.subject.as_ref() == Some(subject) {
         Some(NameDigest::from_subject(subject))
     } else if has_session(tables, id, subject, roots.session.as_ref())? {
@@ -192,6 +202,7 @@ pub(crate) fn erase_record(
     if row.created >= cutoff {
         return Ok(Remainder::Unchanged);
     }
+
     let path = RecordPath { id: candidate.id, kind: &kind, key: &name };
     record::write(ctx, path, Some((candidate.bytes, &row)), None)?;
     Ok(Remainder::AlreadyRemoved)
@@ -229,12 +240,14 @@ pub(crate) fn erase_changes(
     if keys::feed_position(candidate.key).is_none_or(|position| position >= cutoff) {
         return Ok(Remainder::Unchanged);
     }
+
     row.changes.retain(|change| change.subject() != Some(candidate.subject));
     Ok(if row.changes.is_empty() { Remainder::Nothing } else { Remainder::Row(encode(&row)) })
 }
 
-/// Whether an expiry index entry points to a removed row, or to the cutoff that is removed with the
-/// erasure mark.
+/// Returns whether an erasure must remove this expiry index entry. That is the case if the entry's
+/// target row is gone, or is the erasure's own cutoff, which the sweep removes together with the
+/// erasure's record.
 pub(crate) fn is_orphaned_entry(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let target = keys::expiry_target(row.key).filter(|key| SUBJECT_KEYED_KINDS.contains(&key[0]));
     let is_in_tenant = |target: &&[u8]| keys::parse_tenant(target).as_ref() == Some(row.id);

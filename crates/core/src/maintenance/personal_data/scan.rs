@@ -19,8 +19,8 @@ use crate::maintenance::dispatch;
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
 
-/// The number of the first source in an indexed scan. Cursors with lower numbers belong to a scan
-/// without the subject index.
+/// The offset that is added to the source number in the cursor of a scan that uses the subject
+/// index. A lower number shows that the cursor belongs to a scan without that index.
 const FIRST_INDEXED_SOURCE: u8 = 128;
 
 /// A resumable scan over the rows of a subject.
@@ -35,8 +35,8 @@ pub(super) struct SubjectScan<'a> {
     root: Option<PendingRoot>,
 }
 
-/// A family or session that is returned after its records, because erasing it removes their only
-/// link to the subject.
+/// A family or session whose records are being scanned. The scan returns it only after those
+/// records, because erasing it removes the only link between them and the subject.
 struct PendingRoot {
     /// The index entry that points to the root.
     entry: Bytes,
@@ -46,8 +46,9 @@ struct PendingRoot {
 }
 
 impl<'a> SubjectScan<'a> {
-    /// Creates the scan of an erasure, which needs a complete index. An erasure that began without
-    /// the index restarts with it; rows that it has already erased no longer match.
+    /// Creates the scan for an erasure. The subject index must be complete. A cursor from before
+    /// the index existed is discarded, and the scan restarts. That is safe, because erased rows no
+    /// longer match.
     pub(super) fn for_erasure(
         id: &'a TenantId,
         subject: &'a SubjectId,
@@ -68,10 +69,12 @@ impl<'a> SubjectScan<'a> {
         progress: Option<&SubjectCursor>,
     ) -> RowsResult<Self> {
         let first = if backfill::is_complete(tables)? { FIRST_INDEXED_SOURCE } else { 0 };
+        // Discard the cursor of an indexed scan if the index is not complete in these tables.
         let progress = progress.filter(|progress| {
             progress.source < FIRST_INDEXED_SOURCE || first == FIRST_INDEXED_SOURCE
         });
         let progress = progress.cloned().unwrap_or(SubjectCursor::from_source(first));
+
         let sources = if progress.source >= FIRST_INDEXED_SOURCE {
             sources::indexed(id, subject, false)
         } else {
@@ -81,7 +84,7 @@ impl<'a> SubjectScan<'a> {
         Ok(Self { id, subject, is_erasure: false, sources, progress, cursor: None, root: None })
     }
 
-    /// Returns the next row of the subject; `None` at the end, or if the step is full.
+    /// Returns the subject's next row, or `None` if the scan is complete or `budget` is exhausted.
     pub(super) fn next(
         &mut self,
         tables: &dyn ReadTables,
@@ -116,6 +119,7 @@ impl<'a> SubjectScan<'a> {
         else {
             return Ok(None);
         };
+
         let cursor = self.cursor.get_or_insert_with(|| {
             let range = match source {
                 RowSource::Rows(range) => range.clone(),
@@ -123,15 +127,19 @@ impl<'a> SubjectScan<'a> {
             };
             RowCursor::new(range, self.progress.after.as_deref())
         });
+
         let Some((key, value)) = cursor.next(tables)? else {
             self.progress = SubjectCursor::from_source(self.progress.source + 1);
             self.cursor = None;
             return Ok(None);
         };
+
         let found = match source {
             RowSource::Rows(_) => self.filter(tables, None, (key.to_vec(), value))?,
             RowSource::Index(prefix) => self.load_target(tables, prefix, &key)?,
         };
+
+        // Hold back an indexed family or session until its records have been returned.
         let root = found.as_ref().and_then(|(key, _)| root_name(key));
         match (found, root.filter(|_| matches!(source, RowSource::Index(_)))) {
             (Some(row), Some(name)) => {
@@ -153,13 +161,16 @@ impl<'a> SubjectScan<'a> {
         root: PendingRoot,
     ) -> RowsResult<Option<SubjectRow>> {
         let (first, to) = keys::range(root.records.clone());
-        // The cursor may belong to another root, which was removed since the last step.
+        // Ignore a record cursor of a different family or session, which may have been removed
+        // since the last step.
         let after = self.progress.after_record.take().filter(|key| key.starts_with(&root.records));
         let from = after.map_or(first, |after| keys::successor(&after));
+
         let Some((entry, _)) = tables.scan(&from, &to, 1)?.pop() else {
             self.progress.after = Some(root.entry.to_vec());
             return Ok(Some(root.row));
         };
+
         let found = self.load_target(tables, &root.records, &entry)?;
         self.progress.after_record = Some(entry.to_vec());
         self.root = Some(root);
@@ -181,6 +192,7 @@ impl<'a> SubjectScan<'a> {
                 .map(|session| keys::session(self.id, session)),
             _ => keys::subject::target(entry, self.subject),
         };
+
         let Some(key) = key else { return Ok(None) };
         let Some(value) = tables.get(&key)? else { return Ok(None) };
         self.filter(tables, Some(entry), (key, value))
@@ -196,7 +208,8 @@ impl<'a> SubjectScan<'a> {
         let (key, bytes) = found;
         let row = Candidate { id: self.id, subject: self.subject, key: &key, bytes: &bytes };
         let is_found = match entry {
-            // Up to three entries lead to a record, and an export must return it only once.
+            // A record may be indexed under its subject, its session and its family. An export
+            // returns it only for the first of these entries.
             Some(entry) if key[0] == kind::RECORD && !self.is_erasure => first_root(tables, row)?
                 .is_some_and(|name| keys::subject::entry(name, &key) == entry),
             _ => dispatch::is_about(tables, row)?,

@@ -8,7 +8,7 @@ use crate::rows::keys::{self, SessionIndex, kind, range};
 use crate::rows::kinds::every_kind;
 use crate::tables::KeyRange;
 
-/// Rows that may be about a subject.
+/// A set of rows that must be searched for a subject's data.
 pub(super) enum RowSource {
     /// The rows in a range.
     Rows(KeyRange),
@@ -33,7 +33,7 @@ const SEARCH_ORDER: &[u8] = &[
     kind::CUTOFF,
     kind::REDIS_KEY,
     kind::TRACKED,
-    // Only during an erasure, for entries whose rows were removed.
+    // Only erasures search the expiry index, to remove the entries of the rows that they removed.
     kind::EXPIRY,
 ];
 
@@ -76,12 +76,13 @@ pub(super) fn unindexed(
 ) -> Vec<KeyRange> {
     let is_searched = |kind: &&u8| match **kind {
         kind::REDIS_KEY => level >= Level::OF_KEYS,
-        // Access tokens are kept until they expire, which is soon: the claims are needed to keep
-        // them revoked.
+        // An erasure skips tracked access tokens. Their claims are needed to keep them revoked, and
+        // they expire soon anyway.
         kind::TRACKED => !is_erasure,
         kind::EXPIRY => is_erasure,
         _ => true,
     };
+
     SEARCH_ORDER.iter().filter(is_searched).flat_map(|kind| ranges(id, subject, *kind)).collect()
 }
 
@@ -91,11 +92,13 @@ pub(super) fn indexed(id: &TenantId, subject: &SubjectId, is_erasure: bool) -> V
     let name = subject.as_str();
     let index_source =
         |kind| RowSource::Index(keys::subject::entries(id, NameDigest::from_subject(name), kind));
+
     let sources_for_kind = |kind: &u8| match *kind {
         // An erasure changes none of these rows.
         kind::REVOCATION | kind::PREDICATE | kind::TRACKED if is_erasure => Vec::new(),
         kind::EXPIRY if !is_erasure => Vec::new(),
-        // In this order, because the sweep may move a family from the first index to the second.
+        // Search the family index before the subject index. The sweep may move a family from the
+        // former to the latter during the scan, so the opposite order could miss it.
         kind::FAMILY => {
             let recent = keys::family_index(id, keys::index::SUBJECT, &[name]);
             vec![RowSource::Index(recent), index_source(kind::FAMILY)]
@@ -112,6 +115,7 @@ pub(super) fn indexed(id: &TenantId, subject: &SubjectId, is_erasure: bool) -> V
         // The other kinds are keyed by subject, or have few rows (`limits::PREDICATES_MAX`).
         other => ranges(id, subject, other).into_iter().map(RowSource::Rows).collect(),
     };
+
     SEARCH_ORDER.iter().flat_map(sources_for_kind).collect()
 }
 
@@ -132,8 +136,9 @@ fn ranges(id: &TenantId, subject: &SubjectId, kind: u8) -> Vec<KeyRange> {
             masks.map(|mask| range(keys::cutoff(id, mask, names))).collect()
         }
         kind::EXPIRY => vec![keys::all(kind::EXPIRY)],
-        // A `named` kind must not reach this arm, because all rows in its range count as the
-        // subject's.
+        // This range covers the whole tenant. A kind that the table of row kinds declares as
+        // `named` needs its own arm, because every row in its range is treated as the subject's
+        // without a check.
         other => vec![keys::tenant_range(other, id)],
     }
 }

@@ -1,6 +1,7 @@
 //! Limits one step of an erasure, an export or the backfill, in rows and in bytes.
 //!
-//! The work is counted from the rows alone, so all replicas end a step at the same row.
+//! The limits depend only on the stored data, and not on time, so all replicas stop at the same
+//! row.
 
 use std::cell::Cell;
 
@@ -25,8 +26,8 @@ impl StepBudget {
         Self { rows_max, rows: Cell::new(0), bytes: Cell::new(0) }
     }
 
-    /// Counts a visit to another row. Returns `false` instead if the step is full, or if the budget
-    /// of its command is spent.
+    /// Charges one row to the step, and returns whether the step may process it. Returns `false` if
+    /// the step has reached its row or byte limit, or the command's budget is spent.
     pub(super) fn admits_row(&self, tables: &dyn ReadTables) -> bool {
         let rows = self.rows.get();
         self.rows.set(rows + 1);
@@ -79,6 +80,7 @@ impl RowCursor {
     /// Creates a cursor over a range within one kind, starting after the key `after`.
     pub(super) fn new(range: KeyRange, after: Option<&[u8]>) -> Self {
         let (begin, to) = range;
+        // The larger a kind's rows can be, the fewer of them are read ahead.
         let rows = match begin[0] {
             kind::FEED | kind::RECORD | kind::REDIS_KEY => 3,
             kind::FAMILY | kind::SESSION => 8,

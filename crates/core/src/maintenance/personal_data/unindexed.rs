@@ -1,7 +1,8 @@
 //! A step of an erasure below [`Level::OF_SUBJECT_INDEX`](crate::level::Level), where there is no
 //! index by subject. It reads the rows of the whole tenant, and the expiry index of all tenants.
 //!
-//! Members with release 0.2.0 apply the same commands, so each step must end at the same row.
+//! Members that run release 0.2.0 apply the same commands. This code must stop each step at exactly
+//! the same row as that release, or the replicas would diverge.
 
 use super::{Candidate, EraseSubject, SubjectCursor, erase_row, sources};
 use crate::context::Context;
@@ -23,9 +24,11 @@ pub(super) fn erase(
     let SubjectCursor { source, after, .. } = place.clone().unwrap_or_default();
     let sources = sources::unindexed(id, subject, true, ctx.level);
     let Some((begin, to)) = sources.get(usize::from(source)) else { return Ok((0, None)) };
+
     let from = after.map(|after| keys::successor(&after)).unwrap_or_default().max(begin.clone());
     let rows_max = (*rows_max).clamp(1, limits::SWEEP_ROWS_MAX) as usize;
     let rows = if from < *to { ctx.tables.scan(&from, to, rows_max)? } else { Vec::new() };
+
     let mut found = Vec::new();
     let mut found_bytes = 0;
     let mut last = rows.last().filter(|_| rows.len() == rows_max).map(|(key, _)| key);
@@ -40,10 +43,13 @@ pub(super) fn erase(
             break;
         }
     }
+
     let mut erased = 0;
     for row in found {
         erased += u32::from(erase_row(ctx, row, cutoff)?);
     }
+
+    // Continue within this source if it has more rows, and otherwise with the next source.
     let next = match last {
         Some(key) => Some(SubjectCursor { source, after: Some(key.to_vec()), after_record: None }),
         None => (usize::from(source) + 1 < sources.len())

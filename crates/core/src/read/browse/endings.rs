@@ -32,8 +32,8 @@ pub struct Ending {
 pub enum EndingTarget {
     /// One login.
     Login(Box<FamilyView>),
-    /// Everything that matches, with exceptions. The cause may narrow that down to one session or
-    /// access token.
+    /// All logins that match the criteria, apart from the listed exceptions. Depending on
+    /// [`RevokedBy::cause`], only one matching session or access token may be affected.
     Matching(Box<Criteria>, Except),
 }
 
@@ -55,11 +55,12 @@ impl NewestEndings {
         Self(ReverseScan::new(kinds.map(|kind| keys::tenant_range(kind, id).0).into(), before))
     }
 
-    /// Returns the next revocations, possibly none, and the position before which the listing
-    /// continues.
+    /// Returns the next batch of revocations, which may be empty. Also returns the position to pass
+    /// as `before` to resume the listing, or `None` at its end.
     ///
     /// # Errors
-    /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+    /// [`Refusal::TenantUnknown`] if the tenant doesn't exist, and [`Error::Failed`] if the rows
+    /// can't be read.
     pub fn step(
         &mut self,
         tables: &dyn ReadTables,
@@ -72,6 +73,7 @@ impl NewestEndings {
                 found.extend(load_ending(tables, now, id, position, RevocationCause::Predicate)?);
                 continue;
             }
+
             let FeedRow { at, changes, .. } = decode_row(&value)?;
             for change in changes.into_iter().take(CHANGES_MAX) {
                 found.extend(ending_from_change(tables, now, id, (position, at), change)?);
@@ -101,13 +103,15 @@ fn ending_from_change(
     (position, at): (Position, UnixMs),
     change: Change,
 ) -> Result<Option<Ending>, Error> {
-    // A sweep only marks what an earlier revocation has ended.
+    // List a login only if it was revoked at this position. A sweep also writes to the feed, but
+    // only for logins that an earlier revocation has already ended.
     let revoked_at_position = |refusal: &Option<Refusal>| match refusal {
         Some(Refusal::Revoked(by)) if by.position == position => Some(by.clone()),
         _ => None,
     };
     let by = |cause| RevokedBy { cause, position, at, reason: None };
     let any = Criteria::default();
+
     Ok(match change {
         Change::FamilyRevoked { cause: RevocationCause::Predicate, .. } => None,
         Change::FamilyRevoked { family, .. }
@@ -138,11 +142,11 @@ fn ending_from_change(
     })
 }
 
-/// Returns up to `rows_max` suspensions of subjects, clients and the tenant from a cursor on, and
-/// the next cursor. The first cursor is empty.
+/// Returns up to `rows_max` suspensions of subjects, clients and the tenant, and the cursor of the
+/// next page if there is one. Pass an empty `cursor` for the first page.
 ///
 /// # Errors
-/// Failed if the rows can't be read.
+/// [`Error::Failed`] if the rows can't be read.
 pub fn suspensions(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -151,6 +155,7 @@ pub fn suspensions(
 ) -> Result<(Vec<Ending>, Option<Vec<u8>>), Error> {
     let (first, to) = keys::tenant_range(kind::SUSPENSION, id);
     let rows = tables.scan(&[&first, cursor].concat(), &to, rows_max + 1)?;
+
     let mut found = Vec::new();
     for (key, row) in rows.iter().take(rows_max) {
         let mut matching = Criteria::default();
@@ -163,13 +168,16 @@ pub fn suspensions(
         }
         found.push(Ending::new(decode_row::<Suspended>(row)?.by(), matching));
     }
+
+    // The cursor is the key of the extra row, without the tenant's prefix.
     Ok((found, rows.get(rows_max).map(|(key, _)| key[first.len()..].to_vec())))
 }
 
 /// Returns the suspension of a subject or of its tenant.
 ///
 /// # Errors
-/// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
+/// [`Refusal::TenantUnknown`] if the tenant doesn't exist, and [`Error::Failed`] if the rows can't
+/// be read.
 pub fn subject_suspension(
     tables: &dyn ReadTables,
     now: UnixMs,

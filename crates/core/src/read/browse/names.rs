@@ -20,6 +20,8 @@ impl NameSearch {
     #[must_use]
     pub fn for_subjects(id: &TenantId, prefix: &str) -> [Self; 2] {
         let mut sessions = keys::session_index(id, SessionIndex::BySubject, "");
+        // Remove the length prefix of the empty subject, which leaves the prefix of the whole
+        // index.
         sessions.truncate(sessions.len() - size_of::<u16>());
         [keys::family_index(id, index::SUBJECT, &[]), sessions]
             .map(|index_key| Self::new(index_key, prefix))
@@ -35,7 +37,8 @@ impl NameSearch {
         self.from.is_none()
     }
 
-    /// Performs one seek, and returns the subject if it matches.
+    /// Performs one seek in the index. Returns the subject found there if it starts with the
+    /// prefix. `None` doesn't mean that the search has finished: see [`Self::is_done`].
     ///
     /// # Errors
     /// If the rows can't be read.
@@ -48,13 +51,18 @@ impl NameSearch {
         let rows = tables.scan(&from, &keys::range(self.index.clone()).1, 1)?;
         let name = rows.first().and_then(|(key, _)| keys::take_text(&key[self.index.len()..]));
         let Some((name, _)) = name else { return Ok(None) };
+
         let key = |len: usize, text| [&self.index[..], &(len as u16).to_be_bytes(), text].concat();
         let text = name.as_bytes();
         let prefix = self.prefix.as_slice();
         if text.starts_with(prefix) {
+            // Continue after all entries of this name.
             self.from = Some(keys::range(key(text.len(), text)).1);
             return Ok(Some(name.to_owned()));
         }
+
+        // Seek to the prefix among the names of this length. If the name already sorts after the
+        // prefix, no further name of this length can match, so continue with the next length.
         let len = text.len() + usize::from(text > prefix);
         self.from = Some(key(len.max(prefix.len()), prefix));
         Ok(None)

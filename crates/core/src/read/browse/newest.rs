@@ -37,7 +37,9 @@ impl ReverseScan {
         tables: &dyn ReadTables,
     ) -> RowsResult<Vec<(Position, Bytes, Bytes)>> {
         let from = self.before.saturating_sub(self.width);
+        // A window of one position can't be split further, so it has no row limit.
         let rows_max = if self.before - from > 1 { STEP_ROWS_MAX + 1 } else { usize::MAX };
+
         let mut found = Vec::new();
         for prefix in &self.prefixes {
             let key = |position: u64| [prefix, &position.to_be_bytes()[..]].concat();
@@ -49,19 +51,25 @@ impl ReverseScan {
                     value,
                 ))
             }));
+
+            // The window has too many rows. The next step tries again with half the width.
             if found.len() == rows_max {
                 self.overflow_start = Some(from);
                 self.width = (self.before - from) / 2;
                 return Ok(Vec::new());
             }
         }
+
         self.before = from;
+        // Choose the next width: bisect a range that is known to be dense, and otherwise grow the
+        // window according to how empty this one was.
         self.overflow_start = self.overflow_start.filter(|start| found.is_empty() && *start < from);
         self.width = match (self.overflow_start, found.len()) {
             (Some(start), _) => (from - start).div_ceil(2),
             (None, 0) => self.width.saturating_mul(16),
             (None, rows) => self.width.saturating_mul((STEP_ROWS_MAX / rows).min(4) as u64).max(1),
         };
+
         found.sort_unstable_by(|a, b| (b.0, &b.1).cmp(&(a.0, &a.1)));
         Ok(found)
     }
@@ -74,6 +82,7 @@ mod tests {
 
     #[test]
     fn dense_and_sparse_ranges_are_fully_listed_in_few_steps() {
+        // Three dense ranges with large gaps between them, and 40 rows at a single position.
         let bursts = [0..40, 5_000..5_003, 1 << 40..(1 << 40) + 100];
         let mut positions: Vec<u64> = bursts.into_iter().flatten().chain([77_777; 40]).collect();
         let mut tables = MemTables::new();
@@ -82,12 +91,14 @@ mod tests {
                 [&[0x44, index as u8 % 3][..], &position.to_be_bytes(), &[index as u8]].concat();
             tables.put(key, vec![1]);
         }
+
         let prefixes = (0..3).map(|index| vec![0x44, index]).collect();
         let mut scan = ReverseScan::new(prefixes, Position(1 << 50));
         let mut found = Vec::new();
         for _ in 0..250 {
             found.extend(scan.step(&tables).unwrap().into_iter().map(|row| row.0.0));
         }
+
         positions.sort_unstable_by(|a, b| b.cmp(a));
         assert_eq!((found, scan.cursor()), (positions, None));
     }

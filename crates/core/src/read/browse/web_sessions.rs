@@ -24,7 +24,8 @@ pub enum WebSessionStore {
     Redis,
 }
 
-/// A record or a key that ends with its subject, and has not expired.
+/// An unexpired record or Redis key that belongs to a subject, so that the subject's logout revokes
+/// it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct WebSession {
     /// A short hash that identifies the session without granting access to it.
@@ -47,7 +48,7 @@ pub struct WebSession {
 /// more rows follow. Paging uses an offset, because a key cursor would reveal a session's name.
 ///
 /// # Errors
-/// Refused if the tenant is unknown. Failed if the rows can't be read.
+/// [`Error::Refused`] if the tenant doesn't exist, and [`Error::Failed`] if the rows can't be read.
 pub fn web_sessions(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -57,10 +58,12 @@ pub fn web_sessions(
 ) -> Result<(Vec<WebSession>, bool), Error> {
     let tenant = Tenant::require(tables, id)?;
     let rows = tenant.rows(tables, now);
+
     let kind = if store == WebSessionStore::Records { kind::RECORD } else { kind::REDIS_KEY };
     let (from, to) =
         keys::range(keys::subject::entries(id, NameDigest::from_subject(subject), kind));
     let entries = tables.scan(&from, &to, skipped + rows_max + 1)?;
+
     let mut found = Vec::new();
     for (entry, _) in entries.iter().skip(skipped).take(rows_max) {
         let Some(key) = keys::subject::target(entry, subject) else { continue };
@@ -75,10 +78,12 @@ pub fn web_sessions(
 fn from_record(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession>> {
     let Some((_, kind, digest)) = keys::record::parse_record(key) else { return Ok(None) };
     let Some(loaded) = record::load(rows, &kind, &digest)? else { return Ok(None) };
+
     let ended_by =
         roots::revoked_by(rows, &record::logins::stored_roots(rows, &kind, &loaded.row)?)?;
     let has_state = ended_by.is_some() || loaded.visible(rows.now).is_some();
     let is_listed = has_state && loaded.is_unexpired(rows.now) && loaded.row.consumed_at.is_none();
+
     Ok(is_listed.then(|| WebSession {
         fingerprint: String::new(),
         location: kind.to_string(),
@@ -94,6 +99,7 @@ fn from_redis_key(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSess
     let Some(db) = keys::redis::RedisKey::parse(key).map(|key| key.db) else { return Ok(None) };
     let Some(head) = redis::unexpired_head(rows, db, key)? else { return Ok(None) };
     let Some(owner) = &head.owner else { return Ok(None) };
+
     let ends_at = head.end.map(|end| end.at);
     let ended_by = roots::revoked_by(rows, &owner.roots())?;
     let location = format!("database {db}");

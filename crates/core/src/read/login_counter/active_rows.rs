@@ -1,14 +1,16 @@
-//! The active families and sessions, and their number for each owner.
+//! The set of active families and sessions, with a count for each *owner*: a tenant for sessions,
+//! and a tenant's client for families.
 //!
-//! There may be millions of rows, so the counts are updated incrementally. Only once per period
-//! does a count scan all rows, to find those that expire within the period.
+//! There may be millions of rows, so the counts are updated incrementally. All rows are scanned
+//! only once per [`RESCAN_INTERVAL_S`], to find the rows that will expire before the next scan.
 
 use std::collections::BTreeMap;
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
-/// The number of hash tables. Sharding keeps rehashing short, because writes wait for it.
+/// The number of hash tables. Writes wait while a table is rehashed, so many small tables cause
+/// shorter pauses than a single large table.
 const SHARD_COUNT: usize = 1_024;
 const RESCAN_INTERVAL_S: u32 = 600;
 /// Set in a row's hash if no session or parent limits the row's lifetime.
@@ -68,12 +70,14 @@ impl ActiveRows {
             }
             (Entry::Vacant(_), None) => None,
         };
+
         old.inspect(|old| self.tally.add(*old, -1));
         new.inspect(|new| self.tally.add(*new, 1));
         old
     }
 
-    /// Updates the expiry of an independent row. Returns `false` for any other row.
+    /// Updates the expiry of a row. Returns `false` without a change if the row is unknown, or if a
+    /// session or parent family also limits its lifetime.
     pub(super) fn update_expiry(&mut self, hash: u64, ends_s: u32) -> bool {
         let Entry::Occupied(row) = self.entry(hash) else { return false };
         let (flagged_hash, old) = *row.get();
@@ -85,6 +89,7 @@ impl ActiveRows {
         self.shards.resize_with(SHARD_COUNT, HashTable::new);
         // Select the shard by the middle bits, because hashbrown uses the lowest and highest bits.
         let table = &mut self.shards[(hash >> 32) as usize % SHARD_COUNT];
+        // Set the flag on both sides of the comparison, so that it doesn't affect the lookup.
         let hash = hash | INDEPENDENT_FLAG;
         table.entry(hash, |row| row.0 | INDEPENDENT_FLAG == hash, |row| row.0 | INDEPENDENT_FLAG)
     }
@@ -94,12 +99,15 @@ impl ActiveRows {
         if !(self.tally.at_s..self.tally.until_s).contains(&now_s) {
             self.begin_period(now_s);
         }
+
+        // Subtract the rows that have expired since the last count.
         let tally = &mut self.tally;
         while let Some(ended) = tally.expiries.first_entry().filter(|entry| entry.key().0 <= now_s)
         {
             let ((_, owner), rows) = ended.remove_entry();
             tally.owners[owner as usize].active -= rows;
         }
+
         tally.at_s = now_s;
         tally.owners.resize(owners, OwnerCounts::default());
         &tally.owners
@@ -126,6 +134,7 @@ impl Tally {
         if self.owners.len() <= owner as usize {
             self.owners.resize(owner as usize + 1, OwnerCounts::default());
         }
+
         add(&mut self.owners[owner as usize].total);
         if ends_s > self.at_s {
             add(&mut self.owners[owner as usize].active);
@@ -153,10 +162,12 @@ mod tests {
             let mut rows = ActiveRows::default();
             let mut model = [None; 8];
             let seconds = |quarters| quarters * RESCAN_INTERVAL_S / 4;
+
             for (hash, new, now) in steps {
                 let new = new.map(|(ends, owner)| ActiveRow { ends_s: seconds(ends), owner });
                 let old = std::mem::replace(&mut model[hash as usize], new);
                 prop_assert_eq!(rows.set(hash, new, now % 2 == 0), old);
+
                 let mut expected = [OwnerCounts::default(); 3];
                 for row in model.iter().flatten() {
                     expected[row.owner as usize].total += 1;
