@@ -6,15 +6,16 @@
 //!                       └── scripts, on a node ──► RunKeys with guards
 //! ```
 //!
-//! All commands run over a [`Draft`], and nowhere else. It reads keys when they are needed, and
-//! collects the changes. So each key is written at most once for each entry, and a script can run
+//! Every Redis command runs on a [`Draft`], which loads keys on demand and buffers the changes in
+//! memory. Each key is therefore written at most once per log entry, and a Lua script can run
 //! outside of the state machine.
 //!
 //! A draft has a [budget](crate::budget), which is charged for each key that is read or changed.
 //! Each command is also charged in advance for the elements and patterns that it processes.
 //!
 //! Each key has one row, which contains the whole value or points to the pages of a large
-//! [`collection`]. `changed` is the position of the key's last change. Positions are unique, so a
+//! [`collection`]. The row's `changed` field is the position of the key's last change. A guard,
+//! which makes a write conditional like `WATCH`, compares that position. Positions are unique, so a
 //! guard can't confuse a key with a later key of the same name.
 //!
 //! A key may belong to a subject, its [`owner`]. Revoking the subject removes the key.

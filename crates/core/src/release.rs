@@ -4,9 +4,10 @@ use std::sync::OnceLock;
 
 static BUILD_COMMIT: OnceLock<&'static str> = OnceLock::new();
 
-/// Sets the commit that the program was built from. Call it before anything reads the release. Only
-/// the binary contains the commit: in a library, every commit would recompile all crates that
-/// depend on it.
+/// Sets the Git commit that the program was built from. Call it before the first call of [`name`].
+///
+/// The binary passes the commit in at run time. If this library embedded it, every commit would
+/// recompile all crates that depend on the library.
 pub fn set_build_commit(commit: &'static str) {
     let _ = BUILD_COMMIT.set(commit);
 }

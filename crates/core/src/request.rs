@@ -1,16 +1,19 @@
 //! Request deduplication: stores replies, so that a retry is never applied twice.
 //!
 //! The reply is saved in a row under (tenant, request id), with a digest of the request. It is kept
-//! for twice [`limits::REQUEST_TTL`], so it is still there for every request that is young enough
-//! to be accepted. If the clock jumps, that time begins again, since the ages of requests don't
-//! jump. Refusals are remembered, too: a late copy of a refused request must not succeed.
+//! for twice [`limits::REQUEST_TTL`], so it is still there for every retry that is young enough to
+//! be accepted. If the cluster's clock jumps forward, the retention starts again, because callers
+//! measure a request's age with their own clocks. Refusals are stored, too: a delayed copy of a
+//! refused request must not succeed.
 //!
 //! The reply's row, its entry in the expiry index and the command's changes are written together. A
 //! crash leaves either all of them or none.
 //!
-//! Exceptions: the family's row remembers rotations, `Touch` can be repeated without harm, and
-//! `Renew` is evaluated again each time. The row of a waiting `Acquire` changes when the lock is
-//! granted.
+//! Some operations are treated differently:
+//!
+//! - A rotation's request id is stored in the family's row.
+//! - `Touch` is harmless to repeat, and `Renew` is evaluated again each time.
+//! - The stored reply of a waiting `Acquire` is replaced when the lock is granted.
 //!
 //! A rotation must need only one read and one write. So its request id is only compared with other
 //! rotations of the same family, not with other types of requests.
@@ -38,22 +41,25 @@ use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
 use crate::{family, limits, record, session};
 
-/// How long a reply is remembered.
+/// How long the reply to a request is stored, so that a retry gets the same reply.
 pub(crate) const REPLY_RETENTION: DurationMs = DurationMs(2 * limits::REQUEST_TTL.0);
-/// How long a reply to Redis commands is remembered. Only nodes retry them, and only briefly, but a
-/// new leader's clock may be ahead.
+/// How long a reply to Redis commands is stored. Only nodes retry these commands, for at most
+/// [`limits::KEYS_TTL`]. The extra minute allows for a new leader whose clock is ahead.
 const REDIS_REPLY_RETENTION: DurationMs = DurationMs(limits::KEYS_TTL.0 + 60_000);
 
-/// A remembered reply.
+/// The stored reply to a request, which is returned again if the request is retried.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename = "Remembered")]
 pub(crate) struct Remembered {
-    /// Digest of the request.
+    /// The digest of the request, which detects a different request that reuses the request id.
     request: u128,
-    /// The families, sessions and records that a successful reply reported as active.
+    /// The families, sessions and records that a successful reply reported as active. If one of
+    /// them has been revoked or suspended since, a retry is refused instead of getting the stored
+    /// reply.
     alive: Vec<Alive>,
     pub(crate) reply: Reply,
-    /// The extended retention deadline after a clock jump was undone.
+    /// The earliest time at which the reply may expire. It is 0 unless undoing a clock jump has
+    /// extended the retention.
     pub(crate) kept_until: UnixMs,
 }
 
@@ -65,7 +71,8 @@ enum Alive {
     Record(RecordKind, KeyDigest),
 }
 
-/// Extracts the object that a reply reported as active, for either an `Operation` or a `Part`.
+/// Returns the family, session or record that a reply reported as active. `$kind` is `Operation` or
+/// `Part` (an operation within a transaction), whose variants have the same names.
 macro_rules! reported_alive {
     ($kind:ident, $operation:expr, $reply:expr) => {
         Some(match ($operation, &$reply.outcome) {
@@ -113,31 +120,36 @@ impl Remembered {
         self.reply.at.plus(span).max(self.kept_until)
     }
 
-    /// Returns when the stored reply expires, postponed if only a clock jump has reached that time.
+    /// Returns when the stored reply expires. If it only appears expired because the clock has
+    /// jumped forward, returns the extended deadline.
     fn ends_at(&self, ctx: &Context<'_>) -> RowsResult<UnixMs> {
         let end = self.expires_at();
         if ctx.now < end || ctx.level < Level::OF_DOUBTED_JUMPS {
             return Ok(end);
         }
+
         let extended =
             Jump::last(ctx.tables)?.and_then(|jump| jump.reply_retention_deadline(self.reply.at));
         Ok(extended.map_or(end, |extended| extended.max(end)))
     }
 }
 
-/// Called by the sweep for a reply.
+/// Tells the sweep whether a stored reply has expired, or when to check it again.
 pub(crate) fn visit(ctx: &Context<'_>, _: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     Ok(VisitResult::from_expiry(decode_row::<Remembered>(bytes)?.ends_at(ctx)?, ctx.now))
 }
 
-/// Digest of a request, without its age and without random values that the node adds.
+/// Returns a digest that is equal for all attempts of a request. It excludes the request's age, and
+/// the random values that a node adds.
 pub(crate) fn digest(operation: &Operation) -> u128 {
     let bytes = match operation {
         Operation::CreateTenant(command) => encode(&("CreateTenant", &command.settings)),
         Operation::RotateTenantKey(_) => encode(&"RotateTenantKey"),
-        // Only the node that generated the random request id retries it.
+        // Hashing the commands is unnecessary. A node generates this request id at random and
+        // retries the request itself, so the id is never reused for other commands.
         Operation::RunKeys(_) => encode(&"RunKeys"),
-        // During an upgrade, only some attempts of a request keep these times.
+        // Exclude the timestamps of single-use proofs. During a rolling upgrade, they are dropped
+        // from some attempts of a request but not from others.
         timed if timed.has_proof_times() => encode(&timed.clone().without_proof_times()),
         other => encode(other),
     };
@@ -148,12 +160,12 @@ pub(crate) fn digest(operation: &Operation) -> u128 {
 pub(crate) enum ReplyLookup {
     /// The reply to an earlier attempt, or a refusal because another request has the same id.
     Reply(Reply),
-    /// There is no valid reply, so the request must be evaluated. Contains the row if it has
-    /// expired.
+    /// There is no unexpired reply, so the request must be evaluated. Contains the row of an
+    /// expired reply, if there is one, for the caller to overwrite.
     Missing(Option<Bytes>),
 }
 
-/// Looks for the reply to an earlier attempt.
+/// Looks up the reply to an earlier attempt of a request, by its tenant and request id.
 pub(crate) fn find_reply(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -163,6 +175,7 @@ pub(crate) fn find_reply(
     let Some(row) = ctx.tables.get(&keys::reply(id, name.id))? else {
         return Ok(ReplyLookup::Missing(None));
     };
+
     let remembered: Remembered = decode_row(&row)?;
     if ctx.now >= remembered.ends_at(ctx)? || Fault::ForgottenReply.is_planted() {
         return Ok(ReplyLookup::Missing(Some(row)));
@@ -170,6 +183,8 @@ pub(crate) fn find_reply(
     if remembered.request != request {
         return Ok(ReplyLookup::Reply(ctx.reply(Err(Refusal::NameReused))));
     }
+
+    // A retry must not report success for a login that has been revoked since the first attempt.
     if let (false, Some(tenant)) = (remembered.alive.is_empty(), ctx.tenant(id)?) {
         for alive in &remembered.alive {
             if let Some(by) = alive.revoked_by(ctx.tenant_rows(&tenant))? {
@@ -177,24 +192,29 @@ pub(crate) fn find_reply(
             }
         }
     }
+
     Ok(ReplyLookup::Reply(remembered.reply))
 }
 
-/// Returns whether a rotation looks like theft, but may be a retry that its family has forgotten
-/// because the clock has jumped since the first attempt.
+/// Returns whether a rotation would count as reuse of a spent token, but may be a harmless retry.
+/// That happens if the clock has jumped forward since the first attempt, so far that the family no
+/// longer recognises the request id.
 pub(crate) fn is_rotation_before_jump(
     ctx: &Context<'_>,
     tenant: &Tenant,
     request: RequestName,
     command: &Rotate,
 ) -> RowsResult<bool> {
+    // A request with age 0 is a first attempt, not a retry.
     if ctx.level < Level::OF_DOUBTED_JUMPS || request.age == DurationMs(0) {
         return Ok(false);
     }
+
     let jump = Jump::last(ctx.tables)?.filter(|jump| jump.span() >= limits::REQUEST_TTL);
     if jump.and_then(|jump| jump.reply_retention_deadline(ctx.now.minus(request.age))).is_none() {
         return Ok(false);
     }
+
     let presentation = Presentation { command, request, now: ctx.now };
     Ok(matches!(
         rotate::decide(ctx.tenant_rows(tenant), &presentation)?.1,
@@ -233,10 +253,11 @@ fn reported_alive(
     else {
         return Ok(Vec::new());
     };
+
     let parts = command.branch(transaction.unmet.is_none()).iter().zip(replies);
     let mut reported = Vec::new();
     for alive in parts.filter_map(|(part, reply)| Alive::reported_by_part(part, reply)) {
-        // Omit what a later operation of the same transaction revoked.
+        // Omit a login or record that a later operation of the same transaction revoked.
         if alive.revoked_by(ctx.tenant_rows(&tenant))?.is_none() {
             reported.push(alive);
         }
@@ -244,7 +265,7 @@ fn reported_alive(
     Ok(reported)
 }
 
-/// Returns the row of a request id, even if it has expired.
+/// Returns the encoded row with the stored reply for a request id, even if the reply has expired.
 pub(crate) fn row(
     tables: &dyn ReadTables,
     id: &TenantId,

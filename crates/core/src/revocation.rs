@@ -1,20 +1,22 @@
-//! Cutoffs: one row that revokes everything older than it, however much that is.
+//! Cutoffs: a single row revokes all older logins of a root, regardless of their number.
 //!
-//! A cutoff names any of subject, client, device and session: its *mask*. Without any name, it
-//! applies to the whole tenant. It revokes what has an origin strictly before its position. So a
-//! cutoff and a new family can be in the same entry, in either order. No code needs to enumerate
-//! what it revokes.
+//! A cutoff names any combination of subject, client, device and session. Its *mask* has one bit
+//! for each name that is set. A cutoff without any name applies to the whole tenant. It revokes the
+//! matching logins whose origin is strictly before its position. Every command has its own
+//! position, so a cutoff and a new family can be in the same log entry, in either order. Logins are
+//! compared with cutoffs when they are read, so a revocation never has to enumerate them.
 //!
-//! `RequireReauthentication` is a cutoff of a subject that compares `authenticated_at`. It spares
-//! everything without that position.
+//! `RequireReauthentication` is a subject's cutoff that is compared with a login's
+//! `authenticated_at` instead of its origin. Logins without `authenticated_at` are unaffected.
 //!
-//! A [`grant`] has a cutoff of its own. A revocation by other criteria is a [`predicate`]. Both
-//! kinds can spare some families and sessions ([`spared`]).
+//! Revoking a [`grant`] writes a separate type of cutoff. A revocation by other criteria is a
+//! [`predicate`]. Cutoffs and predicates can exempt some families and sessions ([`spared`]).
 //!
 //! A cutoff replaces the older cutoff with the same key. The older one is archived ([`replaced`]),
 //! so that replies still name the revocation that came first.
 //!
-//! A tenant's row contains the masks that were ever used. A check looks up only those, in memory.
+//! A tenant's row records which masks its cutoffs have ever used. Checking a login only looks up
+//! cutoffs with those masks, and cutoff rows are always in memory.
 
 pub mod access;
 pub(crate) mod denial;
@@ -63,14 +65,15 @@ use crate::tenant::{self, Restored, Tenant, TenantRow, TenantRows};
 
 use spared::Spared;
 
-/// How long a cutoff is in force: as long as the store may remember anything that it revokes. That
-/// is the longest family lifetime and its retention, for a family created in the same instant. The
-/// same time is added for families whose user authenticated before the cutoff but that are created
-/// later.
+/// How long a cutoff is stored. It must outlast every login that it revokes.
+///
+/// A family that was created just before the cutoff can be stored for the maximum family lifetime
+/// plus the retention. That time is doubled to cover families that are created after the cutoff,
+/// from an authentication before it.
 pub(crate) const CUTOFF_LIFETIME: DurationMs =
     DurationMs(2 * (limits::FAMILY_LIFETIME_MAX.0 + limits::RETENTION.0));
 
-/// The newest cutoff stored under one key.
+/// The row of a cutoff. It holds the newest cutoff for one combination of names.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename = "CutoffRow")]
 pub(crate) struct Cutoff {
@@ -78,7 +81,8 @@ pub(crate) struct Cutoff {
     pub(crate) at: UnixMs,
     reason: Option<Arc<str>>,
     spared: Spared,
-    /// The position of the first cutoff with this key, if this cutoff has replaced any.
+    /// The id under which the cutoffs that this one replaced are archived: the position of the
+    /// first cutoff with the same row key. `None` if no replaced cutoff was archived.
     series: Option<Position>,
 }
 
@@ -87,16 +91,18 @@ impl Cutoff {
         self.at.plus(CUTOFF_LIFETIME)
     }
 
-    /// Returns whether the cutoff still applies. Redis keys may never expire, and the sweep that
-    /// removes revoked keys before their cutoff may lag. So a cutoff is in force as long as its row
-    /// exists.
+    /// Returns whether the cutoff still applies.
+    ///
+    /// From [`Level::OF_LASTING_CUTOFFS`] on, it applies as long as its row exists, even beyond
+    /// [`CUTOFF_LIFETIME`]. Otherwise a revoked Redis key without an expiry would become valid
+    /// again if the sweep were late in removing it.
     fn is_in_force(&self, rows: TenantRows<'_>) -> RowsResult<bool> {
         Ok(rows.now < self.ends_at() || level::in_force(rows.tables)? >= Level::OF_LASTING_CUTOFFS)
     }
 }
 
-/// Called by the sweep for a cutoff. A tenant-wide cutoff is never removed, because it also revokes
-/// records without roots, which may never expire.
+/// Tells the sweep whether to remove a cutoff, or when to check it again. A tenant-wide cutoff is
+/// never removed, because it also revokes records without roots, which may never expire.
 pub(crate) fn visit(ctx: &Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     if ctx.level >= Level::OF_LASTING_CUTOFFS && keys::parse_cutoff_names(key) == Some([None; 4]) {
         return Ok(VisitResult::Later(ctx.now.plus(CUTOFF_LIFETIME), None));
@@ -117,13 +123,14 @@ fn put(
     let at = ctx.now;
     let reason = reason.cloned();
     assert!(old.as_ref().is_none_or(|old| old.position < position), "cutoffs only move forward");
+
     let series = old.map_or(Ok(None), |old| replaced::save(ctx, tenant, old))?;
     let cutoff = Cutoff { position, at, reason, spared, series };
     expiry::write(ctx, key, &cutoff, cutoff.ends_at())
 }
 
-/// Returns the cutoff under this key if it is in force and does not spare a token with these
-/// claims.
+/// Returns the position and time of the cutoff under `key`, for checking an access token. Returns
+/// `None` if no such cutoff is in force, or if its exceptions cover the token's `claims`.
 pub(crate) fn cutoff_mark(
     rows: TenantRows<'_>,
     key: &[u8],
@@ -152,8 +159,8 @@ pub fn last_logout(
         .map(|cutoff| (cutoff.position, cutoff.at)))
 }
 
-/// Returns whether the revocation that ended a session named the session or its subject. Clients
-/// are notified of such a revocation anyway.
+/// Returns whether the revocation that ended a session named the session or its subject. If so, the
+/// session's OAuth clients were notified of that revocation, and need no further logout event.
 pub(crate) fn names_session_or_subject(
     rows: TenantRows<'_>,
     roots: &Roots<'_>,
@@ -162,6 +169,8 @@ pub(crate) fn names_session_or_subject(
     if revoked_by.cause != RevocationCause::Cutoff {
         return Ok(true);
     }
+
+    // Search the cutoffs that name the subject or the session for one at that position.
     let names = ids::cutoff_keys(roots.subject, None, roots.device, roots.session);
     for mask in (0..MASK_COUNT).filter(|mask| mask & (SUBJECT | SESSION) != 0) {
         let Some(names) = masked(names, mask) else { continue };
@@ -171,20 +180,24 @@ pub(crate) fn names_session_or_subject(
             return Ok(true);
         }
     }
+
     Ok(false)
 }
 
-/// Returns the first cutoff that revoked something with these roots, if any. A restore from a
-/// backup also counts as a cutoff.
+/// Returns the earliest cutoff that revokes the login or record with these roots, if any. The
+/// restore of a backup also counts as a cutoff.
 pub(crate) fn find_cutoff(
     rows: TenantRows<'_>,
     roots: &Roots<'_>,
 ) -> RowsResult<Option<RevokedBy>> {
     let TenantRows { tables, tenant, .. } = rows;
     let id = &tenant.id;
+
+    // `check_cutoff` tests one cutoff row, and keeps the earliest cutoff that revokes the login.
     let mut first: Option<(RevocationCause, Cutoff)> = None;
     let mut check_cutoff = |key: &[u8], compared: Position, cause| {
         let Some(cutoff) = read_row::<Cutoff>(tables, key)? else { return Ok(()) };
+        // This planted fault, which tests must detect, spares the logins of the last 8 log entries.
         let spared = if Fault::LenientCutoff.is_planted() { 8 << Position::PLACE_BITS } else { 0 };
         let revokes = compared.0 + spared < cutoff.position.0
             && cutoff.is_in_force(rows)?
@@ -192,21 +205,26 @@ pub(crate) fn find_cutoff(
         if !revokes {
             return Ok(());
         }
+
         let cutoff = replaced::first_to_revoke(tables, id, cutoff, compared, roots)?;
         if first.as_ref().is_none_or(|(_, first)| cutoff.position < first.position) {
             first = Some((cause, cutoff));
         }
         Ok::<_, TablesError>(())
     };
+
+    // Check each combination of names for which the tenant has ever had a cutoff.
     let names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
     for mask in (0..MASK_COUNT).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0) {
         let Some(names) = masked(names, mask) else { continue };
         let Some(origin) = roots.origin_for(mask) else { continue };
         check_cutoff(&keys::cutoff(id, mask, names), origin, RevocationCause::Cutoff)?;
     }
+
     if let Some(grant) = roots.grant {
         check_cutoff(&keys::grant_cut(id, grant), roots.origin, RevocationCause::Cutoff)?;
     }
+
     if tenant.reauthentications
         && let Some(subject) = roots.subject
         && let Some(authenticated_at) = roots.authenticated_at
@@ -214,6 +232,7 @@ pub(crate) fn find_cutoff(
         let key = keys::reauthentication(id, subject.as_str());
         check_cutoff(&key, authenticated_at, RevocationCause::Reauthentication)?;
     }
+
     let cut = first.map(|(cause, Cutoff { position, at, reason, .. })| RevokedBy {
         cause,
         position,
@@ -225,8 +244,8 @@ pub(crate) fn find_cutoff(
     Ok(crate::revocation::roots::earliest(cut, restored.map(Restored::to_revocation)))
 }
 
-/// Returns a cutoff or restore that revokes a login from another store. Such a login has no
-/// position, so `issued_at` is compared instead.
+/// Returns a cutoff or restore that revokes a login which is being imported from another store.
+/// Such a login has no position, so `issued_at` is compared with the revocation's time instead.
 pub(crate) fn find_cutoff_since(
     rows: TenantRows<'_>,
     roots: &Roots<'_>,
@@ -241,6 +260,7 @@ pub(crate) fn find_cutoff_since(
     let reauthentication =
         roots.subject.map(|subject| keys::reauthentication(id, subject.as_str()));
     let reauthentication = reauthentication.map(|key| (key, RevocationCause::Reauthentication));
+
     for (key, cause) in cutoffs.map(|key| (key, RevocationCause::Cutoff)).chain(reauthentication) {
         if let Some(Cutoff { position, at, reason, .. }) = read_row(rows.tables, &key)?
             && issued_at <= at
@@ -248,7 +268,9 @@ pub(crate) fn find_cutoff_since(
             return Ok(Some(RevokedBy { cause, position, at, reason }));
         }
     }
-    // A restore has lost the revocations that came after its backup.
+
+    // A restore loses the revocations made after the backup. Any of them may have covered this
+    // login, so treat it as revoked unless the operator chose to keep logins.
     let restored =
         tenant.restored.as_ref().filter(|restore| !restore.kept && issued_at <= restore.at);
     Ok(restored.map(Restored::to_revocation))
@@ -269,7 +291,8 @@ fn cutoff_mask(names: [Option<&str>; 4]) -> u8 {
     named.filter(|(name, _)| name.is_some()).map(|(_, bit)| bit).sum()
 }
 
-/// `RevokeWhere`: writes one row that is in force from its position on.
+/// Applies `RevokeWhere`. Writes a cutoff if the criteria consist only of subject, client, device
+/// and session, and otherwise a predicate. Either takes effect immediately.
 pub(crate) fn revoke_where(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -278,16 +301,20 @@ pub(crate) fn revoke_where(
     let RevokeWhere { matching, except, .. } = command;
     command.check()?;
     check_created_before(matching, ctx.now)?;
+
     let predicate = !matching.is_exact();
     if predicate && usize::from(tenant.predicates) >= limits::PREDICATES_MAX {
         let retry_after = limits::PREDICATE_RETRY_DELAY;
         return Err(Refusal::SweepsPending { retry_after }.into());
     }
-    // An exception that only seems expired, because the clock has jumped, is spared as well.
+
+    // Only active logins can be exceptions. Evaluate them at the last confirmed time, so that a
+    // login is still spared if it only appears expired because the clock has jumped.
     let tracks_clock_jumps = ctx.level >= Level::OF_DOUBTED_JUMPS;
     let at = if tracks_clock_jumps { clock::certain_time(ctx.tables, ctx.now)? } else { ctx.now };
     let spared = Spared::resolve(tenant.rows(ctx.tables, at), matching, except)?;
     let kept = spared.to_except();
+
     let changed = logins::record_cutoff(ctx, tenant, command)?;
     let tenant = changed.as_ref().unwrap_or(tenant);
     if predicate {
@@ -295,10 +322,11 @@ pub(crate) fn revoke_where(
     } else {
         write_cutoff(ctx, tenant, command, spared)?;
     }
+
     Ok(Done::RevokedWhere(Box::new(RevokedWhere { predicate, kept })))
 }
 
-/// Revokes everything that matches the exact keys, without exceptions.
+/// Writes a cutoff without exceptions for the subject, client, device and session in `matching`.
 pub(crate) fn revoke_exact(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -308,7 +336,7 @@ pub(crate) fn revoke_exact(
     write_cutoff(ctx, tenant, &command, Spared::default())
 }
 
-/// Writes a cutoff for exact keys.
+/// Writes a cutoff for the command's subject, client, device and session, and emits its events.
 fn write_cutoff(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -320,18 +348,23 @@ fn write_cutoff(
     let except = spared.to_except();
     let mask = cutoff_mask(names);
     let has_exceptions = except != Except::default();
+
     let ended = ended::prepare_listing(ctx, tenant, &command.matching, has_exceptions)?;
     put(ctx, tenant, keys::cutoff(id, mask, names), command.reason.as_ref(), spared)?;
+
+    // Checks only look up the masks that are recorded in the tenant's row.
     if tenant.cutoff_masks & (1 << mask) == 0 {
         let cutoff_masks = tenant.cutoff_masks | (1 << mask);
         tenant::store(ctx, id, &TenantRow { cutoff_masks, ..tenant.row.clone() })?;
     }
+
     let Criteria { subject, client, device, session, .. } = command.matching.clone();
     ctx.event(id, None, EventKind::Cutoff { subject, client, device, session, except });
     ended::finish_listing(ctx, id, ended)
 }
 
-/// `RequireReauthentication`: writes one row that is in force from its position on.
+/// Applies `RequireReauthentication`: immediately revokes the subject's logins whose user
+/// authenticated before this command.
 pub(crate) fn require_reauthentication(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -339,13 +372,16 @@ pub(crate) fn require_reauthentication(
 ) -> Outcome {
     let id = &tenant.id;
     command.check()?;
+
     let key = keys::reauthentication(id, command.subject.as_str());
     let matching = Criteria { subject: Some(command.subject.clone()), ..Criteria::default() };
     let ended = ended::prepare_listing(ctx, tenant, &matching, false)?;
     put(ctx, tenant, key, command.reason.as_ref(), Spared::default())?;
+
     if !tenant.reauthentications {
         tenant::store(ctx, id, &TenantRow { reauthentications: true, ..tenant.row.clone() })?;
     }
+
     ctx.event(id, None, EventKind::Reauthentication { subject: command.subject.clone() });
     ended::finish_listing(ctx, id, ended)?;
     Ok(Done::Cut)

@@ -5,9 +5,9 @@
 //!                                  └ clients: whom to notify when it ends (`index`)
 //! ```
 //!
-//! A session is a root: ending it writes only its own row, and everything that is bound to it reads
-//! that row. No bound family lasts longer than the session's absolute lifetime. So the session's
-//! row exists as long as any reply may need it.
+//! A session is a root. Ending it writes only the session's own row, because checking a bound
+//! family or record also reads that row. No bound family outlives the session's absolute lifetime,
+//! so the session's row exists as long as any reply may need it.
 
 pub(crate) mod create;
 pub(crate) mod devices;
@@ -37,7 +37,7 @@ pub(crate) use index::{IndexRow, bind};
 pub(crate) use row::SessionRow;
 use row::{clear_expired_data, expiry_revocation, next_visit};
 
-/// A session with everything needed to evaluate it and to write it back.
+/// A session's row as loaded from storage, with the revocation or suspension that applies to it.
 pub(crate) struct LoadedSession {
     key: Vec<u8>,
     /// The row's bytes before any change.
@@ -52,7 +52,8 @@ impl LoadedSession {
         self.row.liveness(self.revoked.as_ref(), now)
     }
 
-    /// Returns the cause of the session's end, as reported for its bound families and records.
+    /// Returns the revocation or expiry that ended the session, in the form that its bound families
+    /// and records report. Returns `None` if the session is active or only suspended.
     pub(crate) fn ended(&self, now: UnixMs) -> Option<RevokedBy> {
         self.row.ended(self.revoked.as_ref(), now)
     }
@@ -70,7 +71,8 @@ pub(crate) fn read(tenant: &Tenant, session: &SessionId, bytes: &Bytes) -> RowsR
     Ok(row)
 }
 
-/// Reads a session and the state of its roots. `None` if it never existed or is forgotten.
+/// Loads a session, and looks up the revocations and suspensions of its roots. Returns `None` if
+/// the session doesn't exist or is past its retention.
 pub(crate) fn load(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<Option<LoadedSession>> {
     let key = keys::session(rows.id(), session);
     let Some(bytes) = rows.tables.get(&key)? else { return Ok(None) };
@@ -78,7 +80,9 @@ pub(crate) fn load(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<Opti
     if rows.now >= row.forgotten_at() {
         return Ok(None);
     }
-    // The session is named only for cutoffs: it is not a root of itself.
+
+    // Don't use `roots::revoked_by`. The roots include this session, so that cutoffs can match its
+    // id, and that function would load the session again.
     let cut = revocation::find_cutoff(rows, &row.roots(session))?;
     let suspended = suspension::suspended_by(rows, Some(row.subject.as_str()), None)?;
     let revoked = roots::earliest(roots::earliest(row.dead.clone(), cut), suspended);
@@ -91,8 +95,9 @@ pub(crate) fn is_live(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<b
     Ok(loaded.is_some_and(|loaded| loaded.ended(rows.now).is_none()))
 }
 
-/// Returns the revocation of the session that a family or record was bound to at `bound_at`, even
-/// after the retention.
+/// Returns a session's earliest revocation, even if the session is past its retention. Ignores
+/// expiry and suspensions. `bound_at` is the position at which a family or record was bound to the
+/// session; a session created after it merely reuses the id, and is ignored.
 pub(crate) fn permanent_revocation(
     rows: TenantRows<'_>,
     session: &SessionId,
@@ -102,34 +107,41 @@ pub(crate) fn permanent_revocation(
         let denial = denial::in_force(rows, &keys::denied_root(rows.id(), Root::Session(session)))?;
         return Ok(denial.map(|denial| denial.to_revocation(RevocationCause::Session)));
     };
+
     let row = read(rows.tenant, session, &bytes)?;
     if row.created > bound_at {
         return Ok(None);
     }
+
     let cut = revocation::find_cutoff(rows, &row.roots(session))?;
     Ok(roots::earliest(row.dead, cut))
 }
 
-/// Called by the sweep for a session: removes data whose retention has passed.
+/// Handles a session that is due in the sweep. Clears its payload and attributes one retention
+/// period after it ended, and has its row removed once no token can depend on it.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let mut row: SessionRow = decode_row(bytes)?;
     let names = keys::parse_tenant(key).zip(keys::parse_session(key));
-    let (id, session) = names.expect("only keys of sessions are of their kind");
+    let (id, session) = names.expect("the key is a session's row key");
+
     if let Some(until) = outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())? {
         index::extend_retention(ctx, index::subject_entry_key(&id, &row.subject, &session), until)?;
         return Ok(VisitResult::Later(until, None));
     }
+
     if ctx.now >= row.forgotten_at() {
         outliving::store_denial(ctx, &id, Root::Session(&session), row.idle_expires_at)?;
         devices::remove(ctx, &id, &session, &row)?;
         return Ok(VisitResult::Remove);
     }
+
     let changed = clear_expired_data(&mut row, ctx.now).then(|| encode(&row));
     Ok(VisitResult::Later(next_visit(&row, ctx.now), changed))
 }
 
-/// Returns why the session that was bound at `bound_at` has ended: logout, revocation, expiry or
-/// removal. A session created after `bound_at` merely reuses the id.
+/// Returns why a session has ended (logout, revocation, expiry or removal), or `None` if it hasn't.
+/// `bound_at` is the position at which a family or record was bound to the session. A session
+/// created after it merely reuses the id, so the original session counts as removed.
 pub(crate) fn ended(
     rows: TenantRows<'_>,
     session: &SessionId,
@@ -142,7 +154,8 @@ pub(crate) fn ended(
     })
 }
 
-/// Fills in the time of a user's authentication, and refuses a time in the future.
+/// Returns the details of a user's authentication with its time filled in; the default is now.
+/// Refuses a time that is further in the future than clock skew explains.
 fn resolve_proof(ctx: &Context<'_>, proof: &Proof) -> Result<Proof, Refusal> {
     let at = proof.at.unwrap_or(ctx.now);
     if at > ctx.now.plus(limits::ACCESS_SKEW) {
@@ -176,8 +189,10 @@ pub(crate) fn load_for_binding(
     if let Some(by) = loaded.ended(rows.now) {
         return Err(Refusal::SessionDead { by: Some(by) }.into());
     }
+
     if loaded.row.subject != *subject {
-        // This exact text is replicated state, and must match that of earlier releases.
+        // Don't reword this text: it is stored in the replicated state, and nodes of earlier
+        // releases must produce the same bytes.
         let problem = "is another subject's: bind to a session of the family's own subject";
         return Err(Refusal::invalid("session", problem).into());
     }

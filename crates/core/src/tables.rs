@@ -1,7 +1,8 @@
 //! The traits between the state machine and the store of its rows.
 //!
-//! The rules take them as trait objects. A rule that was generic over its store would be compiled
-//! again in every crate that calls it, and once more for each wrapper around the store.
+//! The state machine uses these traits as trait objects, to keep build times short. Code that was
+//! generic over the store would be compiled again in every crate that calls it, and once more for
+//! each wrapper around the store.
 
 pub mod digest;
 mod metered;
@@ -16,7 +17,8 @@ use crate::budget::{Budget, Work};
 pub use metered::Metered;
 pub(crate) use metered::{LOGIN_KINDS, unmetered};
 
-/// The row store failed: an I/O error, never a missing row. The machine stops on it.
+/// A failure of the row store, such as an I/O error. A missing row is not a failure. The state
+/// machine stops when this error occurs.
 #[derive(Debug, thiserror::Error)]
 #[error("the row store failed: {0}")]
 pub struct TablesError(#[source] pub Box<dyn std::error::Error + Send + Sync>);
@@ -24,7 +26,7 @@ pub struct TablesError(#[source] pub Box<dyn std::error::Error + Send + Sync>);
 /// The result of reading rows.
 pub(crate) type RowsResult<T> = Result<T, TablesError>;
 
-/// Reads of an ordered map from byte keys to byte values, at one consistent moment.
+/// Read access to a consistent snapshot of the rows, which are an ordered map from bytes to bytes.
 pub trait ReadTables {
     /// Returns the value under `key`.
     ///
@@ -62,7 +64,8 @@ pub trait ReadTables {
     }
 }
 
-/// Reads and writes of one log entry while it is applied. Reads see the entry's own writes.
+/// Read and write access to the rows while a log entry is applied. Reads see the entry's own
+/// writes.
 ///
 /// Keys whose first byte is below [`PINNED_END`] are *pinned*: the store keeps all of them in
 /// memory, so reading them needs no disk. These are the rows that every rotation reads, such as
@@ -78,8 +81,8 @@ pub trait Tables: ReadTables {
 /// Rows whose key starts with a byte below this value are pinned in memory.
 pub const PINNED_END: u8 = 0x40;
 
-/// The first bytes of keys whose rows are seldom read before they expire: remembered replies,
-/// entries of indexes, and the like. A store need not keep them in memory.
+/// The row kinds (first key bytes) that are seldom read before they expire, such as stored replies
+/// and index entries. A store need not cache them in memory.
 pub const COLD_KINDS: [u8; 8] = [0x41, 0x42, 0x44, 0x46, 0x48, 0x4f, 0x57, 0x5e];
 
 /// The first byte of keys in the expiry index, which has an entry for each row that can expire.
@@ -97,7 +100,7 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    /// Creates a scan over `range` with `rows` rows per page.
+    /// Creates a scan over `range` that reads `rows_per_page` rows at a time.
     pub(crate) fn new(range: KeyRange, rows: usize) -> Self {
         Self { from: range.0, to: range.1, rows, is_finished: false }
     }
@@ -110,6 +113,7 @@ impl Pages {
         if self.is_finished {
             return Ok(None);
         }
+
         let page = tables.scan(&self.from, &self.to, self.rows)?;
         self.is_finished = page.len() < self.rows;
         if let Some((last, _)) = page.last() {
@@ -120,7 +124,7 @@ impl Pages {
     }
 }
 
-/// Rows in memory: the reference that all other implementations must match.
+/// An in-memory row store. It is the reference whose behaviour all other stores must match.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemTables {
     rows: BTreeMap<Bytes, Bytes>,
@@ -180,6 +184,7 @@ mod tests {
         for key in [b"b", b"a", b"d", b"c"] {
             tables.put(key.to_vec(), vec![1]);
         }
+
         assert_eq!(keys(&tables, b"a", b"d", 9), ["a", "b", "c"].map(Bytes::from));
         assert_eq!(keys(&tables, b"b", b"zz", 2), ["b", "c"].map(Bytes::from));
         assert!(keys(&tables, b"c", b"c", 9).is_empty());
@@ -189,10 +194,13 @@ mod tests {
     #[test]
     fn get_returns_the_last_write() {
         let mut tables = MemTables::new();
+        // Deleting a missing row does nothing.
         tables.delete(b"a");
+
         tables.put(b"a".to_vec(), vec![1]);
         tables.put(b"a".to_vec(), Vec::new());
-        assert_eq!(tables.get(b"a").unwrap(), Some(Bytes::new()), "empty is not absent");
+        assert_eq!(tables.get(b"a").unwrap(), Some(Bytes::new()), "an empty value still exists");
+
         tables.delete(b"a");
         assert_eq!(tables.get(b"a").unwrap(), None);
     }

@@ -1,7 +1,8 @@
 //! Tenants: their settings, their keys, and the masks of their cutoffs.
 //!
-//! A tenant has two pinned rows. One contains what every rotation needs. The other contains the
-//! keys, which only nodes read, to verify or create MACs. Both change in one entry or not at all.
+//! A tenant has two rows, both pinned in memory. [`TenantRow`] contains the settings and flags that
+//! every rotation reads. [`TenantKeysRow`] contains the keys with which nodes create and verify the
+//! MACs of tokens. A command that changes both rows does so atomically.
 
 mod rows;
 
@@ -28,7 +29,7 @@ use crate::token::mac::TenantKeys;
 
 pub(crate) use rows::TenantRows;
 
-/// The number of a tenant's first key. It is not 0, so a missing field can't refer to a key.
+/// The id of a tenant's first MAC key. It is not 0, so an unset key id never refers to a real key.
 const FIRST_KID: Kid = Kid(1);
 
 /// A tenant with its active predicates.
@@ -55,25 +56,30 @@ pub(crate) struct TenantRow {
     pub(crate) settings: TenantSettings,
     /// Counts changes of the settings.
     pub(crate) version: u64,
-    /// The key for new tokens.
+    /// The id of the MAC key that authenticates new tokens.
     pub(crate) kid: Kid,
-    /// Keys that may have been stolen. Ascending.
+    /// The ids of the MAC keys that may have been stolen, in ascending order.
     pub(crate) compromised: Vec<Kid>,
-    /// The masks of all cutoffs ever made: bit *m* is set if there was one with mask *m*. A
-    /// rotation looks up only those.
+    /// The combinations of names (masks) that the tenant's cutoffs have ever used. Bit *m* is set
+    /// if there was a cutoff with mask *m*. Checking a login only looks up cutoffs with these
+    /// masks.
     pub(crate) cutoff_masks: u16,
-    /// Whether any subject ever had to authenticate again.
+    /// Whether `RequireReauthentication` was ever used in this tenant. If not, checks skip its
+    /// lookup.
     pub(crate) reauthentications: bool,
-    /// The kinds of roots that were ever suspended, as bits: see `suspension`.
+    /// One bit for each kind of root that has ever been suspended in this tenant. The bits are
+    /// defined in `revocation/suspension.rs`.
     pub(crate) suspensions: u8,
     /// The number of active predicates. See `revocation/predicate.rs`.
     pub(crate) predicates: u16,
     pub(crate) created_at: UnixMs,
     /// The newest restore from a backup, if there was one.
     pub(crate) restored: Option<Restored>,
-    /// When the last access token expires that was issued while `access_ttl_max` was larger.
+    /// The latest possible expiry of the access tokens that were issued before `access_ttl_max` was
+    /// lowered.
     pub(crate) older_tokens_until: UnixMs,
-    /// The position of the newest predicate. Logins from a newer code skip the predicate check.
+    /// The position of the newest predicate. A family that is created from a newer authorization
+    /// code need not be compared with any predicate.
     pub(crate) last_predicate: Option<Position>,
     /// The tenant-wide cutoffs. `None` until the first logout of all users.
     pub(crate) cutoffs: Option<TenantCutoffs>,
@@ -89,23 +95,27 @@ pub(crate) struct Restored {
     /// Whether the operator chose to keep logins, accepting that tokens revoked or consumed after
     /// the backup become active again.
     pub(crate) kept: bool,
-    /// Proofs that expire by then may have been seen before the restore.
+    /// Single-use proofs, such as DPoP proofs, that expire by this time may have been presented
+    /// after the backup was taken. The restored state can't detect their replay.
     pub(crate) proofs_until: UnixMs,
     /// The kinds of records that can be consumed. `None` means all kinds.
     pub(crate) one_time: Option<Vec<RecordKind>>,
-    /// Whether the restore also ended records that may represent a login. Older releases kept them,
-    /// and an upgrade must not end records that have been in use since.
+    /// Whether the restore also revoked the records that may represent a login. It is `false` for
+    /// restores by older releases, which kept such records. They may have been in use since, so an
+    /// upgrade must not revoke them retroactively.
     pub(crate) ends_records: bool,
 }
 
 impl Restored {
-    /// Returns whether the restore revokes a login with this origin, because it came from the
-    /// backup and may have ended since.
+    /// Returns whether the restore revokes a login with this origin. Unless the operator chose to
+    /// keep logins, all logins from the backup are revoked, because the backup lacks later
+    /// revocations.
     pub(crate) fn revokes(&self, origin: Position) -> bool {
         !self.kept && origin < self.position
     }
 
-    /// Returns whether the restore revokes a record from `position` that may represent a login.
+    /// Returns whether the restore revokes a record that dates from `position`. Only call it for
+    /// records that may represent a login.
     pub(crate) fn ends_record(&self, position: Position) -> bool {
         self.ends_records && self.revokes(position)
     }
@@ -145,7 +155,8 @@ pub fn was_deleted(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<bool> {
     Ok(tables.get(&keys::deleted_tenant(id))?.is_some())
 }
 
-/// Returns whether a row is left over from a deleted tenant. It may only be removed.
+/// Returns whether the row under `key` belongs to a deleted tenant. The only valid operation on
+/// such a row is to remove it.
 pub(crate) fn is_leftover(ctx: &mut Context<'_>, key: &[u8]) -> RowsResult<bool> {
     match keys::parse_tenant(key).filter(|_| key[0] != kind::DELETED_TENANT) {
         Some(id) if ctx.tenant(&id)?.is_none() => was_deleted(ctx.tables, &id),
@@ -153,7 +164,7 @@ pub(crate) fn is_leftover(ctx: &mut Context<'_>, key: &[u8]) -> RowsResult<bool>
     }
 }
 
-/// A tenant's keys, newest last.
+/// The row with the MAC keys for a tenant's tokens, oldest first.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct TenantKeysRow {
     keys: Vec<KeyRow>,
@@ -163,7 +174,7 @@ pub(crate) struct TenantKeysRow {
 struct KeyRow {
     kid: Kid,
     material: KeyMaterial,
-    /// When a newer key replaced it.
+    /// When a newer key replaced this key, or `None` for the current key.
     retired_at: Option<UnixMs>,
 }
 
@@ -186,12 +197,12 @@ impl Tenant {
         assert_eq!(
             active_predicates.len(),
             usize::from(row.predicates),
-            "active predicates are counted"
+            "the tenant's predicate count differs from its predicate rows"
         );
         Ok(Self { id: id.clone(), row, active_predicates })
     }
 
-    /// Returns the rows of the tenant at one moment.
+    /// Returns a handle for reading the tenant's rows, which evaluates expiry at the time `now`.
     pub(crate) fn rows<'a>(&'a self, tables: &'a dyn ReadTables, now: UnixMs) -> TenantRows<'a> {
         TenantRows { tables, tenant: self, now }
     }
@@ -248,6 +259,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, id: &TenantId, command: &CreateTenan
     if ctx.tenant(id)?.is_some() {
         return Err(Refusal::AlreadyExists.into());
     }
+
     if was_deleted(ctx.tables, id)? {
         let problem = if ctx.level >= Level::OF_REUSED_TENANT_NAMES {
             "is the name of a deleted tenant: choose another, or set reuse_name (--reuse-name)"
@@ -256,6 +268,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, id: &TenantId, command: &CreateTenan
         };
         return Err(Refusal::invalid("tenant", problem).into());
     }
+
     insert(ctx, id, command, FIRST_KID)?;
     Ok(Done::TenantCreated)
 }
@@ -271,6 +284,7 @@ pub(crate) fn insert(
     if ctx.tables.scan(&from, &to, limits::TENANTS_MAX)?.len() >= limits::TENANTS_MAX {
         return Err(Refusal::limit("TENANTS_MAX", limits::TENANTS_MAX).into());
     }
+
     let tenant = TenantRow {
         settings: command.settings.clone(),
         version: 1,
@@ -287,6 +301,7 @@ pub(crate) fn insert(
         cutoffs: None,
     };
     let first = KeyRow { kid, material: command.key.clone(), retired_at: None };
+
     store(ctx, id, &tenant)?;
     ctx.put(keys::tenant_keys(id), None, encode(&TenantKeysRow { keys: vec![first] }));
     Ok(())
@@ -295,20 +310,25 @@ pub(crate) fn insert(
 pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -> Outcome {
     command.changes.check()?;
     Refusal::check_version(command.version, tenant.version)?;
+
     let version = tenant.version + 1;
     let settings = command.changes.over(&tenant.settings);
     let mut changed = TenantRow { settings, version, ..tenant.row.clone() };
+
     let last = tenant.latest_token_expiry(ctx.now);
     let outlives = ctx.now.plus(changed.settings.access_ttl_max) < last;
-    // If it is not needed, the field stays empty, as in earlier releases.
+    // If `access_ttl_max` is lowered, record how long the tokens that were already issued can last.
+    // At older levels the field is otherwise reset, so that the row matches earlier releases.
     changed.older_tokens_until = if outlives && ctx.level >= Level::OF_SIGNALS {
         last
     } else if ctx.level >= Level::OF_OUTLIVING_TOKENS {
-        // Logins that ended before the setting was lowered may still have longer-lived tokens.
+        // Keep the old value: logins that ended before the setting was lowered may still have
+        // tokens with the longer lifetime.
         tenant.older_tokens_until
     } else {
         UnixMs::default()
     };
+
     store(ctx, &tenant.id, &changed)?;
     Ok(Done::TenantSet { version })
 }
@@ -320,22 +340,26 @@ pub(crate) fn rotate_key(
 ) -> Outcome {
     let key = keys::tenant_keys(&tenant.id);
     let mut row: TenantKeysRow = read_row(ctx.tables, &key)?.unwrap_or_default();
-    // A token is valid at most as long as its family, and replies about it need the key for one
-    // more retention.
+
+    // Drop the retired keys that no token needs any more. A token lasts at most as long as its
+    // family, and must be verifiable for one more retention period to report why it is refused.
     let now = ctx.now;
     let key_retention = limits::FAMILY_LIFETIME_MAX.0 + limits::RETENTION.0;
     let key_retention = crate::ids::DurationMs(key_retention);
     row.keys.retain(|key| key.retired_at.is_none_or(|at| !at.passed(key_retention, now)));
+
     let next = tenant.kid.0.checked_add(1).map(Kid);
     let kid = next.ok_or_else(|| Refusal::limit("Kid", usize::from(u16::MAX)))?;
     if row.keys.len() >= limits::TENANT_KEYS_MAX {
         return Err(Refusal::limit("TENANT_KEYS_MAX", limits::TENANT_KEYS_MAX).into());
     }
+
     if let Some(last) = row.keys.last_mut() {
-        assert!(last.kid < kid, "keys are only ever added");
+        assert!(last.kid < kid, "key ids must increase");
         last.retired_at = Some(now);
     }
     row.keys.push(KeyRow { kid, material: command.key.clone(), retired_at: None });
+
     let mut changed = TenantRow { kid, ..tenant.row.clone() };
     changed.compromised.retain(|kid| row.keys.iter().any(|key| key.kid == *kid));
     ctx.write(key, &row)?;
@@ -353,6 +377,8 @@ pub(crate) fn mark_compromised(
     if stored.keys.iter().all(|key| key.kid != command.kid) {
         return Err(Refusal::NotFound.into());
     }
+
+    // The search fails if the key isn't marked yet, and then returns where to insert it.
     if let Err(index) = tenant.compromised.binary_search(&command.kid) {
         let mut changed = tenant.row.clone();
         changed.compromised.insert(index, command.kid);

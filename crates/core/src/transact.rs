@@ -8,17 +8,17 @@
 //!                                                rows: its effect stays, if it is refused alike
 //! ```
 //!
-//! A refusal may have effects of its own: a spent token that is presented again revokes its family,
-//! and a wrong guess is counted. Only these effects are written. If an operation is only refused
-//! because of an earlier operation in the transaction, its refusal has no effect, because that
-//! earlier operation never took place.
+//! A refusal may have side effects: a reused token revokes its family, and a failed lookup is
+//! counted. These are the only changes that a stopped transaction writes. To isolate them, the
+//! refused operation is run again alone. If it gets a different reply then, it was only refused
+//! because of an earlier operation that has been rolled back, and nothing is written.
 //!
-//! If a sibling has already rotated the token (`SUPERSEDED`), the caller gets no token. So this
-//! stops a transaction like a refusal. A replayed or adopted rotation provides a token, and the
+//! A rotation that is `SUPERSEDED` by concurrent refreshes gives the caller no token, so it stops a
+//! transaction like a refusal. A replayed or adopted rotation does return a token, so the
 //! transaction continues.
 //!
-//! All operations share the transaction's position. Its reply is stored for retries like any other.
-//! Its rotations are also recorded in their families' rings of recent requests.
+//! All operations share the transaction's position. The transaction's reply is stored for retries,
+//! like any other reply. Each rotation in it is also recorded among its family's recent requests.
 
 mod compare;
 mod overlay;
@@ -46,6 +46,7 @@ pub(crate) fn transact(
     let unmet = compare::first_unmet(ctx, tenant, name, &command.compare)?;
     let conditions_met = unmet.is_none();
     let parts = command.branch(conditions_met);
+
     let (ran, draft) = overlay::draft(ctx, |draft_ctx| run(draft_ctx, tenant, name, parts))?;
     match &ran {
         TransactionRun::Through(replies) => {
@@ -62,8 +63,8 @@ pub(crate) fn transact(
         }
         TransactionRun::Stopped { operation, answer } => {
             let index = *operation as usize;
-            // The operation was not evaluated: the request was invalid, or may be retried under the
-            // same request id.
+            // These refusals apply to the whole request, because the operation was never evaluated.
+            // It was either invalid, or rate-limited and may be retried with the same request id.
             match &answer.outcome {
                 Err(Refusal::Invalid { field, problem }) => {
                     return Err(parts[index]
@@ -73,6 +74,8 @@ pub(crate) fn transact(
                 Err(refusal @ Refusal::RateLimited { .. }) => return Err(refusal.clone().into()),
                 _ => {}
             }
+
+            // Roll back, and run the refused operation alone to keep only its side effects.
             drop(draft);
             let part = &parts[index];
             let (isolated_reply, draft) =
@@ -82,6 +85,7 @@ pub(crate) fn transact(
             }
         }
     }
+
     Ok(Done::Transacted(Box::new(Transacted { unmet, ran })))
 }
 
@@ -98,22 +102,26 @@ fn run(
         let is_exempt = tenant.suspensions != 0
             && ctx.level >= Level::OF_SUSPENDED_TOMBSTONES
             && stores_tombstone(parts, operation as usize);
+
         let presented = match part {
             Part::Rotate(command) => opaque::resolve(ctx.tenant_rows(tenant), &command.token)?,
             _ => None,
         };
-        // The family of an opaque token is only known here, when the operation is applied.
+        // A transaction may rotate each family only once. Validation can't check that for an opaque
+        // token, whose family is only known after the lookup above.
         let answer = match presented {
             Some((token, _)) if !rotated.insert(token.family) => {
                 ctx.reply(Err(Refusal::invalid("token", ROTATED_TWICE)))
             }
             _ if is_exempt => {
+                // Use a copy of the tenant in which no suspension is looked up.
                 let mut resumed = tenant.clone();
                 resumed.row.suspensions = 0;
                 perform(ctx, &resumed, name, part)?
             }
             _ => perform(ctx, tenant, name, part)?,
         };
+
         if matches!(answer.outcome, Err(_) | Ok(Done::Superseded { .. })) {
             return Ok(TransactionRun::Stopped { operation, answer: Box::new(answer) });
         }
@@ -125,9 +133,9 @@ fn run(
     Ok(TransactionRun::Through(replies))
 }
 
-/// Returns whether the operation at this index belongs to a pair that puts an empty record and
-/// consumes it at once. Such a pair only closes a key to late saves, so a suspension doesn't refuse
-/// it.
+/// Returns whether the operation at `index` is part of a pair that puts an empty record and
+/// immediately consumes it. Such a pair only leaves a tombstone, which keeps a request that is
+/// still running from saving the record again. It is therefore allowed during a suspension.
 fn stores_tombstone(parts: &[Part], index: usize) -> bool {
     let is_pair = |first: usize| match &parts[first..] {
         [Part::PutRecord(put), Part::Consume(consume), ..] => {

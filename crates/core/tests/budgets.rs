@@ -1,4 +1,7 @@
-//! The work of commands and entries is bounded, and all replicas count it alike.
+//! Tests that budgets limit the work of commands and log entries, and that all replicas count the
+//! same work.
+//!
+//! In the Redis command lines, `x*30` stands for the text `x` repeated 30 times.
 
 use bytes::Bytes;
 use jeton_core::budget::{Budget, Work};
@@ -43,7 +46,8 @@ fn state() -> State {
     state
 }
 
-/// Applies an entry, also on a replica that has just started, which must count the same work.
+/// Applies `operations` as one log entry, and returns the results. Also applies the entry to a
+/// freshly restarted replica, and asserts that it counts the same work and reaches the same state.
 fn apply(state: &mut State, operations: Vec<Operation>) -> EntryReport {
     let commands =
         operations.into_iter().map(|operation| state.command("acme", operation, DurationMs(0)));
@@ -51,12 +55,15 @@ fn apply(state: &mut State, operations: Vec<Operation>) -> EntryReport {
     let entry = Entry { stamp: state.now, lease_advance: DurationMs(0), commands };
     state.index += 1;
     let index = LogIndex(state.index);
+
     let mut restarted = Machine::restore(state.machine.meta());
     let mut rows = state.tables.clone();
     let mut report = EntryReport::default();
     let mut other = EntryReport::default();
+
     state.machine.apply(&mut state.tables, index, &entry, &mut report).unwrap();
     restarted.apply(&mut rows, index, &entry, &mut other).unwrap();
+
     assert_eq!(
         (report.work, state.machine.meta().digest()),
         (other.work, restarted.meta().digest())
@@ -64,11 +71,12 @@ fn apply(state: &mut State, operations: Vec<Operation>) -> EntryReport {
     report
 }
 
-/// Applies one command, asserts that it stays near its budget, and returns its outcome.
+/// Applies one command, and returns its outcome. Asserts that its work exceeds its budget by at
+/// most [`Work::STEP`].
 fn apply_within_budget(state: &mut State, operation: Operation) -> Result<Done, Refusal> {
     let max = operation.budget();
     let mut report = apply(state, vec![operation]);
-    assert!(report.work <= max + Work::STEP, "{:?} of {max:?}", report.work);
+    assert!(report.work <= max + Work::STEP, "{:?} exceeds the budget {max:?}", report.work);
     report.outcomes.remove(0)
 }
 
@@ -76,6 +84,7 @@ fn too_costly() -> Result<Done, Refusal> {
     Err(Refusal::LimitReached { limit: "WORK_MAX".into(), max: limits::WORK_MAX as u64 })
 }
 
+/// Parses `count` Redis commands, whose text `line` builds from each index.
 fn steps(count: usize, line: impl Fn(usize) -> String) -> Vec<RedisCommand> {
     (0..count).map(|index| parse(&line(index), 7).0.unwrap()).collect()
 }
@@ -91,6 +100,7 @@ fn assert_succeeds(state: &mut State, steps: Vec<RedisCommand>) {
     let Ok(Done::KeysRan(ran)) = apply_within_budget(state, transaction(steps)) else {
         panic!("{count} times {first} was refused")
     };
+
     let replies = ran.answers.unwrap();
     assert_eq!(replies.len(), count, "{first}");
     assert!(!replies.iter().any(|reply| matches!(reply, RedisAnswer::Error(_))), "{first}");
@@ -122,6 +132,7 @@ fn with_full_keys() -> State {
 #[test]
 fn transaction_over_budget_is_refused_and_changes_nothing() {
     let mut state = with_full_keys();
+    // This pattern makes glob matching backtrack at every byte of the long member.
     let pattern = format!("*{}b", "a".repeat(125_000));
     for (count, line) in [
         (9_000, "COPY text {}"),
@@ -142,12 +153,14 @@ fn transaction_over_budget_is_refused_and_changes_nothing() {
         (9_000, "SADD set x*100000"),
         (1, &format!("SSCAN long 0 MATCH {pattern}")),
     ] {
+        // The transaction sets a marker first, which must be rolled back with the rest.
         let mut all = steps(1, |_| "SET marker 1".to_owned());
         if line.contains("{}") {
             all.extend(steps(count, |index| line.replace("{}", &format!("k{index}"))))
         } else {
             all.extend(vec![parse(line, 7).0.unwrap(); count])
         }
+
         assert_eq!(apply_within_budget(&mut state, transaction(all)), too_costly(), "{line:.40}");
         let marker = redis::find(&state.tables, state.now, &acme(), 0, b"marker").unwrap();
         assert!(marker.is_none(), "{line:.40}");
@@ -175,6 +188,8 @@ fn longest_transactions_of_ordinary_commands_fit_the_budget() {
     ] {
         assert_succeeds(&mut state, steps(count, |index| line.replace("{}", &index.to_string())));
     }
+
+    // Write 10,000 sessions of 4 kB, and delete all but one with a single command.
     for part in 0..10 {
         assert_succeeds(
             &mut state,
@@ -188,14 +203,19 @@ fn longest_transactions_of_ordinary_commands_fit_the_budget() {
 #[test]
 fn read_over_budget_is_refused() {
     let state = with_full_keys();
+    // `whole` is `true` for a transaction, and `false` for a pipeline.
     let read = |steps: &[RedisCommand], whole| {
         redis::run_reads(&state.tables, state.now, &acme(), 0, steps, whole).map_err(drop)
     };
+
     let scan = steps(1, |_| format!("SSCAN long 0 MATCH *{}b", "a".repeat(125_000)));
     assert_eq!(read(&scan, false), Ok(vec![RedisError::TooCostly.into()]));
+
+    // Each search fits the budget, but all together don't. A transaction is refused, whereas a
+    // pipeline returns its first replies.
     let searches = steps(9_000, |_| "LPOS list none".to_owned());
     assert_eq!(read(&searches, true), Err(()));
-    assert!((1..100).contains(&read(&searches, false).unwrap().len()), "a pipeline goes on later");
+    assert!((1..100).contains(&read(&searches, false).unwrap().len()), "a pipeline stops early");
 }
 
 #[test]
@@ -203,6 +223,8 @@ fn older_levels_have_no_budget() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::OF_LASTING_REVOCATIONS)).unwrap();
     state.execute(transaction(steps(1, |_| "SET text x*250000".to_owned()))).unwrap();
+
+    // Each transaction writes 10 MB, which would exceed the budget at a newer level.
     let copies = transaction(steps(40, |index| format!("COPY text {index} REPLACE")));
     let report = apply(&mut state, vec![copies.clone(), copies]);
     assert!(report.outcomes.len() == 2 && report.outcomes.iter().all(Result::is_ok));
@@ -211,16 +233,20 @@ fn older_levels_have_no_budget() {
 #[test]
 fn entry_stops_at_its_budget_but_fits_a_full_batch_of_logins() {
     let mut state = state();
+
+    // Only the first few of these large writes are applied.
     let write = |index| transaction(steps(1, |_| format!("SETRANGE k{index} 250000 x")));
     let report = apply(&mut state, (0..1_000).map(write).collect());
     let applied = report.outcomes.len();
     assert!((2..20).contains(&applied), "{applied}");
+
     let exists = |index: usize| {
         let name = format!("k{index}");
         redis::find(&state.tables, state.now, &acme(), 0, name.as_bytes()).unwrap().is_some()
     };
     assert!(exists(applied - 1) && !exists(applied));
 
+    // Ordinary logins are so cheap that a full batch is applied, and no work is reported.
     let logins = (0..limits::BATCH_COMMANDS_MAX as u64).map(|index| {
         family(|new| (new.family, new.payload) = (FamilyId(number(index)), vec![0; 500].into()))
     });
@@ -253,7 +279,7 @@ fn active_families(state: &State) -> u64 {
         as u64
 }
 
-/// Repeats a step until it reports that there is no more. Returns the number of steps.
+/// Applies a sweep command repeatedly until it reports no more work. Returns how often it ran.
 fn run_to_completion(state: &mut State, step: &Operation) -> usize {
     for steps in 1..1_000 {
         state.now = state.now.plus(DurationMs(1));
@@ -268,6 +294,7 @@ fn run_to_completion(state: &mut State, step: &Operation) -> usize {
 #[test]
 fn cap_eviction_over_budget_is_refused_and_evicts_nothing() {
     let mut state = with_large_families();
+    // A cap of 1 would have to evict all of the existing families.
     let cap = FamilyCap { max: 1, scope: CapScope::Subject, policy: CapPolicy::EvictOldest };
     assert_eq!(apply_within_budget(&mut state, family(|new| new.cap = Some(cap))), too_costly());
     assert_eq!(active_families(&state), LARGE_FAMILIES);
@@ -280,6 +307,7 @@ fn revoking_a_large_grant_revokes_and_reports_every_family() {
         &mut state,
         vec![Operation::RevokeGrant(RevokeGrant { grant: grant(), reason: None })],
     );
+
     assert!(report.outcomes[0].is_ok() && report.work <= Work::COMMAND + Work::STEP);
     let revoked = |event: &&Event| matches!(event.kind, EventKind::FamilyRevoked { .. });
     assert_eq!(report.events.iter().filter(revoked).count() as u64, LARGE_FAMILIES);
@@ -289,22 +317,27 @@ fn revoking_a_large_grant_revokes_and_reports_every_family() {
 #[test]
 fn sweeps_over_large_families_take_small_steps_and_miss_none() {
     let mut state = with_large_families();
+
+    // Revoke all families with a predicate. Its sweep needs many steps despite the high row limit.
     state.now = state.now.plus(DurationMs(1));
     let matching = Criteria { created_before: Some(state.now), ..Criteria::default() };
     state
         .execute(Operation::RevokeWhere(RevokeWhere { matching, ..RevokeWhere::default() }.into()))
         .unwrap();
+
     let revocation = state.machine.meta().position;
     let step = SweepRevocation { tenant: acme(), revocation, rows_max: 1_000 };
     assert!(run_to_completion(&mut state, &Operation::SweepRevocation(step)) > 10);
     assert_eq!(active_families(&state), 0);
 
+    // Advance past the retention, so that the expiry sweep removes the families.
     state.now = state.now.plus(DurationMs(3 * limits::FAMILY_LIFETIME_MAX.0));
-    // A sweep does nothing soon after a jump of the clock.
+    // The sweep removes nothing while a clock jump may be undone, so let that period pass.
     for _ in 0..=clock::JUMP_DOUBT_PERIOD.0 / 30_000 {
         state.execute(Operation::DigestAt).unwrap();
         state.now = state.now.plus(DurationMs(30_000));
     }
+
     assert!(run_to_completion(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 })) > 1);
     assert!(state.tables.rows().all(|(_, row)| row.len() < limits::PAYLOAD_BYTES_MAX));
 }
@@ -314,6 +347,8 @@ fn listings_and_counts_find_everything_with_the_smallest_budget() {
     let state = with_large_families();
     let subject = Some(SubjectId::new("alice").unwrap());
     let query = FamilyQuery { subject: subject.clone(), ..FamilyQuery::default() };
+
+    // With a budget of zero, each call still makes progress, by at most one family.
     let mut listed = 0;
     let mut after = None;
     loop {
@@ -326,6 +361,8 @@ fn listings_and_counts_find_everything_with_the_smallest_budget() {
             break;
         }
     }
+
+    // Counting also completes with a budget of zero for each step.
     let matching = Criteria { subject, ..Criteria::default() };
     let mut counter = MatchCounter::new(matching, MatchScope::Proposed(Except::default()));
     let mut count_steps = std::iter::repeat_with(|| {
@@ -375,11 +412,14 @@ fn with_large_records() -> State {
 #[test]
 fn large_records_are_refused_in_bulk_and_removed_in_steps() {
     let mut state = with_large_records();
+
+    // Finding the newest record would have to read all records with the index key.
     let budget = Budget::new(Work::COMMAND);
     let rows = Metered::new(&state.tables, &budget);
     let newest = read::newest_record(&rows, state.now, &acme(), &kind(), &key(0));
     assert_eq!(newest.unwrap_err().refusal().unwrap(), too_costly().unwrap_err());
 
+    // A transaction that rewrites many large records is refused, and changes none of them.
     let update = |index| {
         let touch = UpdateRecord::touch(kind(), key(index));
         Part::UpdateRecord(UpdateRecord { lifetime: Some(DurationMs(60_000)), ..touch }.into())
@@ -390,6 +430,7 @@ fn large_records_are_refused_in_bulk_and_removed_in_steps() {
     let first = read::record(&state.tables, state.now, &acme(), &kind(), &key(0)).unwrap();
     assert_eq!(first.version, 1);
 
+    // A bulk deletion succeeds, because the sweep removes the records in several steps.
     state.execute(DeleteRecords { kind: kind(), index: key(0) }.into()).unwrap();
     assert!(run_to_completion(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 })) > 5);
     assert!(state.tables.rows().all(|(_, row)| row.len() < limits::RECORD_VALUE_BYTES_MAX));
@@ -401,15 +442,20 @@ fn large_keys_are_flushed_in_steps_and_cost_little_to_watch() {
     for part in 0..20 {
         assert_succeeds(&mut state, steps(10, |index| format!("COPY text {part}:{index}")));
     }
+
+    // Watching a paged collection is cheap, because only its metadata is read.
     let budget = Budget::new(Work::COMMAND);
     let rows = Metered::new(&state.tables, &budget);
     let guard = redis::guard(&rows, state.now, &acme(), 0, b"list").unwrap();
     assert!(guard.changed.is_some() && budget.spent() < Work::ORDINARY);
+
+    // Each guard on a large string reads the whole row, so 1,000 guards exceed the budget.
     let guard = redis::guard(&rows, state.now, &acme(), 0, b"text").unwrap();
     let guards = vec![guard; 1_000];
     let run = RunKeys { db: 0, guards, steps: Vec::new(), whole: true, ..RunKeys::default() };
     assert_eq!(apply_within_budget(&mut state, Operation::RunKeys(Box::new(run))), too_costly());
 
+    // After a flush, the sweep removes the large rows in a few steps.
     assert_succeeds(&mut state, steps(1, |_| "FLUSHDB".to_owned()));
     let steps = run_to_completion(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 }));
     assert!((3..15).contains(&steps), "{steps}: each step removes the keys that it reads");

@@ -1,5 +1,5 @@
-//! Called by the sweep for records that are no longer needed, and for cuts whose records still have
-//! rows.
+//! The sweep's work on records. It removes records whose retention has passed, and the records that
+//! a cut has deleted. A cut ([`RecordCut`]) is the bulk deletion of all records with an index key.
 
 use super::delete::{RecordCut, tombstone};
 use super::{RecordPath, RecordRow};
@@ -10,7 +10,7 @@ use crate::limits;
 use crate::rows::keys::{self, kind};
 use crate::tables::RowsResult;
 
-/// Row counts from one sweep visit to a record or cut.
+/// The number of rows that the sweep read and removed for one record or one bulk deletion.
 #[derive(Default)]
 pub(crate) struct Visit {
     /// Number of records that were read, without the visited row itself.
@@ -19,7 +19,8 @@ pub(crate) struct Visit {
     pub(crate) reclaimed: u32,
 }
 
-/// Visits the row `target`, whose expiry index entry `entry` is due.
+/// Sweeps the record or bulk deletion whose row key is `target`. `entry` is the key of the row's
+/// entry in the expiry index, which has become due.
 pub(crate) fn visit(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
     match target[0] {
         kind::RECORD => reclaim_record(ctx, entry, target),
@@ -29,48 +30,57 @@ pub(crate) fn visit(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsR
 
 /// Removes a record whose entry in the expiry index is due. Each record has exactly one such entry.
 fn reclaim_record(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
-    let (id, kind, key) = keys::record::parse_record(target).expect("only records are due as such");
+    let (id, kind, key) = keys::record::parse_record(target).expect("the key is a record's row key");
     let bytes = ctx.tables.get(target)?;
     let row: Option<RecordRow> = bytes.as_deref().map(decode_row).transpose()?;
+
     let expected_entry =
         row.as_ref().and_then(RecordRow::reclaimable_at).map(|due| keys::expiry(due, target));
     let is_expected = expected_entry.as_deref() == Some(entry);
     let (Some(bytes), Some(row), true) = (bytes, row, is_expected) else {
-        // An older release moved this entry when it set the clock back. That release would halt
-        // here.
+        // The entry doesn't match the row, because an older release moved the entry when it set the
+        // clock back. That release would halt here. Repair the index instead.
         ctx.remove(entry)?;
         expected_entry.map_or(Ok(()), |expected_entry| ctx.write(expected_entry, &()))?;
         return Ok(Visit::default());
     };
+
     let path = RecordPath { id: &id, kind: &kind, key: &key };
     super::write(ctx, path, Some((&bytes, &row)), None)?;
     Ok(Visit { scanned: 0, reclaimed: 1 })
 }
 
-/// Removes some of the records of a cut. After the last one, removes the cut itself.
+/// Removes one batch of the records that a bulk deletion covers. Schedules another visit if records
+/// remain, and otherwise removes the deletion's own row.
 fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
     let mark = ctx.tables.get(entry)?;
     if let Some(mark) = &mark {
         ctx.delete(entry, mark);
     }
+
     let (Some((id, kind, index)), Some(bytes)) =
         (keys::record::parse_record(target), ctx.tables.get(target)?)
     else {
-        unreachable!("an entry of the expiry index without its cut");
+        unreachable!("the expiry index refers to a bulk deletion that has no row");
     };
     let mut cut: RecordCut = decode_row(&bytes)?;
+
+    // Continue after the last record that an earlier visit processed.
     let (mut from, to) = keys::range(keys::record::index_prefix(&id, &kind, &index));
     if let Some(swept) = &cut.swept {
         from = keys::successor(&keys::record::index_entry(&id, &kind, &index, swept));
     }
+
     let mut visit = Visit::default();
     let entries = ctx.tables.scan(&from, &to, limits::CUT_ROWS_MAX as usize)?;
     let mut has_more = entries.len() == limits::CUT_ROWS_MAX as usize;
     for (entry, _) in &entries {
+        // Process at least one record, so that the sweep always makes progress.
         if visit.scanned > 0 && ctx.tables.is_spent() {
             has_more = true;
             break;
         }
+
         visit.scanned += 1;
         let Some(key) = keys::record::indexed_key(entry) else { continue };
         cut.swept = Some(key);
@@ -78,6 +88,8 @@ fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<V
             continue;
         };
         let row: RecordRow = decode_row(&bytes)?;
+
+        // The deletion spares a record that got the index key only afterwards.
         if row.index.iter().any(|known| known.digest == index && known.since < cut.position) {
             let path = RecordPath { id: &id, kind: &kind, key: &key };
             let remaining = tombstone(&row);
@@ -85,12 +97,14 @@ fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<V
             super::write(ctx, path, Some((&bytes, &row)), remaining.as_ref())?;
         }
     }
+
     if !has_more {
         ctx.delete(target, &bytes);
         visit.reclaimed += 1;
     } else {
         ctx.put(target.to_vec(), Some(&bytes), encode(&cut));
         let next = ctx.now.plus(DurationMs(1));
+        // An index entry has no content apart from the format byte.
         ctx.put(keys::expiry(next, target), None, vec![FORMAT]);
     }
     Ok(visit)

@@ -25,7 +25,8 @@ use crate::rows::keys;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "RecordRow")]
 pub(crate) struct RecordRow {
-    /// Empty once the record is consumed: the winner's reply then contains the value.
+    /// The record's value. Consuming the record moves the value into the consumer's reply, and
+    /// leaves this field empty unless `value_kept` is set.
     pub(crate) value: Bytes,
     /// The number of writes: 1 for a new record.
     pub(crate) version: u64,
@@ -40,12 +41,12 @@ pub(crate) struct RecordRow {
     /// The record's index keys, in ascending order.
     pub(crate) index: Vec<IndexKey>,
     pub(crate) roots: RecordRoots,
-    /// The position since which the record has had these roots. A session or family created later
-    /// with the same id is not its root.
+    /// The position since which the record has had its `roots`. A session or family that is created
+    /// after this position is not a root of the record, even if it reuses a root's id.
     pub(crate) rooted: Position,
     /// The family that the record belongs to, or that was created from the record.
     pub(crate) family: Option<FamilyId>,
-    /// Sorted by name.
+    /// The record's preconditions, sorted by name.
     pub(crate) preconditions: Vec<Precondition>,
     /// When the record was consumed and became a tombstone.
     pub(crate) consumed_at: Option<UnixMs>,
@@ -57,13 +58,14 @@ pub(crate) struct RecordRow {
     pub(crate) idle: Option<DurationMs>,
     /// The absolute expiry time, regardless of use. Only set with an idle lifetime.
     pub(crate) last: Option<UnixMs>,
-    /// The position of the command that set the expiry, if earlier than `rooted`. This field and
-    /// the next two are only needed when the clock is set back.
+    /// The position of the command that set the expiry, if earlier than `rooted`. Like
+    /// `is_end_absolute` and `renewed_at`, it is only needed to correct the expiry when the clock
+    /// is set back.
     pub(crate) end_set: Option<Position>,
     /// Whether the caller gave the expiry as a timestamp rather than a lifetime.
     pub(crate) is_end_absolute: bool,
-    /// When the idle lifetime was restarted, if `last` has capped it. Otherwise the time is derived
-    /// from `expires_at`.
+    /// When the idle lifetime was last restarted. It is only stored if the absolute expiry (`last`)
+    /// has capped `expires_at`, because otherwise it can be computed from `expires_at`.
     pub(crate) renewed_at: Option<UnixMs>,
 }
 
@@ -71,26 +73,29 @@ pub(crate) struct RecordRow {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) struct IndexKey {
     pub(crate) digest: KeyDigest,
-    /// The position at which the record got this key. Only later cuts on the key affect the record.
+    /// The position at which the record got this index key. A bulk deletion by the key only affects
+    /// the record if the deletion has a later position.
     pub(crate) since: Position,
 }
 
 impl RecordRow {
     /// Asserts the invariants of the row.
     pub(crate) fn check(&self) {
-        assert!(self.origin <= self.created, "an origin can't come after what it made");
+        assert!(self.origin <= self.created, "a record's origin must not follow its creation");
         assert!(self.index.len() <= limits::INDEX_KEYS_MAX);
         assert!(self.index.is_sorted_by(|a, b| a.digest < b.digest), "index keys are unique");
+
         let handed_out = self.consumed_at.is_some() && !self.value_kept;
-        assert!(!handed_out || self.value.is_empty(), "a value is handed out once");
-        assert!(!self.deleted || self.consumed_at.is_some(), "only tombstones are kept deleted");
+        assert!(!handed_out || self.value.is_empty(), "a consumed record has no value");
+        assert!(!self.deleted || self.consumed_at.is_some(), "only tombstones are marked deleted");
+
         let has_bounded_lifetime = self.roots.is_empty()
             || self.expires_at.is_some() && (self.idle.is_none() || self.last.is_some());
-        assert!(has_bounded_lifetime, "cutoffs would be forgotten before it");
+        assert!(has_bounded_lifetime, "a record with roots must not outlive their cutoffs");
     }
 
-    /// Returns the roots as if the record were a login. Use [`super::logins::stored_roots`]
-    /// instead.
+    /// Returns the record's roots, assuming that the record represents a login. Not every record
+    /// does, so callers should use [`super::logins::stored_roots`].
     pub(super) fn roots(&self) -> Roots<'_> {
         Roots {
             owner: RootsOwner::Record,
@@ -116,8 +121,8 @@ impl RecordRow {
 
     /// Returns when the sweep may remove the row, or `None` if it never may.
     ///
-    /// The store remembers that a record was consumed as long as the record would have existed, and
-    /// one retention longer.
+    /// The tombstone of a consumed record stays until the record would have expired, plus
+    /// [`limits::RETENTION`].
     pub(crate) fn reclaimable_at(&self) -> Option<UnixMs> {
         let expires_at = self.expires_at;
         match self.consumed_at {
@@ -153,8 +158,8 @@ impl RecordRow {
         self.renewed_at.or(idle_end.zip(self.idle_span()).map(|(end, span)| end.minus(span)))
     }
 
-    /// Returns whether a use at `now` must be written: otherwise the record might expire before its
-    /// idle lifetime has passed.
+    /// Returns whether using the record at `now` requires a write that extends its expiry. Without
+    /// that write, the record could expire less than one idle lifetime after this use.
     pub(crate) fn needs_renewal(&self, now: UnixMs) -> bool {
         let (Some(idle), Some(ends_at)) = (self.idle, self.expires_at) else { return false };
         now < ends_at && ends_at < now.plus(idle) && self.last.is_none_or(|last| ends_at < last)
@@ -164,8 +169,8 @@ impl RecordRow {
         self.expires_at.is_some_and(|at| now >= at)
     }
 
-    /// Returns the family that determines the record's subject: its root family or, if no root
-    /// leads to a subject, its associated family.
+    /// Returns the family through which the record belongs to a subject. This is the family in
+    /// `roots`. If `roots` has no family, subject or session, it is the record's `family` field.
     pub(crate) fn owning_family(&self) -> Option<FamilyId> {
         let RecordRoots { subject, session, family, .. } = &self.roots;
         family.or(self.family.filter(|_| subject.is_none() && session.is_none()))
@@ -192,15 +197,18 @@ impl RecordRow {
         let index = self.index.iter();
         let mut entries: Vec<_> =
             index.map(|index| keys::record::index_entry(id, kind, &index.digest, key)).collect();
+
         if let Some(at) = self.reclaimable_at() {
             entries.push(keys::expiry(at, &keys::record(id, kind, key)));
         }
+
         if let Some(at) = self.expires_at
             && self.keep
             && self.consumed_at.is_none()
         {
             entries.push(keys::record::collectable_entry(id, kind, at, key));
         }
+
         entries
     }
 }

@@ -13,15 +13,17 @@ use crate::reply::{Done, Refusal};
 use crate::rows::keys;
 use crate::tenant::Tenant;
 
-/// How long before its time of issue a verifier may accept a proof, because clocks differ.
+/// The tolerated clock skew: a verifier may accept a DPoP proof or client assertion whose time of
+/// issue is up to this far in the future.
 const PROOF_SKEW: DurationMs = DurationMs::from_secs(60);
 
-/// The row that remembers a presented proof until the proof expires.
+/// The row that detects replays of a single-use proof, such as a DPoP proof, until it expires.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Seen {
     pub(crate) expires_at: UnixMs,
 }
 
+/// Records a single-use proof. Refuses it if it has expired or may have been presented before.
 pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOnce) -> Outcome {
     let expires_at = command.expires_at;
     if ctx.now >= expires_at {
@@ -31,6 +33,7 @@ pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOn
         let problem = format!("give at most {} ms from now", limits::SEEN_LIFETIME_MAX.0);
         return Err(Refusal::invalid("expires_at", &problem).into());
     }
+
     let key = keys::seen(&tenant.id, &command.kind, &command.issuer, &command.key);
     let old = ctx.tables.get(&key)?;
     let stored: Option<Seen> = old.as_ref().map(|row| decode_row(row)).transpose()?;
@@ -39,18 +42,22 @@ pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOn
         // If a replay claims a later expiry, the proof is remembered until then.
         expiry::put(ctx, key, old.as_ref(), &Seen { expires_at }, expires_at)?;
     }
+
     if ctx.now < stored || may_predate_restore(tenant, command, ctx.now) {
         return Err(Refusal::Replay.into());
     }
     Ok(Done::Fresh)
 }
 
-/// Returns whether a proof may have been presented between a backup and its restore.
+/// Returns whether a single-use proof may have been presented after a backup was taken and before
+/// it was restored. The restored state has no row for such a proof, so it could be a replay.
 fn may_predate_restore(tenant: &Tenant, proof: &SeenOnce, now: UnixMs) -> bool {
     let Some(restored) = tenant.restored.as_ref().filter(|restored| !restored.kept) else {
         return false;
     };
-    // A verifier that accepts a time so far ahead may have accepted it before the restore, too.
+
+    // Ignore a time of issue that is further in the future than clock skew explains. A verifier
+    // that accepts such a proof now may have accepted it before the restore, too.
     let issued_at = proof.issued_at.filter(|issued_at| *issued_at <= now.plus(PROOF_SKEW));
     let is_newer = issued_at.is_some_and(|issued_at| issued_at > restored.at.plus(PROOF_SKEW));
     !is_newer && proof.expires_at <= restored.proofs_until

@@ -1,9 +1,9 @@
 //! `UpdateRecord`: changes the given fields of a record, and leaves all others unchanged: its
 //! expiry, index keys and roots.
 //!
-//! Without any field, it reports that the record is in use. Then it restarts the idle lifetime, but
-//! does not change the version, so that other callers' updates don't fail. A consumed record is
-//! never changed.
+//! An update without any fields only signals that the record is in use. It restarts the idle
+//! lifetime but keeps the version, so that other callers' conditional updates don't fail. A
+//! consumed record is never changed.
 
 use super::put::{ends_at, index_keys};
 use super::{LoadedRecord, RecordPath};
@@ -16,6 +16,7 @@ use crate::tenant::Tenant;
 
 pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRecord) -> Outcome {
     command.check()?;
+
     let loaded = super::load(ctx.tenant_rows(tenant), &command.kind, &command.key)?;
     let loaded = loaded.filter(|loaded| loaded.matches_creation(command.created));
     if let Some(row) = loaded.as_ref().and_then(LoadedRecord::tombstone)
@@ -29,20 +30,25 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
     let Some(loaded) = loaded.filter(|loaded| loaded.visible(ctx.now).is_some()) else {
         return Err(Refusal::NotFound.into());
     };
+
     let old = &loaded.row;
     Refusal::check_version(command.version, old.version)?;
     let end = ends_at(ctx, command.lifetime, command.ends_at)?;
     if let (Some(at), None) = (old.expires_at.filter(|at| ctx.now >= *at), end) {
-        // The expired record is only kept for collection. Using it does not make it valid again.
+        // The record has expired, and is only kept until a caller collects it. An update without a
+        // new expiry does not make it valid again.
         return Err(Refusal::Expired { absolute: at, idle: at }.into());
     }
+
     if !command.has_changes() && !old.needs_renewal(ctx.now) {
         return Ok(Done::RecordPut { version: old.version });
     }
+
     let mut row = old.clone();
     if command.has_changes() {
         row.version = row.version.saturating_add(1);
-        // All roots of the record are active, so none has been replaced.
+        // All roots of the record are active, so none has been replaced by a new session or family
+        // with the same id. It is therefore safe to advance `rooted`.
         row.rooted = ctx.position;
     }
     if let Some(value) = &command.value {
@@ -55,6 +61,9 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
         row.expires_at = end;
         row.last = end.filter(|_| row.idle.is_some());
     }
+
+    // Track which command set the expiry, so that the expiry can be corrected if the clock is set
+    // back. `None` stands for the position in `rooted`.
     if ctx.level >= Level::OF_EXACT_CLOCK_CORRECTION {
         if end.is_some() {
             (row.end_set, row.is_end_absolute) = (None, command.ends_at.is_some());
@@ -62,6 +71,7 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
             row.end_set = old.end_set.or(Some(old.rooted));
         }
     }
+
     row.renew(ctx.now, ctx.level);
     let path = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
     super::write(ctx, path, Some((&loaded.bytes, old)), Some(&row))?;

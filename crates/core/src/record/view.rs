@@ -9,7 +9,8 @@ use crate::rows::keys;
 use crate::tables::{Pages, RowsResult};
 use crate::tenant::TenantRows;
 
-/// Decides which records a read by an index key returns: [`get`] or [`get_deletable`].
+/// A function that loads one record for a lookup by index key, or returns `None` to omit the
+/// record. It is either [`get`] or [`get_deletable`].
 type RecordReader = fn(TenantRows<'_>, &RecordKind, &KeyDigest) -> RowsResult<Option<RecordView>>;
 
 fn view(kind: &RecordKind, key: &KeyDigest, row: &RecordRow, now: UnixMs) -> RecordView {
@@ -32,7 +33,7 @@ fn view(kind: &RecordKind, key: &KeyDigest, row: &RecordRow, now: UnixMs) -> Rec
     }
 }
 
-/// Returns the record under `key` if reads may return it.
+/// Returns the record under `key`, or `None` if it is missing or not visible to reads.
 pub(crate) fn get(
     rows: TenantRows<'_>,
     kind: &RecordKind,
@@ -53,7 +54,8 @@ pub(crate) fn get_deletable(
         .and_then(|loaded| loaded.existing(rows.now).map(|row| view(kind, key, row, rows.now))))
 }
 
-/// Returns the newest record with an index key, if reads may return one.
+/// Returns the most recently created record with the index key `index`, among the records that
+/// `read_record` returns. Refuses the read if too many records have the index key.
 pub(crate) fn newest(
     rows: TenantRows<'_>,
     kind: &RecordKind,
@@ -66,6 +68,7 @@ pub(crate) fn newest(
     if entries.len() > max {
         return Err(Refusal::limit("NEWEST_RECORDS_MAX", max).into());
     }
+
     let mut newest: Option<RecordView> = None;
     for key in entries.iter().filter_map(|(entry, _)| keys::record::indexed_key(entry)) {
         if let Some(found) = read_record(rows, kind, &key)?
@@ -77,11 +80,13 @@ pub(crate) fn newest(
             return Err(Refusal::too_costly().into());
         }
     }
+
     Ok(newest)
 }
 
-/// Returns up to `rows_max` records with an index key after `after`. A page may have few records or
-/// none although another page follows, because many of the visited records may be gone.
+/// Returns up to `rows_max` records that have the index key `index`, starting after the record key
+/// `after`. A page may be short or empty although another page follows, because index entries can
+/// refer to records that are no longer visible.
 pub(crate) fn page(
     rows: TenantRows<'_>,
     kind: &RecordKind,
@@ -94,6 +99,7 @@ pub(crate) fn page(
     if let Some(after) = after {
         from = keys::successor(&keys::record::index_entry(rows.id(), kind, index, after));
     }
+
     let mut page = RecordPage::default();
     let mut bytes = 0;
     let mut scanned = 0;
@@ -104,11 +110,13 @@ pub(crate) fn page(
             scanned += 1;
             if let Some(found) = read_record(rows, kind, &key)? {
                 bytes += found.value.len();
+                // The cursor has not passed this record yet, so the next page begins with it.
                 if bytes > limits::PAGE_BYTES_MAX && !page.records.is_empty() {
                     return Ok(page);
                 }
                 page.records.push(found);
             }
+
             page.next = Some(key);
             let is_full = page.records.len() >= rows_max || scanned >= limits::FIND_ROWS_MAX;
             if is_full || rows.tables.is_spent() {
@@ -116,5 +124,6 @@ pub(crate) fn page(
             }
         }
     }
+
     Ok(RecordPage { next: None, ..page })
 }

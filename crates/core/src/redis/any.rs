@@ -28,6 +28,7 @@ impl Runnable for AnyCommand {
                 RedisAnswer::count(count)
             }
             Self::Delete { names } => {
+                // Validate all names first, so that a refused command deletes nothing.
                 names.iter().try_for_each(|name| keys.check(name, 0))?;
                 let mut count = 0;
                 for name in names {
@@ -43,6 +44,7 @@ impl Runnable for AnyCommand {
                 let now = keys.now;
                 expiry_reply(keys, name, |end| {
                     let left = end.since(now).0;
+                    // Round to the nearest second, as Redis does.
                     if *in_seconds { (left + 500) / 1_000 } else { left }
                 })?
             }
@@ -56,6 +58,7 @@ impl Runnable for AnyCommand {
             Self::SetEnd { name, end, when } => {
                 keys.delete_hidden_if_expiring(name, EndChange::Set(*end))?;
                 let Some(key) = keys.get(name)? else { return Ok(false.into()) };
+
                 let old = key.end.map(|end| end.at);
                 let change = EndChange::Set(*end);
                 let new = keys.resolve_expiry(change, None).map_or(UnixMs(0), |end| end.at);
@@ -67,13 +70,15 @@ impl Runnable for AnyCommand {
             }
             Self::Rename { from, to, only_new } => {
                 if keys.get(from)?.is_none() {
-                    // Spring Session ignores "no such key", and relies on the old name being gone.
+                    // A suspended session needs a different error. Spring Session ignores "no such
+                    // key", and would assume that the session's old name is gone.
                     keys.refuse_if_suspended(from)?;
                     return Err(RedisError::NoSuchKey.into());
                 }
                 if keys.get(to)?.is_some() && *only_new {
                     return Ok(false.into());
                 }
+
                 if from != to
                     && let Some(key) = keys.take(from)?
                 {
@@ -104,8 +109,8 @@ impl Runnable for AnyCommand {
     }
 }
 
-/// Replies with the key's converted expiry time, -2 if the key is missing, or -1 if it never
-/// expires.
+/// Builds the reply to commands such as `TTL`: the result of calling `convert` on the key's expiry
+/// time, -2 if the key is missing, or -1 if the key never expires.
 fn expiry_reply(
     keys: &mut Draft<'_>,
     name: &bytes::Bytes,

@@ -13,6 +13,7 @@ use crate::limits;
 use crate::reply::{Done, KeyNotice, KeysRan, RedisAnswer, Refusal};
 use crate::tenant::Tenant;
 
+/// Applies a batch of Redis commands, provided that none of its guarded keys has changed.
 pub(crate) fn run(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -29,10 +30,13 @@ pub(crate) fn run(
     if name.age > limits::KEYS_TTL {
         return Err(Refusal::StaleRequest.into());
     }
+
     let rows = DatabaseRows::open(ctx.tenant_rows(tenant), command.db)?;
     if !rows.guards_hold(&command.guards)? {
+        // A result without replies tells the caller that no command ran.
         return Ok(Done::KeysRan(Box::default()));
     }
+
     let mut work = Work::NONE;
     let planned = plan(ctx, rows, command, &mut work);
     if let Ok(Plan { flushed: Some(all), .. }) = planned {
@@ -42,6 +46,7 @@ pub(crate) fn run(
             flush::begin(ctx, &tenant.id, command.db)?
         }
     }
+
     let outcome = match planned {
         Ok(Plan { replies, notices, changes: OwnedChanges { keys, unreadable, late }, .. }) => {
             write::write_changes(ctx, &tenant.id, command.db, &command.owner_rules, keys)?;
@@ -58,6 +63,7 @@ pub(crate) fn run(
         }
         Err(CommandAbort::Failed(error)) => return Err(error.into()),
     };
+
     charge_for_draft(ctx.tables, work);
     match outcome.refused {
         Some(RedisError::TooCostly) => Err(Refusal::too_costly().into()),
@@ -65,7 +71,7 @@ pub(crate) fn run(
     }
 }
 
-/// The replies and changes of the steps that fit in one log entry.
+/// The replies and pending changes of the Redis commands that fit in one log entry.
 #[derive(Default)]
 struct Plan {
     replies: Vec<RedisAnswer>,
@@ -75,8 +81,12 @@ struct Plan {
     notices: Vec<KeyNotice>,
 }
 
-/// Runs as many steps as can be written together. A refusal applies to the first step, or to all
-/// steps if the command is atomic. Sets `work` to the cost of the most expensive attempt.
+/// Runs as many of the batch's Redis commands (its steps) as fit in one log entry, and returns
+/// their replies and changes without writing them. If an attempt exceeds a limit, it is repeated
+/// with fewer steps.
+///
+/// A returned refusal applies to the first step, or to all steps if the batch is atomic. Sets
+/// `work` to the cost of the most expensive attempt.
 fn plan(
     ctx: &Context<'_>,
     rows: DatabaseRows<'_>,
@@ -89,7 +99,9 @@ fn plan(
         (true, true) => (Work::COMMAND, Work::COMMAND),
         (true, false) => (Work::COMMAND, Work::STEP),
     };
+    // An owner rule without a prefix may have to search all fields of a hash for a user id.
     let searches_sessions = command.owner_rules.iter().any(|rule| rule.prefix.is_empty());
+
     let mut steps = &command.steps[..];
     loop {
         let mut draft =
@@ -99,13 +111,18 @@ fn plan(
         let BatchResult { replies, exceeded_limit } = draft.run_all(steps, soft_limit)?;
         let budget = draft.budget().clone();
         *work = budget.spent().max(*work);
+
         steps = &steps[..replies.len()];
         match (exceeded_limit, command.whole || steps.is_empty(), budget.is_spent()) {
+            // The batch can't be shortened, and has exhausted the budget.
             (true, true, true) => return Err(RedisError::TooCostly.into()),
+            // The batch can't be shortened, and its reads or replies are too large.
             (true, true, false) => return Ok(Plan::default()),
+            // The draft includes the step that exceeded the limit. Start again without it.
             (true, false, _) => continue,
             (false, ..) => {}
         }
+
         let notices = std::mem::take(&mut draft.notices);
         if ctx.level < Level::OF_OWNER_RULES {
             draft.assign_owners(&command.owners);
@@ -113,6 +130,8 @@ fn plan(
             let changes = OwnedChanges { keys, ..OwnedChanges::default() };
             return Ok(Plan { replies, flushed, changes, notices });
         }
+
+        // Determine the owner of each changed key from the key's final value.
         let position = ctx.position;
         let former = draft.former_owners();
         let paged = draft.paged_sessions();
@@ -135,7 +154,9 @@ fn plan(
             assignment.run(keys)
         };
         *work = budget.spent().max(*work);
-        // Only the step that causes a refusal gets it: the steps before it are tried without it.
+
+        // Only the step that causes a refusal should be refused. Retry with fewer steps, until they
+        // succeed or only one step is left.
         steps = match assigned {
             Err(CommandAbort::Refused(_)) if !command.whole && steps.len() > 1 => {
                 &steps[..if budget.is_spent() { 1 } else { steps.len() / 2 }]

@@ -10,8 +10,8 @@
 //! | sorted set | name, and the score as `number` | the score as `order` |
 //! | hash | name, value and expiry as `number` | the expiry, and its write's position as `number` |
 //!
-//! In pages, `members` has a digest of each name as its `order`. The cursor of a scan is such a
-//! digest, so it stays valid whatever changes.
+//! In a paged collection, the `order` of each entry in `members` is a digest of its name. A scan
+//! uses that digest as its cursor, so the cursor stays valid when members are added or removed.
 
 mod members;
 pub(crate) mod pages;
@@ -29,14 +29,16 @@ use crate::ids::{Position, UnixMs};
 use crate::limits::KEY_ELEMENT_BYTES;
 use crate::tables::digest::bytes_digest;
 
-/// A collection with more members or bytes moves into pages.
+/// The most members that are stored inline in a key's row. A larger collection moves into pages.
 const INLINE_MEMBERS_MAX: usize = 128;
+/// The most bytes that are stored inline in a key's row. A larger collection moves into pages.
 const INLINE_BYTES_MAX: usize = 16 * 1024;
-/// Marks a field's entry in `ordered` if the client gave the expiry as a timestamp.
+/// The `value` of a hash field's entry in the `ordered` tree, if the client gave the field's expiry
+/// as a timestamp instead of a duration.
 const ABSOLUTE_EXPIRY_MARKER: Bytes = Bytes::from_static(b"@");
 const SIGN_BIT: u64 = 1 << 63;
 
-/// A collection in a draft.
+/// A hash, list, set or sorted set that is loaded for commands to read and edit.
 #[derive(Clone)]
 pub(super) struct Collection {
     kind: KeyType,
@@ -52,6 +54,7 @@ pub(super) struct Collection {
 
 /// Encodes a score as a non-zero integer with the same sort order.
 pub(super) fn encode_score(score: f64) -> u64 {
+    // Invert negative numbers, whose bits sort in reverse, and move the others above them.
     if score.is_sign_negative() { !score.to_bits() } else { score.to_bits() | SIGN_BIT }
 }
 
@@ -86,7 +89,8 @@ impl Member {
         Self { value, ..Self::default() }
     }
 
-    /// Returns the expiry in a field's `ordered` entry, and the position at which it was set.
+    /// Decodes a hash field's entry in the `ordered` tree. Returns the field's expiry, and the
+    /// position of the command that set the expiry.
     pub(super) fn field_expiry(&self) -> (KeyEnd, Position) {
         let set = Position(if self.value == ABSOLUTE_EXPIRY_MARKER { 0 } else { self.number });
         (KeyEnd { at: UnixMs(self.order), set }, Position(self.number))
@@ -152,7 +156,8 @@ impl Collection {
         fits && self.origin.is_none() && self.field_ends.is_none()
     }
 
-    /// Estimates how many bytes a change writes, excluding existing pages.
+    /// Estimates how many bytes are written when the collection is stored. Changes to existing
+    /// pages are not included, because they are charged when they are made.
     pub(super) fn written_bytes(&self) -> usize {
         match (&self.origin, self.fits_inline()) {
             (Some(_), _) => size_of::<PagesHead>(),
@@ -177,14 +182,17 @@ impl Collection {
         }
     }
 
-    /// Returns the head and the changed pages. Uses `new_id` if the collection has no pages yet.
+    /// Converts the collection to its paged form. Returns the metadata for the key's row, and the
+    /// pages to write or delete. The pages get the id `new_id` if the collection had none before.
     fn into_pages(mut self, new_id: PagesId) -> (PagesHead, PageChanges) {
+        // An inline collection is sorted by name, whereas pages are sorted by the name's digest.
         if self.origin.is_none() && self.kind != KeyType::List {
             let with_digest =
                 |member: Member| Member { order: name_digest(&member.name), ..member };
             self.members =
                 Tree::new(self.members.into_members().into_iter().map(with_digest).collect());
         }
+
         let mut changes = Vec::new();
         let head = PagesHead {
             id: self.origin.map_or(new_id, |origin| origin.id),

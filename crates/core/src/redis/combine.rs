@@ -1,7 +1,7 @@
 //! Unions, intersections and differences of sets and sorted sets.
 //!
-//! An intersection reads all of its smallest set, and a difference all of its first one. The other
-//! sets are only probed for those members, so they may have any size.
+//! An intersection reads every member of its smallest set, and a difference every member of its
+//! first set. The other sets only need lookups of those members, so they may have any size.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::command::{Aggregate, Combination, SortedCombination};
 /// Members with their scores.
 type Scores = BTreeMap<Bytes, f64>;
 
-/// One of the combined keys.
+/// A set or sorted set that is an input of a union, intersection or difference.
 struct Operand<'a> {
     name: &'a Bytes,
     kind: KeyType,
@@ -30,8 +30,9 @@ impl Operand<'_> {
     }
 }
 
-/// Redis counts infinity minus infinity, and infinity times zero, as zero.
+/// Replaces NaN with zero, as Redis does for infinity minus infinity and for infinity times zero.
 fn nan_to_zero(score: f64) -> f64 {
+    // Adding 0.0 turns -0.0 into 0.0.
     if score.is_nan() { 0.0 } else { score + 0.0 }
 }
 
@@ -49,9 +50,11 @@ pub(super) fn combine_sets(
     names: &[Bytes],
     operation: Combination,
 ) -> Result<Scores, CommandAbort> {
+    // Process a repeated key only once. The first key stays first, as a difference requires.
     let mut rest = Vec::from_iter(names.iter().skip(1));
     rest.sort_unstable();
     rest.dedup();
+
     let mut operands = Vec::new();
     let kind = KeyType::Set;
     for name in names.first().into_iter().chain(rest) {
@@ -82,13 +85,16 @@ fn combine(
     aggregate: Aggregate,
 ) -> Result<Scores, CommandAbort> {
     if operation != Combination::Difference {
-        // Redis adds scores in this order, too.
+        // Start with the smallest set. Redis does so too, and the order affects how sums are
+        // rounded.
         operands.sort_by_key(|operand| operand.len);
     }
+
     let mut scores = Scores::new();
     for (index, operand) in operands.iter().enumerate() {
         let set = keys.members(operand.name, operand.kind)?;
         if index == 0 || operation == Combination::Union {
+            // Add all members of this set to the result.
             for member in set.all()? {
                 let entry = scores.entry(member.name.clone());
                 let score = operand.score(member);
@@ -97,10 +103,13 @@ fn combine(
                     .or_insert(score);
             }
         } else if operation == Combination::Difference && operand.len < scores.len() {
+            // This set is smaller than the result so far, so it is cheaper to iterate over it.
             for member in set.all()? {
                 scores.remove(&member.name);
             }
         } else {
+            // Look up each member of the result in this set. An intersection retains the members
+            // that are present, and a difference retains those that are absent.
             let mut retained = Vec::new();
             for (name, old) in scores {
                 match (set.get(&name)?, operation == Combination::Intersection) {
@@ -113,5 +122,6 @@ fn combine(
             scores = retained.into_iter().collect();
         }
     }
+
     Ok(scores)
 }

@@ -1,8 +1,12 @@
 //! Runs commands on keys without writing rows.
 //!
-//! A draft reads each key once, and remembers what it read and changed. Its creator decides what
-//! becomes of the changes: apply writes them, reads have none, and a script's commands become an
-//! entry, with what the script read as guards.
+//! A draft reads each key once, and buffers all changes in memory. It has three uses:
+//!
+//! - The state machine runs writes on a draft, and then stores the changes.
+//! - A node runs read-only commands on a draft, which leaves no changes.
+//! - A node runs a Lua script on a draft, and then proposes the script's commands as a log entry.
+//!   The entry has a guard for each key that the script read, and only applies if those keys are
+//!   unchanged.
 //!
 //! A command that exhausts the draft's budget may be only partly applied. Its reply is
 //! [`RedisError::TooCostly`], and the caller must discard the draft's changes.
@@ -28,7 +32,7 @@ use crate::limits;
 use crate::reply::{KeyNotice, RedisAnswer, Refusal};
 use crate::tables::{RowsResult, TablesError};
 
-/// Finds the keys of a database.
+/// The storage from which a [`Draft`] loads the keys and pages of one Redis database.
 pub trait KeySource {
     /// Returns the row of a key, even if the key has expired or was revoked.
     ///
@@ -42,8 +46,8 @@ pub trait KeySource {
     /// Returns [`TablesError`] if the underlying store fails.
     fn page(&self, origin: &PagesOrigin, number: u64) -> Result<Option<Bytes>, TablesError>;
 
-    /// Returns how many subscribers would receive a message. The state machine doesn't know them;
-    /// only nodes do.
+    /// Returns how many subscribers would receive a published message. The default is 0, because
+    /// subscriptions belong to a node's connections and the state machine doesn't know them.
     fn receivers(&self, _: &ChannelMessage) -> usize {
         0
     }
@@ -57,15 +61,17 @@ struct CachedKey {
     is_changed: bool,
     /// The [`version`] that was read, or `None` if the key didn't exist.
     read_version: Option<Position>,
-    /// Whether `read_version` comes from a row. After a flush, no rows are read.
+    /// Whether the key was looked up in storage, so that `read_version` is meaningful. After a
+    /// flush, the draft treats keys as missing without looking them up.
     was_read: bool,
     /// Whether the stored key has expired.
     has_expired: bool,
-    /// Whether the row is a [suspended] session that no command has logged out.
+    /// Whether changes to the key must be refused, because the stored key is a [suspended] session.
+    /// A command that logs the session out clears this flag.
     is_protected: bool,
-    /// Whether the row has pages, as each hash with expiring fields does.
+    /// Whether the stored key is a paged collection. A hash with expiring fields is always paged.
     has_pages: bool,
-    /// The owner in the row, and whether the key existed.
+    /// The owner and the state of the stored key, or `None` if no owned key is stored.
     owner: Option<(KeyOwner, KeyState)>,
     /// The size as counted by [`Key::written_bytes`].
     bytes: usize,
@@ -81,7 +87,8 @@ impl CachedKey {
         if std::mem::replace(&mut self.is_changed, true) {
             Work::written(grown)
         } else {
-            // The old row is read again, and the expiry index changes.
+            // The first change also pays for reading the old row again, and for updating the expiry
+            // index.
             Work::rows(3) + Work::written(name.len() + grown)
         }
     }
@@ -106,9 +113,10 @@ pub struct Draft<'a> {
     /// The estimated cost of searching the hashes for user ids, if the owner rules require a
     /// search.
     pub(super) search_cost: Option<Work>,
-    /// The keys of `JETON.ADOPT`, each with the earliest time at which its session may have begun.
+    /// The keys that `JETON.ADOPT` has declared to be existing sessions. Each name maps to the
+    /// earliest time at which its session may have begun.
     pub(super) adopted: BTreeMap<Bytes, UnixMs>,
-    /// The rules that find the users of sessions. Only apply sets them.
+    /// The rules that extract a session's user from its value. Empty outside of the state machine.
     pub(super) owner_rules: &'a [OwnerRule],
     /// Whether any key that was read is a suspended session.
     has_suspended: bool,
@@ -117,7 +125,8 @@ pub struct Draft<'a> {
 /// The replies to the commands of a batch that fit within the limits.
 pub(super) struct BatchResult {
     pub(super) replies: Vec<RedisAnswer>,
-    /// Whether one more command ran and exceeded a limit. The draft includes its changes.
+    /// Whether the command after the last reply exceeded a limit. The draft then contains changes
+    /// of that command, and must not be written.
     pub(super) exceeded_limit: bool,
 }
 
@@ -144,12 +153,13 @@ pub(super) type CommandResult = Result<RedisAnswer, CommandAbort>;
 
 /// A group of Redis commands that can run on a draft.
 pub(super) trait Runnable {
-    /// Runs the command, and returns its response.
+    /// Runs the command on the draft `keys`, and returns its reply.
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult;
 }
 
 impl From<CommandAbort> for Error {
-    /// Converts an abort outside of a Redis command, where cost is the only reason for a refusal.
+    /// Converts the abort for callers that read a collection without running a Redis command. Such
+    /// a read is only ever refused for exceeding its budget.
     fn from(stop: CommandAbort) -> Self {
         match stop {
             CommandAbort::Refused(_) => Refusal::too_costly().into(),
@@ -202,15 +212,18 @@ impl<'a> Draft<'a> {
         &self.budget
     }
 
-    /// Runs one command. If it is refused, it has changed nothing: a command that changes several
-    /// keys first does what can be refused. The exception is [`RedisError::TooCostly`].
+    /// Runs one Redis command, and returns its reply, which may be a Redis error.
+    ///
+    /// A refused command leaves the draft unchanged, because commands perform their fallible steps
+    /// first. The exception is [`RedisError::TooCostly`], after which the draft must be discarded.
     ///
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
     pub fn run(&mut self, command: &RedisCommand) -> Result<RedisAnswer, TablesError> {
         let result = match command {
             _ if command.level() > self.level => Err(RedisError::BeyondLevel.into()),
-            // The last command may have left a collection half changed.
+            // The command that exhausted the budget may have left a collection half changed, so no
+            // further command may run.
             _ if self.budget.is_spent() => Err(RedisError::TooCostly.into()),
             RedisCommand::Field(command) => command.run(self),
             RedisCommand::Any(command) => command.run(self),
@@ -220,6 +233,7 @@ impl<'a> Draft<'a> {
             RedisCommand::Set(command) => command.run(self),
             RedisCommand::Sorted(command) => command.run(self),
         };
+
         let result =
             result.and_then(|reply| self.settle_suspended(command, &reply).map(|()| reply));
         let reply = match result {
@@ -227,11 +241,14 @@ impl<'a> Draft<'a> {
             Err(CommandAbort::Refused(error)) => error.into(),
             Err(CommandAbort::Failed(error)) => return Err(error),
         };
+
         let bytes = reply.estimated_size();
-        // A command may request the same value many times.
+        // The reply can be larger than the data that was read, because a command may request the
+        // same value many times.
         let is_too_large = bytes > limits::KEY_READ_BYTES_MAX;
-        // A reply is copied several times before it reaches the client.
+        // Charge four times the reply's size, because it is copied several times on its way out.
         self.budget.spend(Work::built(2) + Work::read(if is_too_large { 0 } else { 4 * bytes }));
+
         Ok(match (self.budget.is_spent(), is_too_large) {
             (true, _) => RedisError::TooCostly.into(),
             (false, true) => RedisError::TooMuch.into(),
@@ -258,6 +275,7 @@ impl<'a> Draft<'a> {
             if self.budget.spent() + self.search_cost.unwrap_or_default() > soft_limit {
                 break;
             }
+
             let reply = self.run(command)?;
             bytes += reply.estimated_size();
             let exceeds_limits = self.budget.is_spent()
@@ -268,6 +286,7 @@ impl<'a> Draft<'a> {
             }
             replies.push(reply);
         }
+
         Ok(BatchResult { replies, exceeded_limit: false })
     }
 
@@ -287,16 +306,18 @@ impl<'a> Draft<'a> {
     #[must_use]
     pub fn is_unchanged(&self) -> bool {
         let is_same = |touched: &CachedKey| {
-            // Deleting a missing key changes nothing, unless the key could reappear.
+            // Deleting a key that appears missing changes nothing, unless the key still has a row
+            // that could become visible again when its owner is resumed or the clock is set back.
             let may_reappear = touched.owner.is_some() || touched.has_expired;
             let was_absent = touched.read_version.is_none() && !may_reappear;
             !touched.is_changed || was_absent && touched.key.is_none()
         };
+
         self.flushed.is_none() && self.notices.is_empty() && self.touched.values().all(is_same)
     }
 
-    /// Returns whether the commands changed a session whose logout blocks further writes to its
-    /// key.
+    /// Returns whether the commands changed a session whose owner rule has `names=unique`. If the
+    /// change is a logout, later writes under the same key name are blocked.
     #[must_use]
     pub fn may_close_a_name(&self) -> bool {
         self.touched.values().any(|touched| {
@@ -333,7 +354,7 @@ impl<'a> Draft<'a> {
         if self.budget.is_spent() { Err(RedisError::TooCostly.into()) } else { Ok(()) }
     }
 
-    /// Checks the length of a key's name, and the size of a value in its row.
+    /// Fails if the key name `name` is too long, or if a value of `bytes` bytes is too large.
     pub(super) fn check(&self, name: &Bytes, bytes: usize) -> Result<(), RedisError> {
         let max = if self.level >= Level::OF_LONG_KEY_NAMES {
             limits::KEY_NAME_BYTES_MAX
@@ -346,32 +367,40 @@ impl<'a> Draft<'a> {
         check_value(bytes)
     }
 
+    /// Returns the cached state of a key, and loads the key from storage on first access.
     fn touch(&mut self, name: &Bytes) -> Result<&mut CachedKey, CommandAbort> {
         self.check(name, 0)?;
+        // Charging nothing only checks that the budget isn't exhausted yet.
         self.charge(Work::NONE)?;
+
         if !self.touched.contains_key(name) {
             let was_read = self.flushed.is_none();
             let found = if was_read { self.source.find(name)? } else { None };
             let mut touched = CachedKey { was_read, ..CachedKey::default() };
             self.budget.spend(Work::rows(1) + Work::read(name.len()));
+
             if let Some(FoundKey { key, state }) = found {
                 let bytes = key.value.bytes();
                 let elements = key.value.elements();
                 // An owned key also requires reading its owner's cutoff and suspension.
                 let roots = Work::rows(if key.owner.is_some() { 2 } else { 0 });
                 self.budget.spend(roots + Work::read(bytes) + Work::built(elements));
+
                 touched.has_expired = key.ends_at().is_some_and(|end| end <= self.now);
                 touched.owner = key.owner.clone().map(|owner| (owner, state));
                 touched.has_pages = key.pages.is_some();
                 touched.is_protected =
                     state == KeyState::Suspended && self.level >= Level::OF_HIDDEN_KEY_DELETION;
                 self.has_suspended |= touched.is_protected;
+
+                // Expired, revoked and suspended keys appear missing to commands.
                 if state == KeyState::Exists {
                     let changed = key.changed;
                     let mut key = Key::from_row(name, key);
                     let ended = key.collection.as_mut().map_or(Ok(0), |collection| {
                         collection.open(&*self.source, &self.budget, self.now).expired_count()
                     })?;
+
                     self.search_cost = self.search_cost.map(|before| before + key.search_work());
                     self.bytes_read += bytes;
                     touched.bytes = key.written_bytes();
@@ -379,9 +408,11 @@ impl<'a> Draft<'a> {
                     touched.key = Some(key);
                 }
             }
+
             self.touched.insert(name.clone(), touched);
         }
-        Ok(self.touched.get_mut(name).expect("it was inserted"))
+
+        Ok(self.touched.get_mut(name).expect("the key was cached above"))
     }
 
     /// Returns the key `name`, if it exists.
@@ -399,17 +430,21 @@ impl<'a> Draft<'a> {
         Ok(Some(key.value.text().ok_or(RedisError::WrongType)?))
     }
 
-    /// Creates or replaces a key. Its value counts as newly built.
+    /// Creates or replaces a key, and charges the budget for building and writing its value.
     pub(super) fn put(&mut self, name: &Bytes, key: Key) -> Result<(), CommandAbort> {
         self.charge(Work::built(key.value.elements()))?;
+        // The size limit of a value doesn't apply to a collection that can move into pages.
         let may_have_pages = key.collection.is_some() && self.level >= Level::OF_PAGED_COLLECTIONS;
         self.check(name, if may_have_pages { 0 } else { key.bytes() })?;
+
+        // Storing a key whose expiry has already passed deletes the key.
         let key = Some(key).filter(|key| key.end.is_none_or(|end| end.at > self.now));
         let touched = self.touch(name)?;
         touched.bytes = key.as_ref().map_or(0, Key::written_bytes);
         let is_deleted =
             std::mem::replace(&mut touched.key, key).is_some() && touched.key.is_none();
         let write_cost = touched.mark_changed(name);
+
         self.notices.extend(is_deleted.then(|| KeyNotice::Deleted(name.clone())));
         self.charge(write_cost)
     }
@@ -431,30 +466,36 @@ impl<'a> Draft<'a> {
     /// Removes and returns a key without notifying subscribers.
     pub(super) fn take(&mut self, name: &Bytes) -> Result<Option<Key>, CommandAbort> {
         let touched = self.touch(name)?;
-        // Also remove the row of a hidden key, because its subject may be resumed later.
+        // Mark the key as changed even if it appears missing. This removes the row of a suspended
+        // session, which would otherwise reappear when its subject is resumed.
         let taken = touched.key.take();
         touched.bytes = 0;
         let removal_cost = touched.mark_changed(name);
         self.budget.spend(removal_cost);
-        // A deleted value takes no memory.
+
+        // A deleted value takes no memory, so it no longer counts towards the read limit.
         let in_row = taken.as_ref().filter(|key| key.origin().is_none());
         self.bytes_read -= in_row.map_or(0, Key::bytes).min(self.bytes_read);
         Ok(taken)
     }
 
-    /// Records when a session began. An unowned key is marked as changed, so that it gets an owner.
+    /// Runs `JETON.ADOPT`: records that the session in the key `name` began no earlier than
+    /// `since`. A key without an owner is marked as changed, so that an owner is assigned to it.
     pub(super) fn adopt(&mut self, name: &Bytes, since: UnixMs) -> Result<(), CommandAbort> {
         if since > self.now.plus(limits::ACCESS_SKEW) {
             let message = "ERR the time is in the future: give it in Unix milliseconds";
             return Err(RedisError::new(message).into());
         }
+
         let touched = self.touch(name)?;
-        // An import may replace its copy of a suspended session.
+        // Allow the following commands to overwrite a suspended session, so that an import can
+        // update its earlier copy. A change that was made before the adoption is still refused.
         touched.is_protected &= touched.is_changed;
         if touched.key.is_some() && touched.owner.is_none() {
             let write_cost = touched.mark_changed(name);
             self.charge(write_cost)?;
         }
+
         self.adopted.insert(name.clone(), since);
         Ok(())
     }
@@ -466,9 +507,11 @@ impl<'a> Draft<'a> {
         Ok(self.source.receivers(message))
     }
 
-    /// Deletes the row of an expired or suspended key, for commands that remove all or part of a
-    /// key. Otherwise the key would reappear if the clock were set back or its user resumed. For a
-    /// suspended session, [`suspended`] then decides whether the deletion is refused.
+    /// Deletes the row of a key that is hidden because it is expired or suspended.
+    ///
+    /// Commands that remove all or part of a key call this. Otherwise the removed data would
+    /// reappear if the clock were set back or the user resumed. For a suspended session, the
+    /// [`suspended`] module then decides whether the deletion is refused.
     pub(super) fn delete_hidden(&mut self, name: &Bytes) -> Result<(), CommandAbort> {
         let level = self.level;
         let touched = self.touch(name)?;
@@ -505,15 +548,18 @@ impl<'a> Draft<'a> {
         if end == old {
             return Ok(true);
         }
-        let touched = self.touched.get_mut(name).expect("it was read");
+
+        let touched = self.touched.get_mut(name).expect("the key was loaded above");
         match touched.key.as_mut().filter(|_| end.is_none_or(|end| end.at > self.now)) {
             Some(key) => key.end = end,
             None => {
+                // The new expiry has already passed, which deletes the key.
                 touched.key = None;
                 touched.bytes = 0;
                 self.notices.push(KeyNotice::Deleted(name.clone()));
             }
         }
+
         self.budget.spend(touched.mark_changed(name));
         Ok(true)
     }
@@ -549,7 +595,8 @@ impl<'a> Draft<'a> {
         (self.flushed, keys.collect())
     }
 
-    /// Returns the previous owners of the changed keys that existed and were read.
+    /// Returns the owner that each changed key had before the draft, by key name. Omits keys that
+    /// had no owner, didn't exist, or were not read from storage.
     pub(super) fn former_owners(&self) -> BTreeMap<Bytes, KeyOwner> {
         let changed = self.touched.iter().filter(|(_, touched)| touched.is_changed);
         let owners = changed.filter_map(|(name, touched)| match &touched.owner {
@@ -570,6 +617,9 @@ impl<'a> Draft<'a> {
         for (name, subject) in owners {
             let Some(touched) = self.touched.get_mut(name) else { continue };
             let Some(key) = touched.key.as_mut().filter(|_| touched.is_changed) else { continue };
+
+            // Keep the owner's old position if the same user's key still exists or was only just
+            // revoked. A late save of a revoked session then stays revoked.
             let since = touched.owner.as_ref().filter(|(owner, state)| {
                 let is_same = match state {
                     KeyState::Exists => true,
@@ -578,6 +628,7 @@ impl<'a> Draft<'a> {
                 };
                 is_same && owner.subject == *subject
             });
+
             let since = since.map_or(self.position, |(owner, _)| owner.since);
             key.owner = Some(KeyOwner::new(subject.clone(), since));
         }

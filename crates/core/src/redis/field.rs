@@ -46,8 +46,9 @@ impl FieldChange {
         }
     }
 
-    /// Applies the change to existing fields. `decide` returns whether to change a field, and its
-    /// reply.
+    /// Applies the change to `fields` of the hash `name`, and returns one reply per field. For an
+    /// existing field, `decide` returns whether to change it and what to reply. A missing field
+    /// gets the reply `absent`.
     fn apply(
         self,
         keys: &mut Draft<'_>,
@@ -55,13 +56,16 @@ impl FieldChange {
         absent: &RedisAnswer,
         decide: impl Fn(&Member) -> (bool, RedisAnswer),
     ) -> CommandResult {
-        // Only a deleting command may remove an expired key.
+        // Return early for a missing key, because `edit` would remove the row of an expired key.
+        // Only a command that deletes fields may do that.
         if self != Self::Delete && keys.get(name)?.is_none() {
             return reply_for_each(fields, |_| Ok(absent.clone()));
         }
+
         keys.edit(name, Hash, [], |hash| {
             reply_for_each(fields, |name| {
                 let field = hash.get(name)?.cloned();
+                // Also delete a field that appears missing: it may be expired but still stored.
                 let (should_change, reply) =
                     field.as_ref().map_or((self == Self::Delete, absent.clone()), &decide);
                 if should_change {
@@ -84,6 +88,7 @@ impl Runnable for FieldCommand {
                 let since = if *is_left { keys.now } else { UnixMs(0) };
                 let unit = if *in_seconds { 1_000 } else { 1 };
                 let time = |end: UnixMs| RedisAnswer::Int(end.since(since).0.div_ceil(unit) as i64);
+
                 let hash = keys.members(name, Hash)?;
                 reply_for_each(fields, |field| {
                     Ok(hash.get(field)?.map_or(NO_FIELD_REPLY, |member| {
@@ -121,11 +126,13 @@ impl Runnable for FieldCommand {
                 keys.delete_hidden_if_expiring(name, *end)?;
                 let change = FieldChange::new(keys, *end);
                 keys.edit(name, Hash, pairs.iter().flat_map(|pair| [&pair.0, &pair.1]), |hash| {
+                    // A conditional write only happens if every field meets the condition.
                     for (field, _) in pairs.iter().filter(|_| *when != SetWhen::Always) {
                         if hash.has(field)? != (*when == SetWhen::Present) {
                             return Ok(false.into());
                         }
                     }
+
                     for pair in pairs {
                         let number = hash.get(&pair.0)?.map_or(0, |old| old.number);
                         change.write(hash, Member { number, ..Member::field(pair.clone()) })?;

@@ -1,4 +1,4 @@
-//! `FLUSHDB`: deletes all keys of a database with one row.
+//! `FLUSHDB`: deletes all keys of a database by writing a single row.
 //!
 //! Readers ignore all keys that were last changed before the flush's position. The sweep then
 //! removes their rows, and finally the flush's own row.
@@ -33,7 +33,8 @@ pub(super) fn position(tables: &dyn ReadTables, id: &TenantId, db: u8) -> RowsRe
     Ok(flush.map_or(Position::default(), |flush| flush.position))
 }
 
-/// Returns whether the key with this row was flushed.
+/// Returns whether a pending flush has deleted the Redis key that is stored under the row key
+/// `key`.
 pub(crate) fn is_flushed(tables: &dyn ReadTables, key: &[u8], head: &KeyHead) -> RowsResult<bool> {
     let Some(key) = keys::redis::RedisKey::parse(key) else { return Ok(false) };
     Ok(head.changed < position(tables, &key.tenant, key.db)?)
@@ -45,28 +46,33 @@ pub(super) fn begin(ctx: &mut Context<'_>, id: &TenantId, db: u8) -> RowsResult<
     if ctx.tables.scan(&from, &to, 1)?.is_empty() {
         return Ok(());
     }
+
     let flush = Flush { position: ctx.position, swept: None };
     expiry::write(ctx, keys::redis::flush(id, db), &flush, ctx.now)
 }
 
-/// Deletes all keys of a tenant. A restore from a backup does this, too: sessions may have ended
-/// after the backup.
+/// Flushes all Redis databases of a tenant. Restoring a backup also calls this, because the backup
+/// may contain sessions that were logged out after it was taken.
 pub(crate) fn begin_all(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
     (0..limits::KEY_DATABASES).try_for_each(|db| begin(ctx, id, db))
 }
 
-/// Called by the sweep: removes some of the flushed rows.
+/// Removes one batch of the rows that a flush has deleted. The sweep calls it with the key of a
+/// [`Flush`] row until the whole database has been scanned.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let (id, db) = keys::redis::parse_flush(key).expect("only flushes of their kind are due");
-    let bytes = ctx.tables.get(key)?.expect("the sweep has found it");
+    let (id, db) = keys::redis::parse_flush(key).expect("the key is a flush's row key");
+    let bytes = ctx.tables.get(key)?.expect("the sweep just read this row");
     let mut flush: Flush = decode_row(&bytes)?;
+
     let (first, to) = keys::range(keys::redis::database(&id, db));
     let mut from = flush.swept.as_deref().map_or(first, keys::successor);
+
+    // Each key counts as two rows: its own row and its entry in the expiry index.
     let rows_max = (rows_max as usize / 2).clamp(1, limits::FLUSH_ROWS_MAX);
     let mut rows = 0;
     let mut remaining = rows_max;
     let has_more = loop {
-        // Keys may be large, so no more are read than the budget lets this step visit.
+        // Values may be large, so read them in small batches and check the budget after each batch.
         let page = remaining.min(SWEEP_BATCH_ROWS);
         let found = ctx.tables.scan(&from, &to, page)?;
         for (key, bytes) in &found {
@@ -75,6 +81,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
                 rows += 2;
             }
         }
+
+        // A short batch means that the end of the database was reached.
         let Some((last, _)) = found.last().filter(|_| found.len() == page) else { break false };
         from = keys::successor(last);
         flush.swept = Some(last.clone());
@@ -83,9 +91,11 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
             break true;
         }
     };
+
     if !has_more {
         return Ok(VisitResult::Bulk { rows, next: None });
     }
+
     ctx.put(key.to_vec(), Some(&bytes), encode(&flush));
     Ok(VisitResult::Bulk { rows, next: Some(ctx.now.plus(DurationMs(1))) })
 }

@@ -69,6 +69,7 @@ impl Runnable for HashCommand {
             Self::Add { name, field, by } => {
                 let old = keys.members(name, Hash)?.value(field)?.cloned();
                 keys.charge(Work::read(old.as_ref().map_or(0, Bytes::len)))?;
+
                 let old = old.map_or(Some(0), |text| integer(&text));
                 let old = old.ok_or(RedisError::FieldNotInteger)?;
                 let new = old.checked_add(*by).ok_or(RedisError::Overflow)?;

@@ -13,7 +13,8 @@ use crate::codec::decode_row;
 use crate::ids::{Position, UnixMs};
 use crate::tables::{ReadTables, RowsResult};
 
-/// A [`super::StoredKey`] with its value skipped. The field order must match.
+/// The metadata of a Redis key: a [`super::StoredKey`] that is decoded without its value. Both
+/// types decode the same bytes, so their fields must be in the same order.
 #[derive(Deserialize)]
 #[serde(rename(deserialize = "StoredKey"))]
 pub(crate) struct KeyHead {
@@ -26,7 +27,8 @@ pub(crate) struct KeyHead {
     long_name: Option<Bytes>,
 }
 
-/// A [`super::KeyValue`] with its contents skipped. The variant order must match.
+/// The type and element count of a [`super::KeyValue`], decoded without its contents. Both types
+/// decode the same bytes, so their variants must be in the same order.
 #[derive(Deserialize)]
 #[serde(rename = "KeyValue")]
 enum SkippedValue {
@@ -65,7 +67,8 @@ impl KeyHead {
         Ok(head)
     }
 
-    /// Returns the key's full name, given the name part of its row key.
+    /// Returns the key's full name. `key_suffix` is the name part of the row key, which for a long
+    /// name contains only a digest.
     pub(super) fn name<'a>(&'a self, key_suffix: &'a [u8]) -> &'a [u8] {
         self.long_name.as_deref().unwrap_or(key_suffix)
     }
@@ -107,6 +110,7 @@ mod tests {
     fn head_decodes_every_field_except_the_value() {
         let one = Bytes::from("one");
         let two = Bytes::from("two");
+
         for value in [
             KeyValue::Text(one.clone()),
             KeyValue::Hash([(one.clone(), two.clone())].into()),
@@ -121,6 +125,7 @@ mod tests {
             let due = Some(UnixMs(9));
             let long_name = Some("long".into());
             let row = StoredKey { value, end, changed, owner, due, pages: None, long_name };
+
             let head = KeyHead::decode(&MemTables::new(), &encode(&row)).unwrap();
             assert_eq!((head.kind(), head.elements()), (row.value.kind(), row.value.elements()));
             assert_eq!(

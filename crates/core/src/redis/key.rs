@@ -1,4 +1,4 @@
-//! A key in a draft.
+//! The in-memory form of a Redis key.
 
 use super::collection::Collection;
 use super::row::{KeyEnd, KeyOwner, KeyValue, PagesOrigin, StoredKey};
@@ -6,10 +6,10 @@ use crate::budget::Work;
 use crate::context::level::Level;
 use crate::limits;
 
-/// A key in a draft.
+/// A Redis key's value, expiry and owner, in the form in which commands read and edit them.
 #[derive(Clone)]
 pub(super) struct Key {
-    /// Empty while there is a `collection`.
+    /// The inline value. While `collection` is set, it is empty and only indicates the key's type.
     pub(super) value: KeyValue,
     /// The members, if they are stored in pages or a command has unpacked them.
     pub(super) collection: Option<Box<Collection>>,
@@ -37,7 +37,8 @@ impl Key {
         self.collection.as_ref().map_or_else(|| self.value.bytes(), |collection| collection.bytes)
     }
 
-    /// Estimates how many bytes a change writes, excluding existing pages.
+    /// Estimates how many bytes are written when the key is stored. Changes to existing pages are
+    /// not included, because they are charged when they are made.
     pub(super) fn written_bytes(&self) -> usize {
         self.collection
             .as_ref()

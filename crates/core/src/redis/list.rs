@@ -19,6 +19,7 @@ pub(super) fn resolve_range(from: i64, to: i64, len: usize) -> Range<usize> {
     if from > to { 0..0 } else { from as usize..to as usize + 1 }
 }
 
+/// Resolves a Redis index, which counts from the end if negative. Returns `None` if out of range.
 fn index(index: i64, len: usize) -> Option<usize> {
     let offset = if index < 0 { index.saturating_add(len as i64) } else { index };
     usize::try_from(offset).ok().filter(|offset| *offset < len)
@@ -42,8 +43,8 @@ fn element(list: &Members<'_>, at: i64) -> Result<Option<Bytes>, CommandAbort> {
     Ok(found.first().map(|element| element.value.clone()))
 }
 
-/// Returns up to `max` indexes of `value`, comparing at most `compared_max` elements. 0 is
-/// unlimited.
+/// Returns the indexes of the elements that equal `value`. Stops after `max` matches, or after
+/// comparing `compared_max` elements. For both limits, 0 means unlimited.
 fn find(
     list: &Members<'_>,
     value: &Bytes,
@@ -73,10 +74,12 @@ impl Runnable for ListCommand {
                 RedisAnswer::texts(found.iter().map(|element| &element.value))
             }
             Self::Find { name, value, rank, count, looks_max } => {
+                // `LPOS` starts at match number `rank`, and searches backwards if it is negative.
                 let skip = rank.unsigned_abs().saturating_sub(1);
                 let wanted = count.unwrap_or(1);
                 let max = if wanted == 0 { 0 } else { skip.saturating_add(wanted) };
                 let found = find(&keys.members(name, List)?, value, *rank < 0, (max, *looks_max))?;
+
                 let mut found = found.into_iter().skip(skip as usize).map(RedisAnswer::count);
                 match count {
                     None => found.next().unwrap_or(RedisAnswer::Nil),
@@ -95,6 +98,7 @@ impl Runnable for ListCommand {
                 if keys.get(name)?.is_none() {
                     return Ok(count.map_or(RedisAnswer::Nil, |_| RedisAnswer::NilList));
                 }
+
                 let pop_count = count.unwrap_or(1) as usize;
                 let taken = keys.edit(name, List, [], |list| take(list, pop_count, *front))?;
                 match count {
@@ -105,6 +109,7 @@ impl Runnable for ListCommand {
             Self::Move { from, to, from_front, to_front } => {
                 let moved = element(&keys.members(from, List)?, if *from_front { 0 } else { -1 })?;
                 let Some(moved) = moved else { return Ok(RedisAnswer::Nil) };
+
                 if from != to {
                     // Push first, because it fails if the destination has another type.
                     keys.edit(to, List, [&moved], |list| push(list, &moved, *to_front))?;
@@ -123,6 +128,7 @@ impl Runnable for ListCommand {
             })?,
             Self::Insert { name, before, pivot, value } => {
                 keys.edit(name, List, [value], |list| {
+                    // Search from the front for the first occurrence of the pivot.
                     let Some(at) = find(list, pivot, false, (1, 0))?.pop() else {
                         return Ok(RedisAnswer::Int(if list.len()? == 0 { 0 } else { -1 }));
                     };
@@ -132,6 +138,8 @@ impl Runnable for ListCommand {
             }
             Self::Remove { name, count, value } => keys.edit(name, List, [], |list| {
                 let mut found = find(list, value, *count < 0, (count.unsigned_abs(), 0))?;
+
+                // Remove runs of adjacent matches from the back, so that the indexes stay valid.
                 found.sort_unstable();
                 for run in found.chunk_by(|previous, next| previous + 1 == *next).rev() {
                     list.drain(run[0]..run[0] + run.len())?;
@@ -141,7 +149,9 @@ impl Runnable for ListCommand {
             Self::Trim { name, from, to } => keys.edit(name, List, [], |list| {
                 let len = list.len()?;
                 let retained = resolve_range(*from, *to, len);
-                // Copying an element costs about eight times as much as removing one.
+
+                // Copying an element costs about eight times as much as removing one, so only
+                // rebuild the list if less than an eighth of it remains.
                 if 8 * retained.len() < len {
                     list.replace(list.range(retained)?.into_iter().cloned().collect());
                 } else {

@@ -8,7 +8,8 @@ use super::draft::{CommandAbort, Draft};
 use crate::budget::Work;
 use crate::command::{RedisError, float};
 
-/// Adds `by` to the number in `text`, which may have any length. A missing text counts as 0.
+/// Parses `text` as a float, adds `by`, and returns the formatted sum. `None` counts as 0. The text
+/// may have any length, so parsing it is charged to the budget.
 pub(super) fn add_float(
     keys: &Draft<'_>,
     text: Option<&Bytes>,
@@ -17,7 +18,8 @@ pub(super) fn add_float(
 ) -> Result<Bytes, CommandAbort> {
     keys.charge(Work::visited(text.map_or(0, Bytes::len)))?;
     let old = text.map_or(Some(0.0), |text| float(text)).ok_or(parse_error)?;
-    // Printing is slow for numbers like 1e-300.
+
+    // Charge for each digit, because formatting a number like 1e-300 is slow.
     keys.charge(Work::built(old.to_string().len() + by.to_string().len()))?;
     Ok(sum(old, by).ok_or(RedisError::NotFinite)?.into())
 }
@@ -26,10 +28,12 @@ pub(super) fn add_float(
 /// finite.
 fn sum(left: f64, right: f64) -> Option<String> {
     let sum = Some(left + right).filter(|sum| sum.is_finite())?;
+
     let decimal_places =
         |number: f64| number.to_string().split_once('.').map_or(0, |(_, rest)| rest.len());
     // The exact sum has no more decimal places than its operands.
     let text = format!("{sum:.*}", decimal_places(left).max(decimal_places(right)));
+
     let text =
         if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
     Some(if text == "-0" { "0".to_owned() } else { text.to_owned() })
@@ -46,6 +50,8 @@ impl SeededRandom {
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^= mixed >> 31;
+
+        // Scale the 64 random bits to the range, without a division.
         ((u128::from(mixed) * bound as u128) >> 64) as usize
     }
 
@@ -57,6 +63,7 @@ impl SeededRandom {
             if repeats {
                 return self.below(len);
             }
+
             let current = moved.get(&index).copied().unwrap_or(index);
             let other = index + self.below(len - index);
             moved.insert(other, current).unwrap_or(other)
@@ -81,6 +88,7 @@ mod tests {
         ] {
             assert_eq!(sum(left, right).as_deref(), Some(expected), "{left} + {right}");
         }
+
         assert_eq!(sum(f64::MAX, f64::MAX), None);
         assert_eq!(sum(f64::INFINITY, 1.0), None);
     }
@@ -88,10 +96,13 @@ mod tests {
     #[test]
     fn indexes_match_a_fisher_yates_shuffle() {
         for seed in 0..100 {
+            // Shuffle eagerly with the same seed, to get the expected order.
             let mut all = Vec::from_iter(0..9);
             let mut random = SeededRandom(seed);
             (0..9).for_each(|index| all.swap(index, index + random.below(9 - index)));
             assert_eq!(Vec::from_iter(SeededRandom(seed).indexes(9, false)), all);
+
+            // With repeats, the iterator yields more indexes than the range has.
             assert!(SeededRandom(seed).indexes(9, true).nth(99).is_some_and(|index| index < 9));
         }
     }

@@ -2,15 +2,17 @@
 
 use crate::budget::{Budget, Work};
 
-/// Returns whether `text` matches `pattern`. Each step, up to the product of their lengths, is
-/// charged to the budget. Once the budget is exhausted nothing matches, and the caller must refuse
-/// the command.
+/// Returns whether `text` matches the glob `pattern`.
+///
+/// Matching can take up to `pattern.len() * text.len()` steps, and each is charged to `budget`.
+/// Once the budget is exhausted this returns `false`, and the caller must refuse the command.
 #[must_use]
 pub fn matches(pattern: &[u8], text: &[u8], budget: &Budget) -> bool {
     let mut offset = 0;
     let mut text_offset = 0;
     // The backtracking point: the offsets in the pattern and text after the last `*`.
     let mut star = None;
+
     while !budget.is_spent() {
         budget.spend(Work::pattern(1));
         if pattern.get(offset) == Some(&b'*') {
@@ -21,6 +23,7 @@ pub fn matches(pattern: &[u8], text: &[u8], budget: &Budget) -> bool {
         if offset == pattern.len() && text_offset == text.len() {
             return true;
         }
+
         let len =
             text.get(text_offset).and_then(|byte| first_matches(&pattern[offset..], *byte, budget));
         if let Some(len) = len {
@@ -28,6 +31,7 @@ pub fn matches(pattern: &[u8], text: &[u8], budget: &Budget) -> bool {
             text_offset += 1;
             continue;
         }
+
         // Backtrack: let the last `*` match one more byte.
         let Some((after, from)) = star.filter(|(_, from)| *from < text.len()) else { return false };
         offset = after;
@@ -52,11 +56,13 @@ fn first_matches(pattern: &[u8], byte: u8, budget: &Budget) -> Option<usize> {
     }
 }
 
-/// Returns whether `byte` is in the character class after `[`, and the class's remaining length.
+/// Matches `byte` against a character class. `rest` is the pattern after the opening `[`. Returns
+/// whether the byte matches, and how many bytes of `rest` belong to the class.
 fn match_class(rest: &[u8], byte: u8) -> (bool, usize) {
     let is_negated = rest.first() == Some(&b'^');
     let mut offset = usize::from(is_negated);
     let mut found = false;
+
     while let Some(next) = rest.get(offset).filter(|next| **next != b']') {
         match rest[offset..] {
             [b'\\', literal, ..] => {
@@ -73,6 +79,7 @@ fn match_class(rest: &[u8], byte: u8) -> (bool, usize) {
             }
         }
     }
+
     (found != is_negated, (offset + 1).min(rest.len()))
 }
 
@@ -125,8 +132,12 @@ mod tests {
     #[test]
     fn many_stars_are_cheap_and_budget_bounds_backtracking() {
         let long = "a".repeat(250_000);
+
+        // These patterns take linear time, so they stay within the budget.
         assert_eq!(match_with_budget(&("a*".repeat(500) + "c"), &long), (false, false));
         assert_eq!(match_with_budget("*a", &long), (true, false));
+
+        // These patterns take quadratic time, so they exhaust the budget.
         assert_eq!(match_with_budget(&format!("*{}b", &long[..125_000]), &long), (false, true));
         assert_eq!(match_with_budget(&format!("*[{}]", "b".repeat(100_000)), &long), (false, true));
     }

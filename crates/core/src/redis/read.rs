@@ -1,4 +1,4 @@
-//! Reads keys from rows, for apply and for nodes.
+//! Reads Redis keys from their rows, both in the state machine and for a node's reads and scripts.
 
 use bytes::Bytes;
 
@@ -47,13 +47,14 @@ impl<'a> DatabaseRows<'a> {
         head.changed < self.flushed
     }
 
-    /// Returns the head of a key's row, even if the key has expired or was revoked.
+    /// Returns the metadata of the key `name`, even if the key has expired or was revoked.
     pub(super) fn head(&self, name: &[u8]) -> RowsResult<Option<KeyHead>> {
         let row = self.rows.tables.get(&keys::redis::key(self.rows.id(), self.db, name))?;
         row.map(|row| KeyHead::decode(self.rows.tables, &row)).transpose()
     }
 
-    /// Returns the head of a row if its key exists.
+    /// Decodes a key's metadata. Returns `None` if the key is expired, flushed, revoked or
+    /// suspended.
     fn existing_head(&self, row: &[u8]) -> RowsResult<Option<KeyHead>> {
         let head = KeyHead::decode(self.rows.tables, row)?;
         Ok((self.head_state(&head)? == KeyState::Exists).then_some(head))
@@ -68,6 +69,7 @@ impl<'a> DatabaseRows<'a> {
         if changed < self.flushed || end.is_some_and(|end| self.rows.now >= end) {
             return Ok(KeyState::Expired);
         }
+
         let Some(owner) = owner else { return Ok(KeyState::Exists) };
         Ok(match roots::revoked_by(self.rows, &owner.roots())? {
             None => KeyState::Exists,
@@ -81,10 +83,13 @@ impl<'a> DatabaseRows<'a> {
         if self.rows.tables.is_spent() {
             return Err(Refusal::too_costly().into());
         }
+
         let key = keys::redis::key(self.rows.id(), self.db, name);
         let Some(row) = self.rows.tables.get(&key)? else { return Ok(None) };
         let Some(head) = self.existing_head(&row)? else { return Ok(None) };
         let Some(pages) = &head.pages else { return Ok(Some(head.changed)) };
+
+        // The version of a paged hash also depends on how many of its fields have expired.
         let mut collection = Collection::from_pages(head.kind(), pages, name, head.changed);
         let ended =
             collection.open(self, &Budget::new(Work::COMMAND), self.rows.now).expired_count()?;
@@ -116,7 +121,8 @@ impl KeySource for DatabaseRows<'_> {
     }
 }
 
-/// Returns the head of a key that is neither expired nor flushed, even if revoked or suspended.
+/// Returns the metadata of a Redis key, or `None` if the key is missing, expired or flushed. Keys
+/// of revoked and suspended owners are returned.
 pub(crate) fn unexpired_head(
     rows: TenantRows<'_>,
     db: u8,
@@ -127,8 +133,9 @@ pub(crate) fn unexpired_head(
     Ok((DatabaseRows::open(rows, db)?.head_state(&head)? != KeyState::Expired).then_some(head))
 }
 
-/// Runs read-only commands in order, and returns at least the first reply. Stops early if the
-/// replies or values get too large or, unless `whole` is set, after one step's work.
+/// Runs read-only commands in order, and returns the replies of those that ran. The first command
+/// always runs. Stops early if the replies or values get too large. Unless the batch is atomic
+/// (`whole`), it also stops once its work exceeds [`Work::STEP`].
 ///
 /// # Errors
 /// Returns [`Refusal::TenantUnknown`], [`Refusal::LimitReached`] if the budget is exceeded, or a
@@ -145,19 +152,23 @@ pub fn run_reads(
     let rows = DatabaseRows::open(loaded_tenant.rows(tables, now), db)?;
     let mut replies = Vec::with_capacity(commands.len());
     let mut bytes = 0;
+
     // Share one draft, so that a large value that many commands read is decoded once.
     let mut draft = Draft::new(rows, now, Position::default());
     for command in commands {
         let reply = draft.run(command)?;
+        // Omit this reply, because the command may succeed when it is run in a new batch.
         if !replies.is_empty() && draft.exceeds_limits(&reply) {
             break;
         }
+
         bytes += reply.estimated_size();
         replies.push(reply);
         if bytes >= limits::PAGE_BYTES_MAX || !whole && draft.budget().spent() > Work::STEP {
             break;
         }
     }
+
     charge_for_draft(tables, draft.budget().spent());
     if whole && draft.budget().is_spent() {
         return Err(Refusal::too_costly().into());
@@ -165,15 +176,16 @@ pub fn run_reads(
     Ok(replies)
 }
 
-/// Charges a draft's work to the budget of `tables`. Both have counted the draft's row accesses, so
-/// only the difference is charged.
+/// Charges a draft's `work` to the budget of `tables`. That budget has already counted the rows
+/// that the draft read, so only the remainder is charged.
 pub(super) fn charge_for_draft(tables: &dyn ReadTables, work: Work) {
     if let Some(budget) = tables.budget() {
         budget.spend(work - budget.spent());
     }
 }
 
-/// Returns a guard that holds as long as the key is unchanged.
+/// Returns a guard with the key's current version. A write that carries the guard only applies if
+/// the key has not changed in the meantime, as after `WATCH`.
 ///
 /// # Errors
 /// Fails if the tenant is unknown, the budget is exceeded, or storage fails.
@@ -189,7 +201,7 @@ pub fn guard(
     Ok(RedisKeyGuard { name: Bytes::copy_from_slice(name), changed })
 }
 
-/// Finds a key, for a [`Draft`] on a node.
+/// Loads a key's row and state, for a [`Draft`] that runs outside of the state machine.
 ///
 /// # Errors
 /// Fails if the tenant is unknown, or storage fails.
@@ -204,11 +216,12 @@ pub fn find(
     Ok(DatabaseRows::open(loaded_tenant.rows(tables, now), db)?.find(name)?)
 }
 
-/// Reads a page for a [`Draft`] on a node. Returns `None` if the key has changed since the draft
-/// read it, because the pages could then be inconsistent.
+/// Reads a collection's page, for a [`Draft`] that runs outside of the state machine. Returns
+/// `None` if the key has changed since the draft read it, because the page might then be
+/// inconsistent with the pages that the draft already has.
 ///
 /// # Errors
-/// If the rows can't be read.
+/// Fails if the rows can't be read.
 pub fn find_page(
     tables: &dyn ReadTables,
     tenant: &TenantId,
@@ -242,7 +255,7 @@ pub fn guards_hold(
 /// One page of a scan over the keys of a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyPage {
-    /// Names and types.
+    /// The name and type of each key on this page.
     pub keys: Vec<(Bytes, KeyType)>,
     /// The number of keys on this page that have an expiry.
     pub expiring: usize,
@@ -280,6 +293,7 @@ pub fn page(
     let (_, end) = keys::range(keys::redis::database(tenant, db));
     let mut page = KeyPage { keys: Vec::new(), expiring: 0, next: 0 };
     let Some(from) = keys::redis::hash_prefix(tenant, db, cursor) else { return Ok(page) };
+
     let mut found = tables.scan(&from, &end, rows_max)?;
     if let Some((last, _)) = found.last().filter(|_| found.len() >= rows_max)
         && let Some(RedisKey { hash, .. }) = RedisKey::parse(last)
@@ -290,6 +304,7 @@ pub fn page(
         let to = next.unwrap_or(end);
         found.extend(tables.scan(&keys::successor(last), &to, HASH_COLLISIONS_MAX)?);
     }
+
     for (key, bytes) in &found {
         let Some(RedisKey { name, .. }) = RedisKey::parse(key) else { continue };
         let head = KeyHead::decode(tables, bytes)?;
@@ -300,5 +315,6 @@ pub fn page(
             page.expiring += usize::from(head.end.is_some());
         }
     }
+
     Ok(page)
 }

@@ -1,4 +1,4 @@
-//! The row of a key, and whether it exists for callers.
+//! The stored form of a Redis key, and the states in which a stored key can be.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -163,7 +163,8 @@ pub struct StoredKey {
     pub(super) long_name: Option<Bytes>,
 }
 
-/// Identifies a collection's pages: the creating command's position, and an index within it.
+/// Identifies a collection's pages. It consists of the position of the command that created them,
+/// and the index of the key among the keys that this command changed.
 pub(super) type PagesId = (Position, u64);
 
 /// The metadata of a paged collection, stored in its key's row.
@@ -180,7 +181,7 @@ pub(super) struct PagesHead {
     pub(super) field_ends: Option<FieldEnds>,
 }
 
-/// A page, and the number of members in or below it.
+/// A reference to a page of a collection's tree, with the number of members in that subtree.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct PageLink {
     /// The page number, or 0 if the page is not stored.
@@ -192,7 +193,7 @@ pub(super) struct PageLink {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(super) struct FieldEnds {
     pub(super) first: UnixMs,
-    /// `None` if some field never expires.
+    /// The latest expiry of any field, or `None` if some field never expires.
     pub(super) last: Option<UnixMs>,
 }
 
@@ -205,13 +206,15 @@ pub struct PagesOrigin {
     pub(super) bytes: usize,
 }
 
-/// Returns the key's own expiry or the expiry of its last field, whichever is earlier.
+/// Returns when a key stops existing: at its own expiry, or earlier if it is a hash whose fields
+/// have all expired by then. Returns `None` if the key never expires.
 pub(super) fn ends_at(end: Option<KeyEnd>, pages: Option<&PagesHead>) -> Option<UnixMs> {
     end.map(|end| end.at).into_iter().chain(pages.and_then(|head| head.field_ends?.last)).min()
 }
 
-/// Returns the version that guards compare. A hash also changes when a field expires, so the number
-/// of expired fields is mixed into the high bits of the position.
+/// Returns a key's version, by which `WATCH` and scripts detect concurrent changes. It is the
+/// position of the last write. A hash also changes without a write when a field expires, so the
+/// number of expired fields is mixed into the high bits.
 pub(super) fn version(changed: Position, expired_fields: usize) -> Position {
     Position(changed.0 ^ (expired_fields as u64).reverse_bits())
 }
@@ -236,18 +239,18 @@ pub struct KeyEnd {
     pub set: Position,
 }
 
-/// The subject of a key.
+/// The user to whom a Redis key belongs. Revoking that user removes the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "KeyOwner")]
 pub struct KeyOwner {
-    /// The subject.
+    /// The user's id.
     pub subject: SubjectId,
     /// The position since which the subject has owned the key. Only later cutoffs revoke the key.
     pub since: Position,
-    /// Whether no later login uses the key's name.
+    /// Whether the app gives each login a new key name, so that this name is never reused.
     pub has_unique_name: bool,
-    /// Whether the key's rule had `names=unique`. Stored because the sweep has no access to the
-    /// rules.
+    /// Whether a logout or an expiry blocks further writes under the key's name, because its owner
+    /// rule had `names=unique`. It is stored because the sweep has no access to the rules.
     pub closes_name: bool,
 }
 
@@ -280,14 +283,14 @@ impl KeyOwner {
     }
 }
 
-/// A key's row, and whether the key exists.
+/// A key as loaded from storage, with the state that decides whether commands can see it.
 #[derive(Debug, Clone)]
 pub struct FoundKey {
     pub(super) key: StoredKey,
     pub(super) state: KeyState,
 }
 
-/// Whether a key that has a row exists.
+/// Whether a stored key is visible to commands, or the reason why it is hidden.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum KeyState {
     Exists,
@@ -300,7 +303,7 @@ pub(super) enum KeyState {
 }
 
 impl FoundKey {
-    /// Returns the key, if it exists.
+    /// Returns the stored key, or `None` if it is expired, flushed, revoked or suspended.
     #[must_use]
     pub fn key(&self) -> Option<&StoredKey> {
         (self.state == KeyState::Exists).then_some(&self.key)

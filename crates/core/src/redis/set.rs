@@ -61,6 +61,7 @@ impl Runnable for SetCommand {
                     set.choose(*seed, pop_count)?.iter().map(|member| member.name.clone()),
                 );
                 set.remove_all(&chosen)?;
+
                 Ok(match count {
                     None => RedisAnswer::text(chosen.first()),
                     Some(_) => {
@@ -72,6 +73,7 @@ impl Runnable for SetCommand {
                 if keys.members(from, Set)?.len()? == 0 {
                     return Ok(false.into());
                 }
+
                 let is_member = keys.members(from, Set)?.has(member)?;
                 // Check the destination's type before moving anything.
                 keys.members(to, Set)?;

@@ -20,7 +20,8 @@ type ScoredMembers = Vec<(Bytes, f64)>;
 /// The members that a range selects, in ascending score order.
 enum Selection {
     Ranks(Range<usize>),
-    /// A lexicographic range over different scores, whose members need not be adjacent.
+    /// The members that a range of names selects in a set with differing scores. They need not have
+    /// adjacent ranks, so they are listed individually.
     Scattered(ScoredMembers),
 }
 
@@ -32,8 +33,8 @@ fn ranked(sorted: &Members<'_>, ranks: Range<usize>) -> Result<ScoredMembers, Co
         .collect())
 }
 
-/// Returns the ranks between two bounds. `rank` counts the members below a value, and includes
-/// equal members if its flag is set.
+/// Converts two score or name bounds to a range of ranks. `rank(value, inclusive)` must return the
+/// number of members below `value`, plus the members equal to it if `inclusive` is set.
 fn ranks_between<T>(
     (from, to): (&Bound<T>, &Bound<T>),
     len: usize,
@@ -68,6 +69,8 @@ fn select(
             sorted.rank(encode_score(*score).saturating_add(inclusive.into()), b"")
         })?,
         SortedSpan::Names(from, to) => {
+            // The tree is only sorted by name if all scores are equal. Otherwise filter all
+            // members.
             let Some((order, _)) = sorted.order_bounds()?.filter(|(low, high)| low == high) else {
                 let mut all = ranked(sorted, 0..len)?;
                 all.retain(|(name, _)| (from.as_ref(), to.as_ref()).contains(&name));
@@ -101,6 +104,7 @@ impl Selection {
             Self::Ranks(all) => ranked(sorted, all.start + part.start..all.start + part.end)?,
             Self::Scattered(members) => members[part].to_vec(),
         };
+
         if reverse {
             found.reverse();
         }
@@ -117,6 +121,7 @@ impl Selection {
             sorted.replace(retained.into_iter().flatten().map(Member::scored).collect());
             return Ok(removed.len());
         }
+
         let removed = self.read(sorted, (0, u64::MAX), false)?;
         sorted.remove_all(removed.iter().map(|(name, _)| name))
     }
@@ -199,6 +204,7 @@ impl Runnable for SortedCommand {
                 if let Some(into) = &combination.into {
                     return keys.store(into, KeyValue::Sorted(scores));
                 }
+
                 let mut members = ScoredMembers::from_iter(scores);
                 members.sort_by_key(|(_, score)| encode_score(*score));
                 members_reply(members, combination.with_scores)
@@ -219,6 +225,7 @@ impl Runnable for SortedCommand {
             Self::AddTo { name, member, by, when } => {
                 keys.edit(name, Sorted, [member], |sorted| {
                     let old = sorted.score(member)?;
+                    // Adding 0.0 turns -0.0 into 0.0.
                     let new = old.unwrap_or_default() + by + 0.0;
                     if new.is_nan() {
                         return Err(RedisError::ScoreNotNumber.into());
@@ -226,6 +233,7 @@ impl Runnable for SortedCommand {
                     if !replaces_score(*when, old, new) {
                         return Ok(RedisAnswer::Nil);
                     }
+
                     sorted.put(Member::scored((member.clone(), new)))?;
                     Ok(RedisAnswer::Float(new))
                 })?

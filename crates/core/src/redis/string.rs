@@ -32,11 +32,14 @@ impl Runnable for TextCommand {
             }
             Self::Set(set) => set.run(keys)?,
             Self::SetMany { pairs, only_new } => {
+                // `MSETNX` sets nothing if any of the keys exists.
                 for (name, _) in pairs.iter().filter(|_| *only_new) {
                     if keys.get(name)?.is_some() {
                         return Ok(false.into());
                     }
                 }
+
+                // Validate all pairs first, so that a refused command changes nothing.
                 pairs.iter().try_for_each(|(name, value)| keys.check(name, value.len()))?;
                 for (name, value) in pairs {
                     keys.put(name, Key::new(value.clone().into(), None))?;
@@ -65,10 +68,13 @@ impl Runnable for TextCommand {
                 if value.is_empty() {
                     return Ok(RedisAnswer::count(text.len()));
                 }
+
                 let end = at.saturating_add(value.len() as u64);
                 if end > limits::KEY_VALUE_BYTES_MAX as u64 {
                     return Err(RedisError::ValueTooLarge { bytes: end }.into());
                 }
+
+                // `SETRANGE` pads the string with zero bytes if it is too short.
                 let at = *at as usize;
                 let end = end as usize;
                 let mut new = text.to_vec();
@@ -109,11 +115,13 @@ fn write_whole(keys: &mut Draft<'_>, name: &Bytes, text: Vec<u8>) -> CommandResu
 
 impl Runnable for SetText {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
+        // The outer `Option` is `None` for a missing key, and the inner one for no expiry.
         let old = keys.get(&self.name)?.map(|key| key.end);
         let old_value = match self.answer {
             SetAnswer::Old => RedisAnswer::text(keys.text(&self.name)?),
             _ => RedisAnswer::Nil,
         };
+
         let should_set = match self.when {
             SetWhen::Always => true,
             SetWhen::Absent => old.is_none(),
@@ -123,6 +131,7 @@ impl Runnable for SetText {
             let end = keys.resolve_expiry(self.end, old.flatten());
             keys.put(&self.name, Key::new(self.value.clone().into(), end))?;
         }
+
         Ok(match self.answer {
             SetAnswer::Done if should_set => RedisAnswer::Ok,
             SetAnswer::Done | SetAnswer::Old => old_value,

@@ -29,14 +29,17 @@ use crate::rows::keys;
 use crate::rows::keys::redis::RedisKey;
 use crate::tables::{RowsResult, TablesError};
 
-/// How long an expired row may linger, to avoid moving its entry in the expiry index.
+/// How late the sweep may visit an expired key. If a key's expiry is shortened by no more than
+/// this, its entry in the expiry index is not moved, which saves writes.
 const EXPIRY_SLACK: DurationMs = DurationMs::from_secs(1);
-/// The expiry slack at older levels, where no subscriber waits for expiry notifications.
+/// Replaces [`EXPIRY_SLACK`] at levels without publish/subscribe. It can be longer, because no
+/// subscriber waits for expiry notifications there.
 const LEGACY_EXPIRY_SLACK: DurationMs = DurationMs::from_secs(60);
-/// The interval between sweep visits to an owned key. A revocation stays in force much longer, but
-/// possibly not until the key expires.
+/// The longest interval between sweep visits to a key that has an owner. A revocation is retained
+/// for much longer than this interval, but possibly not until the key expires. The visits remove a
+/// revoked key before its revocation is forgotten.
 pub(crate) const OWNED_KEY_SWEEP_INTERVAL: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
-/// The sweep time of a key whose expiry was removed.
+/// The due time in the expiry index for a key that no longer expires, so the sweep never visits it.
 const NEVER_DUE: UnixMs = UnixMs(u64::MAX);
 /// The work limit for removing expired fields in one sweep visit.
 const FIELD_SWEEP_WORK_MAX: Work = Work(Work::STEP.0 / 8);
@@ -49,22 +52,30 @@ pub(super) fn write_changes(
     rules: &[OwnerRule],
     changes: Vec<(Bytes, Option<Key>)>,
 ) -> RowsResult<()> {
+    // Collect the pages that are still in use, possibly under a new key name after a rename.
     let retained_pages = changes.iter().filter_map(|(_, key)| Some(key.as_ref()?.origin()?.id));
     let retained_pages = BTreeSet::from_iter(retained_pages);
+
     for (index, (name, key)) in changes.into_iter().enumerate() {
         let row_key = keys::redis::key(tenant, db, &name);
         let old = ctx.tables.get(&row_key)?;
         let mut old_head = old.as_ref().map(|old| KeyHead::decode(ctx.tables, old)).transpose()?;
+
+        // Clean up after the stored key, and decide which tombstone its session leaves.
         let mut switches_user = false;
         if let Some(old_head) = &mut old_head {
             if old_head.ends_at().is_some_and(|end| end <= ctx.now) {
                 notify_removal(ctx, &row_key, old_head)?;
             }
+
+            // Detach the pages that are still in use, so that only unused pages are dropped.
             old_head.pages.take_if(|pages| retained_pages.contains(&pages.id));
             drop_pages(ctx, &row_key, old_head)?;
+
             if let Some(old_owner) = &mut old_head.owner {
                 match key.as_ref().and_then(|key| key.owner.as_ref()) {
-                    // The row may predate the rule's `names=unique` option.
+                    // This is a logout. Also check the current rules, because the row may have been
+                    // written before its rule got `names=unique`.
                     None => old_owner.closes_name |= KeyRules::new(rules, &name).closes_name(),
                     // This is not a logout: a user who impersonates another user switches back
                     // later.
@@ -72,22 +83,27 @@ pub(super) fn write_changes(
                         switches_user = true;
                         old_owner.closes_name = owner.closes_name;
                     }
+                    // The user stays the same, so the key name must not be blocked.
                     Some(owner) if *owner != *old_owner => old_owner.closes_name = false,
                     Some(_) => {}
                 }
             }
         }
+
+        // A change without a key is a deletion.
         let Some(Key { value, collection, end, owner }) = key else {
             old.zip(old_head)
                 .map_or(Ok(()), |(old, old_head)| remove_row(ctx, &row_key, &old, &old_head))?;
             continue;
         };
+
         if let Some(old_head) = old_head.as_ref().filter(|old_head| old_head.owner != owner) {
             mark_if_ended(ctx, &row_key, old_head, switches_user)?;
         }
         let (due, old_owner) =
             old_head.map(|old_head| (old_head.due, old_head.owner)).unwrap_or_default();
         change_owner(ctx, &row_key, old_owner.as_ref(), owner.as_ref())?;
+
         let pages = collection
             .map(|collection| pages::write(ctx, tenant, *collection, index))
             .transpose()?;
@@ -100,7 +116,7 @@ pub(super) fn write_changes(
 }
 
 fn parse_key(key: &[u8]) -> RedisKey<'_> {
-    RedisKey::parse(key).expect("it is of its kind")
+    RedisKey::parse(key).expect("the row key belongs to a Redis key")
 }
 
 /// Notifies subscribers that a key expired or was revoked. As in Redis, flushed keys are skipped.
@@ -130,6 +146,7 @@ fn change_owner(
     if old == new {
         return Ok(());
     }
+
     let before = old.map(KeyOwner::name);
     let after = new.map(KeyOwner::name);
     subject_index::update(ctx, key, before.as_slice(), after.as_slice())
@@ -144,25 +161,27 @@ fn next_visit_at(row: &StoredKey, now: UnixMs) -> Option<UnixMs> {
 /// Reschedules the sweep's visit to a key if the current one would be too late.
 fn schedule(ctx: &mut Context<'_>, key: &[u8], row: &mut StoredKey) -> RowsResult<()> {
     let slack = if ctx.level >= Level::OF_PUBLISH { EXPIRY_SLACK } else { LEGACY_EXPIRY_SLACK };
-    // While the sweep removes expired fields, the key stays queued behind the other due rows.
+    // Don't reschedule a paged key that is already due. The sweep removes its expired fields in
+    // several visits, and an earlier time would move the key ahead of the other due rows.
     let is_due = row.pages.is_some() && row.due.is_some_and(|due| due <= ctx.now);
     let is_earlier = |at: &UnixMs| !is_due && row.due.is_none_or(|due| due > at.plus(slack));
     let Some(at) = next_visit_at(row, ctx.now).filter(is_earlier) else { return Ok(()) };
+
     if let Some(due) = row.due.replace(at) {
         ctx.remove(&keys::expiry(due, key))?;
     }
     expiry::schedule(ctx, key, at)
 }
 
-/// Removes a key, and leaves its pages to the sweep.
+/// Removes a key's row and index entries, and schedules its pages for removal by the sweep.
 pub(super) fn remove(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<()> {
     let head = KeyHead::decode(ctx.tables, bytes)?;
     drop_pages(ctx, key, &head)?;
     remove_row(ctx, key, bytes, &head)
 }
 
-/// Erases a subject's key. Its pages are removed at once, unless they exceed a session's size
-/// limit.
+/// Removes a key as part of its owner's erasure. Its pages are removed immediately, unless the
+/// collection is larger than a session may be. In that case the sweep removes them later.
 pub(crate) fn erase(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<()> {
     let mut head = KeyHead::decode(ctx.tables, bytes)?;
     let mut next = 0;
@@ -171,6 +190,7 @@ pub(crate) fn erase(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     {
         while pages::drop_batch(ctx, &parse_key(key).tenant, small_pages.id, &mut next)? > 0 {}
     }
+
     notify_removal(ctx, key, &head)?;
     drop_pages(ctx, key, &head)?;
     remove_row(ctx, key, bytes, &head)
@@ -186,15 +206,19 @@ fn remove_row(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes, head: &KeyHead) 
     Ok(())
 }
 
-/// Called by the sweep for a key that is due.
+/// Handles a key whose entry in the expiry index is due. Tells the sweep to remove the key if it is
+/// expired or revoked. Otherwise removes expired hash fields, and returns the time of the next
+/// visit.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let RedisKey { tenant: id, db, .. } = parse_key(key);
     let mut row: StoredKey = decode_row(bytes)?;
     ctx.tables.spend(Work::built(row.value.elements()));
     let Some(tenant) = ctx.tenant(&id)? else { return Ok(VisitResult::Remove) };
     let state = DatabaseRows::open(ctx.tenant_rows(&tenant), db)?.state(&row)?;
+
     let due = match state {
-        // A request in progress may write the key again: it must find that its owner is revoked.
+        // Keep the row of a revoked key for a short time. A request that is still running may save
+        // the session again, and the row shows that this session was revoked.
         KeyState::Revoked(at)
             if ctx.level >= Level::OF_LASTING_REVOCATIONS
                 && ctx.now.since(at) < limits::KEY_ENDED_REUSED =>
@@ -216,10 +240,12 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         }
         KeyState::Exists | KeyState::Suspended => next_visit_at(&row, ctx.now).unwrap_or(NEVER_DUE),
     };
+
     row.due = Some(due);
     Ok(VisitResult::Later(due, Some(encode(&row))))
 }
 
+/// Removes expired hash fields up to the work limit, but at least one. Returns their number.
 fn remove_expired_fields(hash: &mut Members<'_>, budget: &Budget) -> Result<u32, CommandAbort> {
     let mut removed = 0;
     while hash.expired_count()? > 0 && (removed == 0 || budget.spent() < FIELD_SWEEP_WORK_MAX) {
@@ -245,6 +271,7 @@ pub(crate) fn correct_field_expiries(
     if flush::is_flushed(ctx.tables, key, &head)? {
         return Ok(());
     }
+
     let mut row: StoredKey = decode_row(bytes)?;
     // At time 0 no field has expired, so all fields are visible.
     edit_fields(ctx, key, &mut row, UnixMs(0), |hash, _| {
@@ -259,12 +286,14 @@ pub(crate) fn correct_field_expiries(
         }
         Ok(())
     })?;
+
     schedule(ctx, key, &mut row)?;
     ctx.put(key.to_vec(), Some(bytes), encode(&row));
     Ok(())
 }
 
-/// Changes the pages of a hash outside of a draft. The caller must write the row.
+/// Calls `edit` on a paged hash, writes the changed pages, and updates `row` to match. The caller
+/// must then write `row`. This is for maintenance, which doesn't use a draft.
 fn edit_fields<A: Default>(
     ctx: &mut Context<'_>,
     key: &[u8],
@@ -276,6 +305,7 @@ fn edit_fields<A: Default>(
     let Some((tenant, mut hash)) = ctx.tenant(&id)?.zip(row.collection(name)) else {
         return Ok(A::default());
     };
+
     let rows = DatabaseRows::open(ctx.tenant_rows(&tenant), db)?;
     let budget = Budget::new(Work::UNLIMITED);
     let mut members = hash.open(&rows, &budget, now);
@@ -284,6 +314,7 @@ fn edit_fields<A: Default>(
         CommandAbort::Failed(error) => error,
         CommandAbort::Refused(error) => TablesError(Box::new(error)),
     })?;
+
     if is_changed {
         row.pages = Some(pages::write(ctx, &id, hash, 0)?);
         row.changed = ctx.position;

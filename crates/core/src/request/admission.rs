@@ -1,13 +1,13 @@
-//! Checks that apply to every mutation before its rule: request id, age and tenant. Checks of a
-//! command's own fields are in `command/check.rs`.
+//! Validates the request id, age and tenant of every mutation before the mutation is applied.
+//! Checks of a command's own fields are in `command/check.rs`.
 
 use crate::command::{Command, RequestName, TenantSettings};
 use crate::ids::{DurationMs, Position, TenantId};
 use crate::limits;
 use crate::reply::Refusal;
 
-/// Returns a request's id and age. Refuses a request that is too old to be recognized as a
-/// repetition.
+/// Returns a request's id and age. Refuses a request without an id, and a request that is so old
+/// that the reply to an earlier attempt may no longer be stored.
 pub(crate) fn request(name: Option<&RequestName>) -> Result<RequestName, Refusal> {
     let Some(name) = name else {
         return Err(Refusal::invalid("request_id", "missing: give 16 random bytes"));
@@ -23,7 +23,7 @@ pub(crate) fn check_mutation(command: &Command) -> Result<(RequestName, &TenantI
     Ok((request(command.request.as_ref())?, tenant(command)?))
 }
 
-/// Returns the tenant of a command.
+/// Returns the tenant of a command, and refuses the command if it has none.
 pub(crate) fn tenant(command: &Command) -> Result<&TenantId, Refusal> {
     command.tenant.as_ref().ok_or_else(|| Refusal::invalid("tenant", "missing: name one"))
 }
@@ -38,7 +38,7 @@ pub(crate) fn check_authenticated_at(read: Option<Position>, now: Position) -> R
 }
 
 /// Refuses a lifetime above the tenant's limit, which may be lower than the global limit. The
-/// refusal's exact text is part of the replicated state.
+/// refusal's text is stored in the replicated state, so it must be identical on all nodes.
 pub(crate) fn check_lifetime(
     span: Option<DurationMs>,
     tenant: &TenantSettings,

@@ -1,4 +1,5 @@
-//! Checks access tokens on a node: supplies [`check_claims`] with the revocations in the rows.
+//! Checks access tokens on a node. The rules are in [`check_claims`], and this module looks up the
+//! revocations that they need in the stored rows.
 
 pub mod forming;
 
@@ -25,19 +26,25 @@ impl RevocationFacts for TenantRows<'_> {
 
     fn family(&self, family: FamilyId) -> RowsResult<Option<Mark>> {
         let Some(row) = self.tables.get(&keys::family(self.id(), family))? else {
+            // A family without a row may have left a denial when the sweep removed it, or a
+            // replayed code may have denied it before it was created.
             let key = keys::denied_root(self.id(), Root::Family(family));
             if let Some(denied) = denial::in_force(*self, &key)? {
                 return Ok(Some(denied.mark(RevocationCause::Family)));
             }
             return Ok(denial::find_code_replay(*self, family)?.as_ref().map(Mark::from));
         };
+
         let row = family::read(self.tenant, family, &row)?;
         let suspended = row.suspended.clone().map(Suspended::by);
+
+        // Past the retention, return the denial that the sweep will store in place of the row.
         if self.now >= row.forgotten_at() {
             let denied = outliving::denial(*self, Root::Family(family), row.idle_expires_at)?;
             let denied = denied.map(|denial| denial.mark(RevocationCause::Family));
             return Ok(denied.or(suspended.as_ref().map(Mark::from)));
         }
+
         Ok(row.dead.or(suspended).as_ref().map(Mark::from))
     }
 
@@ -53,6 +60,7 @@ impl RevocationFacts for TenantRows<'_> {
                 denial::in_force(*self, &keys::denied_root(self.id(), Root::Session(&session)))?;
             return Ok(denied.map(|denial| denial.mark(RevocationCause::Session)));
         };
+
         let row = session::read(self.tenant, &session, &row)?;
         if self.now >= row.forgotten_at() {
             let denied = outliving::denial(*self, Root::Session(&session), row.idle_expires_at)?;
@@ -62,7 +70,8 @@ impl RevocationFacts for TenantRows<'_> {
     }
 
     fn lineage(&self, claims: &Claims<'_>) -> RowsResult<Lineage> {
-        // An expiry is not a revocation, but may hide an earlier one.
+        // Look up the token's family, or else its session. A login's expiry doesn't revoke its
+        // access tokens. But an expiry can hide a revocation of the family, so search for one.
         let (basis, revoked) = if let Some(family) = claims.family {
             let Some(loaded) = family::load(*self, family)? else {
                 return Ok(Lineage::Unknown);
@@ -83,6 +92,7 @@ impl RevocationFacts for TenantRows<'_> {
         } else {
             return Ok(Lineage::Unknown);
         };
+
         Ok(match &revoked {
             Some(by) if by.is_expiry() => Lineage::Unknown,
             Some(by) => Lineage::Revoked(basis, by.into()),
@@ -91,7 +101,7 @@ impl RevocationFacts for TenantRows<'_> {
     }
 
     fn cutoff_masks(&self) -> u16 {
-        // A restore is a cutoff of the whole tenant.
+        // A restore counts as a tenant-wide cutoff, which has mask 0 and therefore the lowest bit.
         let restored = self.tenant.restored.as_ref().is_some_and(|restored| !restored.kept);
         self.tenant.cutoff_masks | u16::from(restored)
     }
@@ -105,6 +115,8 @@ impl RevocationFacts for TenantRows<'_> {
         let key = keys::cutoff(self.id(), mask, names);
         let cause = RevocationCause::Cutoff;
         let cut = revocation::cutoff_mark(*self, &key, cause, claims)?;
+
+        // A restore counts as a tenant-wide cutoff (mask 0). The newer of the two revokes more.
         let restored = self.tenant.restored.as_ref().filter(|restore| mask == 0 && !restore.kept);
         let restored = restored.map(|restored| Mark::from(&restored.to_revocation()));
         Ok(cut.into_iter().chain(restored).max_by_key(|mark| mark.position))
@@ -114,6 +126,7 @@ impl RevocationFacts for TenantRows<'_> {
         if !self.tenant.reauthentications {
             return Ok(None);
         }
+
         let key = keys::reauthentication(self.id(), subject);
         let cause = RevocationCause::Reauthentication;
         revocation::cutoff_mark(*self, &key, cause, &Claims::default())

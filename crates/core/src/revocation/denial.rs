@@ -1,7 +1,8 @@
 //! `RevokeAccessToken` (RFC 7009): revokes access tokens before their expiry, by `jti`.
 //!
 //! A denial is one row with the key (jti, client). It is in force until the token has expired on
-//! the clocks of all servers that check it. With another client's `jti`, a caller revokes nothing.
+//! the clocks of all servers that check it. Because the key includes the client, one client can't
+//! revoke another client's token by presenting its `jti`.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,10 +19,10 @@ use crate::rows::keys;
 use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
-/// A denied access token.
+/// A deny-list entry for one access token, or for all access tokens of a family or session.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Denial {
-    /// The command that denied the token, or changed the end of the denial.
+    /// The position of the command that created or last extended the denial.
     pub(crate) position: Position,
     pub(crate) at: UnixMs,
     /// When the denial can be dropped because the token has expired.
@@ -45,7 +46,8 @@ pub(crate) fn in_force(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<De
     Ok(clock::is_in_force(rows.tables, rows.now, denial.until)?.then_some(denial))
 }
 
-/// Denies all access tokens of a family that was never created in this store.
+/// Denies all access tokens of a family that has no row, because its authorization code was
+/// replayed before the family was created.
 pub(crate) fn deny_family(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -62,7 +64,7 @@ pub(crate) fn deny_family(
     Ok(())
 }
 
-/// Returns the revocation if an authorization code replay denied a family before its creation.
+/// Returns the revocation that [`deny_family`] stored for this family, if it is still in force.
 pub(crate) fn find_code_replay(
     rows: TenantRows<'_>,
     family: FamilyId,
@@ -71,8 +73,9 @@ pub(crate) fn find_code_replay(
     Ok(denial.map(|denial| denial.to_revocation(RevocationCause::CodeReplay)))
 }
 
-/// Returns when an access token has expired on all clocks. Refuses an expiry beyond
-/// `latest_expiry`.
+/// Returns until when an access token must be denied: its expiry plus the tolerated clock skew.
+/// `latest_expiry` is the default if the expiry is unknown. Refuses an expiry that exceeds
+/// `latest_expiry` by more than the skew.
 pub(crate) fn denial_expiry(
     expires_at: Option<UnixMs>,
     latest_expiry: UnixMs,
@@ -86,7 +89,7 @@ pub(crate) fn denial_expiry(
     Ok(expires_at.plus(limits::ACCESS_SKEW))
 }
 
-/// Returns a time that has passed even if a recent clock jump is undone.
+/// Returns the current time without a recent forward jump of the clock, which may still be undone.
 fn confirmed_time(ctx: &Context<'_>) -> RowsResult<UnixMs> {
     if ctx.level < Level::OF_LATE_CLOCK_CORRECTION {
         return clock::certain_time(ctx.tables, ctx.now);
@@ -101,9 +104,12 @@ pub(crate) fn revoke_access_token(
 ) -> Outcome {
     let latest_expiry = tenant.latest_token_expiry(ctx.now);
     let until = denial_expiry(command.expires_at, latest_expiry)?;
+
+    // An expired token needs no denial, unless it only appears expired after a clock jump.
     if until <= ctx.now && until <= confirmed_time(ctx)? {
         return Ok(Done::NothingToRevoke);
     }
+
     let key = keys::denied(&tenant.id, command.jti.as_str(), command.client.as_str());
     let old = ctx.tables.get(&key)?;
     let existing: Option<Denial> = old.as_ref().map(|row| decode_row(row)).transpose()?;
@@ -111,8 +117,10 @@ pub(crate) fn revoke_access_token(
     if existing.as_ref().is_some_and(|existing| until <= existing.until) {
         return Ok(Done::Revoked { already: true });
     }
+
     let denial = Denial { position: ctx.position, at: ctx.now, until };
     expiry::put(ctx, key, old.as_ref(), &denial, until)?;
+
     let jti = command.jti.clone();
     let client = command.client.clone();
     ctx.event(&tenant.id, None, EventKind::AccessTokenRevoked { jti, client, until });

@@ -1,10 +1,11 @@
 //! Lists the logins that a cutoff ended, for event stream receivers (see
 //! [`crate::signals::stream`]).
 //!
-//! A cutoff writes no row for the logins that it ends, and receivers may poll after their rows are
-//! gone. So if the tenant has streams, the list is saved in the feed, normally by a
-//! [report](super::report). This module writes a single bounded list only at earlier levels, and
-//! for erasures, which remove the sessions at once.
+//! A cutoff doesn't change the rows of the logins that it revokes, and those rows may be gone by
+//! the time a receiver polls. If the tenant has streams, the revoked logins are therefore listed in
+//! the feed. Normally a background scan, called a [report](super::report), writes that list. This
+//! module writes a list of limited length instead in two cases: at levels without reports, and for
+//! an erasure, which removes the sessions before a report could find them.
 
 use crate::command::Criteria;
 use crate::context::Context;
@@ -17,27 +18,30 @@ use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 use crate::{family, limits, session};
 
-/// Returns whether the tenant has any stream.
+/// Returns whether the tenant has any Shared Signals stream.
 pub(crate) fn has_streams(ctx: &Context<'_>, id: &TenantId) -> RowsResult<bool> {
     let (from, to) = keys::tenant_range(kind::STREAM, id);
     Ok(ctx.level >= Level::OF_SIGNALS && !ctx.tables.scan(&from, &to, 1)?.is_empty())
 }
 
-/// Records that the login revoked by the next change had already ended: by another revocation, or
-/// by expiring so long ago that all its access tokens have expired, too.
+/// Flags the next change in the feed as the revocation of a login that had already ended. Either
+/// another revocation came first, or the login and all its access tokens had expired.
+/// `clients_know` means that the login's OAuth clients need no further logout event.
 pub(crate) fn record_already_ended(ctx: &mut Context<'_>, id: &TenantId, clients_know: bool) {
     ctx.changes.push((id.clone(), Change::WasOver { clients_know }));
 }
 
 /// The method for listing the logins that a cutoff has ended.
 pub(super) enum EndedListing {
-    /// A report lists them after the cutoff is written.
+    /// A background scan lists the logins after the cutoff is written.
     Report { matching: Box<Criteria>, has_exceptions: bool },
-    /// A bounded list of candidates that were active before the cutoff.
+    /// A limited number of logins that were active before the cutoff. They are checked again
+    /// afterwards, to see which of them it revoked.
     Limited(Ended),
 }
 
-/// Prepares the listing before the cutoff is written. Returns `None` if the tenant has no stream.
+/// Prepares to list the logins that a cutoff will revoke. Call it before writing the cutoff, and
+/// pass the result to [`finish_listing`] afterwards. Returns `None` if the tenant has no stream.
 pub(super) fn prepare_listing(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -53,6 +57,7 @@ pub(super) fn prepare_listing(
             has_exceptions,
         }));
     }
+
     let rows = ctx.tenant_rows(tenant);
     let max = limits::ENDED_MAX;
     let (sessions, more) = match matching {
@@ -66,11 +71,14 @@ pub(super) fn prepare_listing(
         // Cutoffs of a device or of the whole tenant: there is no index to find their sessions.
         _ => (Vec::new(), has_exceptions),
     };
-    // If the cutoff spares a session, it does not end all sessions of the subject.
+
+    // If the list is truncated, name the subject to stand for the remaining sessions. That is only
+    // correct if the cutoff revokes all sessions of the subject.
     let ends_all = !has_exceptions && matching.device.is_none();
     let subject = matching.subject.clone().filter(|_| more && ends_all);
     let mut ended =
         Ended { sessions, more, subject, but_for_some: has_exceptions, ..Ended::default() };
+
     if has_exceptions {
         let Criteria { subject, client, device, session, .. } = matching.clone();
         let query = FamilyQuery { subject, client, device, session, ..FamilyQuery::default() };
@@ -78,6 +86,7 @@ pub(super) fn prepare_listing(
         ended.families = families;
         ended.more |= more;
     }
+
     Ok(Some(EndedListing::Limited(ended)))
 }
 
@@ -94,8 +103,12 @@ pub(super) fn finish_listing(
         }
         Some(EndedListing::Limited(ended)) => ended,
     };
+
     let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
     let rows = ctx.tenant_rows(&tenant);
+
+    // Keep only the candidates that are no longer active. `retain` can't fail, so a storage error
+    // is saved and returned afterwards.
     let mut failed = Ok(());
     let mut has_ended = |is_live: RowsResult<bool>| match is_live {
         Ok(is_live) => !is_live,
@@ -107,6 +120,7 @@ pub(super) fn finish_listing(
     ended.sessions.retain(|session| has_ended(session::is_live(rows, session)));
     ended.families.retain(|family| has_ended(family::is_open(rows, *family)));
     failed?;
+
     if ended.more || !ended.sessions.is_empty() || !ended.families.is_empty() {
         ctx.changes.push((id.clone(), Change::Ended(Box::new(ended))));
     }

@@ -1,9 +1,11 @@
-//! The index of exchanged families, by the roots of their ancestors.
+//! An index that finds the families created by token exchange, given a root of any ancestor.
 //!
-//! An exchanged family ends with each of its ancestors, but its access tokens name none of them.
-//! A [report](super::report) finds it here, however long its chain is. Only exchanges write these
-//! rows, in the command that creates the family. They are removed once the feed contains the
-//! family's end, or with the family's other index entries.
+//! An exchanged family is revoked when any of its ancestors is, but its access tokens name none of
+//! them. The feed must therefore list the family itself. A [report](super::report) finds the family
+//! through this index, however many exchanges lie between it and the ancestor.
+//!
+//! The command that creates an exchanged family writes its index rows. They are removed once the
+//! feed contains the family's revocation, or together with the family's other index entries.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -19,17 +21,19 @@ use crate::rows::keys;
 use crate::session::SessionRow;
 use crate::tables::{ReadTables, RowsResult};
 
-/// An exchanged family whose end the feed doesn't contain yet.
+/// The index state of a family that a token exchange created. The row is removed once the family's
+/// revocation has been written to the feed.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Exchange {
-    /// The roots under which the family is indexed. Stored because its ancestors may be removed
-    /// first.
+    /// The digests of the ancestors' roots, under which the family is indexed. They are needed to
+    /// remove the index entries, and the ancestors' rows may be gone by then.
     roots: Vec<KeyDigest>,
     /// Whether the feed has reported the family as suspended through an ancestor.
     pub(super) is_suspended: bool,
 }
 
-/// An ancestor family, or one of an ancestor's roots.
+/// An ancestor of an exchanged family, or a root of such an ancestor. Revoking it also revokes the
+/// exchanged family.
 #[derive(Clone, Copy)]
 pub(super) enum AncestorRoot<'a> {
     Family(FamilyId),
@@ -49,11 +53,12 @@ impl AncestorRoot<'_> {
             Self::Session(session) => (4, session.as_str().as_bytes()),
         };
         let digest = Sha256::new().chain_update([tag]).chain_update(name).finalize();
-        KeyDigest(*digest.first_chunk().expect("it has 32 bytes"))
+        KeyDigest(*digest.first_chunk().expect("a SHA-256 digest is longer than 16 bytes"))
     }
 
     /// Returns the prefix of the index entries of this root.
     pub(super) fn prefix(self, id: &TenantId) -> Vec<u8> {
+        // Build an entry's key with a placeholder family id, and cut that id off.
         let mut key = keys::exchange_index(id, &self.digest(), &KeyDigest([0; 16]));
         key.truncate(key.len() - size_of::<KeyDigest>());
         key
@@ -78,10 +83,12 @@ fn for_each_ancestor(
         let Some(parent) = next else { break };
         let Some(bytes) = tables.get(&keys::family(id, parent))? else { break };
         let ancestor = FamilyRow::decode(&bytes)?;
+
         // A family created after its child is a different family that reuses the id.
         if ancestor.created > bound_at {
             break;
         }
+
         visit(parent, &ancestor)?;
         next = ancestor.links.parent;
         bound_at = ancestor.created;
@@ -102,14 +109,17 @@ pub(crate) fn insert(
     {
         return Ok(());
     }
+
     let mut roots = Vec::new();
     let tables: &dyn ReadTables = ctx.tables;
     for_each_ancestor(tables, id, row, |parent, ancestor| {
+        // Revoking the device of the ancestor's session revokes the ancestor, too.
         let session: Option<SessionRow> = match &ancestor.session {
             Some(session) => read_row(tables, &keys::session(id, session))?,
             None => None,
         };
         let session_device = session.and_then(|session| session.device);
+
         let ancestor_roots = [
             Some(AncestorRoot::Family(parent)),
             Some(AncestorRoot::Subject(&ancestor.subject)),
@@ -123,6 +133,7 @@ pub(crate) fn insert(
     })?;
     roots.sort_unstable();
     roots.dedup();
+
     for root in &roots {
         ctx.write(keys::exchange_index(id, root, &KeyDigest(family.0)), &())?;
     }
@@ -139,6 +150,7 @@ pub(crate) fn remove(
     if row.links.parent.is_none() || ctx.level < Level::OF_COMPLETE_FEED {
         return Ok(());
     }
+
     let key = key(id, family);
     let Some(exchange) = read_row::<Exchange>(ctx.tables, &key)? else { return Ok(()) };
     for root in &exchange.roots {
@@ -147,7 +159,9 @@ pub(crate) fn remove(
     ctx.remove(&key)
 }
 
-/// Returns whether an ancestor is suspended in a way that the family's own claims don't show.
+/// Returns whether an ancestor of the family is suspended, directly or through its subject or
+/// client. Ignores the family's own subject and client, because a view detects their suspensions
+/// from a token's claims.
 pub(super) fn has_suspended_ancestor(
     tables: &dyn ReadTables,
     id: &TenantId,

@@ -11,8 +11,8 @@
 //! [`limits::FEED_RETENTION`], and until all access tokens that were issued before it have expired.
 //! So the kept rows and the suspensions are a complete snapshot of everything in force.
 //!
-//! Whether the feed still reaches back to a position depends only on that position's time. So a
-//! sweep never changes a response.
+//! Whether a reader can resume from a position depends only on the time of that position, and not
+//! on which rows still exist. The sweep's progress therefore never affects a response.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +36,7 @@ pub use jeton_types::feed::{Change, Ended, FeedEntry, Horizon};
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FeedRow {
     pub(crate) at: UnixMs,
+    /// When all access tokens that were issued before this entry have expired.
     pub(crate) until: UnixMs,
     pub(crate) changes: Vec<Change>,
 }
@@ -55,23 +56,28 @@ impl FeedRow {
     }
 }
 
-/// Writes the current command's changes to the feed, including logins that they end indirectly.
+/// Writes the current command's changes to the feed. Also starts reporting the logins that they
+/// revoke indirectly, such as through a device or a parent family.
 pub(crate) fn record(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     report::start_for_views(ctx)?;
     write_changes(ctx)
 }
 
-/// Writes the current command's changes to the feed without starting any report.
+/// Writes the current command's changes to the feed, without searching for logins that they revoke
+/// indirectly.
 pub(super) fn write_changes(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     let mut changed = std::mem::take(&mut ctx.changes);
     if Fault::MissedNotice.is_planted() && ctx.now.0.is_multiple_of(8) {
         changed.clear();
     }
+
+    // Group the changes by tenant, and write one row for each tenant.
     while let Some((id, _)) = changed.first() {
         let id = id.clone();
         let (tenant_changes, rest): (Vec<_>, Vec<_>) =
             changed.into_iter().partition(|(change_tenant, _)| *change_tenant == id);
         changed = rest;
+
         let Some(tenant) = ctx.tenant(&id)? else { continue };
         let until = tenant.tokens_expired_at(ctx.now);
         let changes = tenant_changes.into_iter().map(|(_, change)| change).collect();
@@ -80,7 +86,8 @@ pub(super) fn write_changes(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     Ok(())
 }
 
-/// Writes the row with the current command's changes in a tenant.
+/// Appends an entry to a tenant's feed, at the current command's position. `until` is when all
+/// access tokens that the changes affect have expired.
 pub(crate) fn write(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -93,14 +100,16 @@ pub(crate) fn write(
     expiry::put(ctx, key, None, &row, row.ends_at())
 }
 
-/// Returns whether the feed still contains everything after a position that was reached at `at`.
+/// Returns whether a reader can resume the feed without a gap. `at` is the time of the last
+/// position that the reader received.
 #[must_use]
 pub fn reaches_back_to(at: UnixMs, now: UnixMs) -> bool {
     !is_undone(at, now) && !at.passed(limits::FEED_RETENTION, now)
 }
 
-/// Returns whether a position's time is wrong, because the clock was set back since. A reader with
-/// that time may have removed revocations that are still in force.
+/// Returns whether a reader's last received time `at` is so far ahead of `now` that the clock must
+/// have been set back. Such a reader may have discarded revocations as expired that are still in
+/// force.
 #[must_use]
 pub fn is_undone(at: UnixMs, now: UnixMs) -> bool {
     at > now.plus(clock::JUMP_DOUBT_PERIOD)
@@ -108,8 +117,9 @@ pub fn is_undone(at: UnixMs, now: UnixMs) -> bool {
 
 /// The cluster's clock for feed readers.
 ///
-/// A view removes the revocations that have expired by the time that it receives. So while a jump
-/// of the clock may still be undone, it receives the time without that jump.
+/// A view discards expired revocations according to the time that the node sends it. A forward jump
+/// of the clock would make it discard them too early. So while a jump may still be undone, views
+/// receive the time without that jump.
 #[derive(Debug, Clone, Copy)]
 pub struct FeedClock {
     now: UnixMs,
@@ -140,14 +150,16 @@ impl FeedClock {
         self.now.max(seen).minus(self.unconfirmed_jump)
     }
 
-    /// Returns whether the clock was set back after `position`, which was reached at `at`. A clock
-    /// correction changes the times of entries, so the reader must start over.
+    /// Returns whether the clock was set back after a reader's last `position`, whose time was
+    /// `at`. A clock correction changes the times of feed entries, so the reader then needs a new
+    /// snapshot.
     #[must_use]
     pub fn was_set_back_after(&self, position: Position, at: UnixMs) -> bool {
         Some(position) < self.set_back_at || is_undone(at, self.now)
     }
 
-    /// Returns whether a reader can continue after a position that was reached at `at`.
+    /// Returns whether a reader can resume the feed without a gap after its last `position`, whose
+    /// time was `at`.
     #[must_use]
     pub fn reaches_back_to(&self, position: Position, at: UnixMs) -> bool {
         !self.was_set_back_after(position, at)
@@ -173,19 +185,24 @@ pub fn entries(
     Ok(rows.into_iter().map(entry).collect())
 }
 
-/// Reads all revocations in force in several parts, while other commands are applied. Suspensions
-/// come first, then the rows of the feed in order. Changes that are made meanwhile come last. So
-/// the result is the state at one position: that of the last part.
+/// A cursor that reads all revocations in force, in several parts, while commands continue to be
+/// applied.
+///
+/// It returns the suspensions first, and then the feed's entries in order. Changes made during the
+/// read are appended to the feed, so they are included at the end. Together, the parts describe the
+/// state at the position at which the last part was read.
 ///
 /// The reader must finish within [`limits::FEED_RETENTION`].
 #[derive(Debug, Default)]
 pub struct Snapshot {
-    /// Position and time of the first part. All parts use this time. Otherwise the snapshot could
-    /// contain a suspension, but not its end.
+    /// The position and time at which the first part was read. All parts use this time to skip
+    /// expired entries. With a later time, the snapshot could contain a suspension but skip the
+    /// entry that lifts it.
     start: Option<(Position, UnixMs)>,
     /// The cursor of the scan over suspensions.
     cursor: Option<Vec<u8>>,
     suspensions_done: bool,
+    /// The position of the last feed entry that was read.
     after: Position,
 }
 
@@ -204,16 +221,20 @@ impl Snapshot {
     ) -> Result<(Vec<FeedEntry>, bool), TablesError> {
         let (start, clock) =
             *self.start.get_or_insert((meta.position, clock::certain_time(tables, meta.clock)?));
+
         if !self.suspensions_done {
             let (found, next) = suspensions(tables, tenant, self.cursor.as_deref(), rows_max)?;
             self.suspensions_done = next.is_none();
             self.cursor = next;
             return Ok((found, false));
         }
+
         let mut found = entries(tables, tenant, self.after, rows_max)?;
         let is_last = found.len() < rows_max;
         self.after = found.last().map_or(self.after, |entry| entry.position);
-        // If the settings have changed, a resumption may expire before its suspension does.
+
+        // Skip expired entries, except resumptions. If the token lifetime was shortened, a
+        // resumption's entry may expire before the entry of the suspension that it lifts.
         let is_resumption = |change: &Change| matches!(change, Change::Resumed { .. });
         found.retain(|entry| {
             let is_relevant = entry.position > start || clock < entry.until;
@@ -238,6 +259,7 @@ pub fn suspensions(
     let from = after.map_or(first, keys::successor);
     let rows = tables.scan(&from, &to, rows_max)?;
     let next = (rows.len() == rows_max).then(|| rows.last().map(|(key, _)| key.to_vec())).flatten();
+
     let mut found = Vec::new();
     for (key, row) in rows {
         let Some(what) = keys::parse_suspension(&key)
@@ -245,8 +267,10 @@ pub fn suspensions(
         else {
             continue;
         };
+
         let by = decode_row::<Suspended>(&row)?.by();
         let changes = vec![Change::Suspended { what }];
+        // A suspension never expires.
         let until = UnixMs(u64::MAX);
         found.push(FeedEntry { position: by.position, at: by.at, until, changes });
     }

@@ -1,9 +1,9 @@
 //! Revokes a grant: all its records and families, and anything later derived from them.
 //!
-//! Like every cutoff, this is one row. In addition, the few families of the grant are revoked
-//! individually, so watchers receive an event for each family and need not know about grants. If
-//! large families exhaust the budget, the remaining families only get their event; the cutoff still
-//! revokes them.
+//! The revocation is a single cutoff row. In addition, each of the grant's few families is marked
+//! as revoked, so watchers receive an event for each family and need not know about grants. If
+//! large family rows exhaust the budget, the remaining families get an event but are not marked.
+//! The cutoff revokes them nevertheless.
 
 use std::sync::Arc;
 
@@ -32,14 +32,16 @@ pub(crate) fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, command: &RevokeGra
         command.reason.as_ref(),
         RevocationCause::Cutoff,
     )?;
+
     let predicate = false;
     let kept = Except::default();
     Ok(Done::RevokedWhere(Box::new(RevokedWhere { predicate, kept })))
 }
 
-/// Revokes the grant of a replayed code, unless the grant was already revoked since the code was
-/// created. The grant's current logins are newer than that revocation, and a spent code must not be
-/// able to revoke them repeatedly.
+/// Revokes the grant of a replayed authorization code, whose origin is `origin`.
+///
+/// Does nothing if the grant was already revoked after that origin. The grant's current logins are
+/// then unrelated to the code, and replaying a spent code must not revoke them again and again.
 pub(crate) fn revoke_for_replay(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -63,16 +65,20 @@ fn revoke_with_cause(
 ) -> RowsResult<()> {
     let index = keys::family_index(&tenant.id, keys::index::GRANT, &[grant.as_str()]);
     let as_of = outliving::revocable_rows(ctx, tenant)?.now;
+
     for found in index::scan(ctx.tables, &index, None, limits::GRANT_FAMILIES_MAX)? {
         if ctx.tables.is_spent() {
             ctx.event(&tenant.id, Some(found.family), EventKind::FamilyRevoked { cause });
             continue;
         }
+
+        // Skip an outdated index entry, whose family is gone or whose id has been reused.
         let rows = tenant.rows(ctx.tables, as_of);
         let loaded = family::load(rows, found.family)?;
         let Some(mut loaded) = loaded.filter(|loaded| loaded.row.created == found.created) else {
             continue;
         };
+
         let by = ctx.revocation(cause, reason.cloned());
         if family::revoke::needs_revocation(rows, ctx.level, found.family, &loaded)? {
             family::revoke::mark_revoked(ctx, &tenant.id, found.family, &mut loaded, by);
@@ -80,5 +86,6 @@ fn revoke_with_cause(
             family::revoke::notify_views(ctx, &tenant.id, found.family, loaded, by)?;
         }
     }
+
     super::put(ctx, tenant, keys::grant_cut(&tenant.id, grant), reason, Spared::default())
 }

@@ -1,9 +1,13 @@
-//! The limits of a view: which tokens are too old for it, and whether events are missing.
+//! Determines which access tokens are too old for a view to check, and whether the feed still lacks
+//! events.
 //!
-//! A view drops an entry when all access tokens that obey `access_ttl_max` and predate the entry
-//! have expired. From then on it can't check an older token. So the *horizon* is the newest entry
-//! that has expired. Each entry stores an expiry computed from the settings at the time, so setting
-//! changes need no history. Expiry times increase with position.
+//! A view discards a feed entry once all access tokens issued before it should have expired,
+//! according to `access_ttl_max`. From then on, the view can't tell whether such a token was
+//! revoked. The *horizon* is the start of the history that a view retains: the newest feed entry
+//! that has expired.
+//!
+//! Each entry stores its expiry, computed from the settings at the time, so no history of settings
+//! is needed. An entry with a later position never expires earlier.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,12 +25,14 @@ use crate::tenant::Tenant;
 /// The point up to which the sweep has truncated a tenant's feed. Updated with each removal.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct FeedStart {
-    /// The position and the time of the newest removed entry.
+    /// The position of the newest feed entry that was removed. `removed_at` is that entry's time.
     pub(crate) removed: Position,
     pub(crate) removed_at: UnixMs,
-    /// An earlier release may have removed entries from before this time without a trace.
+    /// Removals are only tracked for entries since this time. An earlier release may have removed
+    /// older entries without recording that.
     pub(crate) recorded_since: UnixMs,
-    /// All streams had received the entries up to this position at `checked_at`.
+    /// The position up to which all streams had received the feed, when that was last checked
+    /// (`checked_at`).
     pub(crate) delivered: Position,
     pub(crate) checked_at: UnixMs,
 }
@@ -43,7 +49,8 @@ pub(super) fn begin_recording(ctx: &mut Context<'_>, id: &TenantId) -> RowsResul
     ctx.write(keys::feed_start(id), &FeedStart { recorded_since, ..FeedStart::default() })
 }
 
-/// Returns whether a revocation is in force whose events a sweep has yet to write.
+/// Returns whether the feed lacks events for a revocation that is already in force, because a
+/// background sweep has not yet visited all affected logins.
 ///
 /// # Errors
 /// Returns [`TablesError`] if the underlying store fails.
@@ -53,8 +60,9 @@ pub fn is_incomplete(tables: &dyn ReadTables, id: &TenantId) -> Result<bool, Tab
         || report::views_pending_since(tables, id)?.is_some())
 }
 
-/// Follows the horizon for one watcher, and reads the feed only when an entry may have expired.
-/// It must be replaced when the clock is set back.
+/// Tracks the horizon of one watcher's view, which is the start of the revocation history that the
+/// view retains. It only reads the feed when another entry may have expired. Create a new cursor
+/// when the clock is set back.
 #[derive(Debug, Default)]
 pub struct HorizonCursor {
     horizon: Horizon,
@@ -62,7 +70,8 @@ pub struct HorizonCursor {
 }
 
 impl HorizonCursor {
-    /// Returns the horizon of a view that has dropped all entries that had expired by `now`.
+    /// Returns the start of a view's retained history, once the view has discarded all feed entries
+    /// that had expired by `now`.
     ///
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
@@ -78,7 +87,9 @@ impl HorizonCursor {
         if now >= self.next_search_at {
             self.search(tables, id, meta.position, now)?;
         }
-        // Revocations write no event for a login whose tokens should all have expired.
+
+        // Revocations write no event for a login whose tokens should all have expired. So a view
+        // can't check a token that is older than the maximum token lifetime, either.
         let ttl = Tenant::load(tables, id)?
             .filter(|tenant| tenant.older_tokens_until <= now)
             .map_or(limits::ACCESS_TTL_MAX, |tenant| tenant.settings.access_ttl_max);
@@ -92,8 +103,8 @@ impl HorizonCursor {
         }
     }
 
-    /// Advances past the expired entries up to `last`. Uses binary search, since they may span a
-    /// day.
+    /// Moves the cursor past all expired feed entries up to the position `last`. Uses binary
+    /// search, because the feed may hold a whole day of expired entries.
     fn search(
         &mut self,
         tables: &dyn ReadTables,
@@ -104,12 +115,15 @@ impl HorizonCursor {
         let entry_after = |position| -> RowsResult<Option<FeedEntry>> {
             Ok(feed::entries(tables, id, position, 1)?.pop())
         };
+
         while let Some(next) = entry_after(self.horizon.position)? {
             if now < next.until {
                 self.next_search_at = next.until;
                 break;
             }
             self.advance_past(next.position, next.at);
+
+            // Entries expire in order. If the one in the middle has expired, so have all before it.
             let middle = Position(next.position.0.midpoint(last.0));
             match entry_after(middle)?.filter(|entry| entry.until <= now) {
                 Some(entry) => self.advance_past(entry.position, entry.at),

@@ -1,7 +1,7 @@
 //! Decides whether a family or a session is active. This check precedes all their other rules.
 //!
-//! A family or session ends with the first of its causes, and its retention starts then. Nothing
-//! ever becomes active again.
+//! A family or session ends at its first revocation or at its expiry, whichever is earlier. Its
+//! retention period starts then. A login that has ended never becomes active again.
 
 use crate::ids::UnixMs;
 use crate::limits;
@@ -10,14 +10,14 @@ use crate::reply::{Refusal, RevokedBy};
 /// The state of a family or a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Liveness {
-    /// Active.
+    /// The login is neither revoked, suspended nor expired.
     Active,
-    /// The login ended so long ago that replies no longer name the cause.
+    /// The login ended more than [`limits::RETENTION`] ago, so it is treated as unknown.
     Gone,
     /// The login or one of its roots is revoked.
     Revoked(RevokedBy),
-    /// The login or one of its roots is suspended. A suspension can be lifted, and starts no
-    /// retention.
+    /// The login or one of its roots is suspended. A suspension can be lifted, so it doesn't start
+    /// the retention period after which the login is removed.
     Suspended(RevokedBy),
     /// The login's absolute or idle lifetime has ended.
     Expired { absolute: UnixMs, idle: UnixMs },
@@ -40,8 +40,9 @@ impl Liveness {
     }
 }
 
-/// Evaluates absolute expiry, idle expiry and revocations. Retention is compared with `now`; expiry
-/// with `at`, the time of the caller's first attempt.
+/// Computes a login's state from its absolute expiry, its idle expiry, and the revocation or
+/// suspension that applies to it. The expiry times are compared with `at`, the time of the
+/// request's first attempt. The end of the retention period is compared with `now`.
 pub(crate) fn liveness(
     absolute: UnixMs,
     idle: UnixMs,
@@ -51,6 +52,7 @@ pub(crate) fn liveness(
 ) -> Liveness {
     let permanent = revoked.filter(|by| by.is_permanent());
     let ended_at = permanent.map_or(idle, |by| by.at.min(idle));
+
     if ended_at.passed(limits::RETENTION, now) {
         Liveness::Gone
     } else if let Some(by) = permanent {

@@ -1,11 +1,12 @@
-//! Logins past their retention, which must remain revocable and stay revoked.
+//! Handles access tokens that outlive the retention of their login. Such a login must remain
+//! revocable, and must stay revoked.
 //!
 //! Replies treat a family or session as unknown one [retention](limits::RETENTION) after it ends.
 //! Its access tokens may last longer, and the login becomes active again if a clock jump is undone.
 //!
 //! | while its access tokens last | see |
 //! |---|---|
-//! | the sweep keeps its indexes and attributes, unless a mark ended it | [`retained_until`] |
+//! | the sweep keeps its indexes and attributes, unless revoked directly | [`retained_until`] |
 //! | revocations still find it | [`revocable_rows`] |
 //! | a denial takes the place of its row if it was revoked | [`store_denial`] |
 //! | no new login gets its id | [`is_id_reserved`] |
@@ -26,13 +27,17 @@ fn last_issued_at(ended_at: UnixMs) -> UnixMs {
     ended_at.plus(limits::REQUEST_TTL)
 }
 
-/// Returns the later of a login's end and the time at which it was marked as revoked.
+/// Returns the later of `ended_at` and the time of `mark`, which is the revocation stored in the
+/// login's own row.
 pub(crate) fn last_end(mark: Option<&RevokedBy>, ended_at: UnixMs) -> UnixMs {
     mark.map_or(ended_at, |by| by.at.max(ended_at))
 }
 
-/// Returns until when the sweep must preserve a login whose retention has passed. A login marked as
-/// revoked after it ended is preserved while views hold that mark, so that its id stays reserved.
+/// Returns until when the sweep must keep a login beyond its retention, because its access tokens
+/// may still be valid. Returns `None` if no extension is needed.
+///
+/// `mark` is the revocation stored in the login's own row. If it is later than `ended_at`, the
+/// login is kept as long as views remember that revocation, so that no new login gets the same id.
 pub(crate) fn retained_until(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -46,14 +51,16 @@ pub(crate) fn retained_until(
     {
         return Ok(None);
     }
+
     let until = ctx
         .tenant(id)?
         .map(|tenant| tenant.tokens_expired_at(last_issued_at(last_end(mark, ended_at))));
     Ok(until.filter(|until| ctx.now < *until))
 }
 
-/// Returns the rows as of a time early enough that revocations find every login that may still be
-/// in use. That is the current time, unless access tokens are long-lived or the clock has jumped.
+/// Returns the tenant's rows for use by a revocation. Their `now` is moved back far enough that
+/// every login whose access tokens may still be valid appears to be within its retention. It is
+/// only earlier than the real time if access tokens are long-lived or the clock has jumped.
 pub(crate) fn revocable_rows<'a>(
     ctx: &'a Context<'_>,
     tenant: &'a Tenant,
@@ -61,18 +68,22 @@ pub(crate) fn revocable_rows<'a>(
     if ctx.level < Level::OF_OUTLIVING_TOKENS {
         return Ok(ctx.tenant_rows(tenant));
     }
+
     let earliest = clock::earliest_time(ctx)?;
+    // Tokens from before `access_ttl_max` was lowered may outlive the current setting.
     let ttl = if earliest < tenant.older_tokens_until.plus(limits::ACCESS_SKEW) {
         limits::ACCESS_TTL_MAX
     } else {
         tenant.settings.access_ttl_max
     };
+
     let ended_at = earliest.minus(ttl).minus(limits::ACCESS_SKEW).minus(limits::REQUEST_TTL);
     Ok(tenant.rows(ctx.tables, ended_at.plus(limits::RETENTION).min(ctx.now)))
 }
 
-/// Returns whether access tokens of a forgotten login with this id may still be in use, and would
-/// be attributed to a new login. `ended_at` is the [`last_end`] of its row, if that still exists.
+/// Returns whether a family or session id must not be reused yet. That is the case while access
+/// tokens of an earlier login with this id may be valid, because they would be attributed to the
+/// new login. `ended_at` is the [`last_end`] of the earlier login's row, if that still exists.
 pub(crate) fn is_id_reserved(
     ctx: &Context<'_>,
     tenant: &Tenant,
@@ -85,6 +96,7 @@ pub(crate) fn is_id_reserved(
     if let Some(ended_at) = ended_at {
         return Ok(clock::earliest_time(ctx)? < tenant.tokens_expired_at(last_issued_at(ended_at)));
     }
+
     // Skip the lookup if no access token outlives the retention, as in most tenants.
     let may_be_denied = ctx.now < tenant.latest_token_expiry(ctx.now.minus(limits::RETENTION));
     Ok(may_be_denied
@@ -92,8 +104,9 @@ pub(crate) fn is_id_reserved(
             .is_some())
 }
 
-/// Returns a denial for a forgotten login that expired at `ended_at`, if it was revoked. The denial
-/// lasts until the login's last access token expires.
+/// Computes the deny-list entry for the access tokens of a login that is past its retention.
+/// `ended_at` is the login's expiry. Returns `None` if the login was not revoked, or if all its
+/// access tokens have expired.
 pub(crate) fn denial(
     rows: TenantRows<'_>,
     root: Root<'_>,
@@ -104,17 +117,20 @@ pub(crate) fn denial(
     if !clock::is_in_force(rows.tables, rows.now, rows.tenant.tokens_expired_at(issued_at))? {
         return Ok(None);
     }
+
     let revocation = match root {
         Root::Family(family) => family::find_revocation(rows, family)?,
         Root::Session(session) => session::permanent_revocation(rows, session, Position(u64::MAX))?,
     };
     let Some(by) = revocation else { return Ok(None) };
+
     let until = rows.tenant.tokens_expired_at(by.at.min(issued_at));
     let denial = Denial { position: by.position, at: by.at, until };
     Ok(clock::is_in_force(rows.tables, rows.now, until)?.then_some(denial))
 }
 
-/// Stores a revoked family's or session's denial before its row is removed.
+/// Stores a deny-list entry for a revoked family or session, so that its access tokens stay
+/// revoked. Call it before the login's row is removed.
 pub(crate) fn store_denial(
     ctx: &mut Context<'_>,
     id: &TenantId,

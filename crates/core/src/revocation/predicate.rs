@@ -1,5 +1,5 @@
-//! Predicates: revocations by other criteria than exact keys. They are in force from their position
-//! on.
+//! Predicates: revocations by criteria that a cutoff can't express, such as an address range. A
+//! predicate takes effect immediately at its position P:
 //!
 //! ```text
 //!   row last written before P, and matches ──► revoked at P  for every read, and for every command
@@ -7,13 +7,14 @@
 //!   row written at P or later              ──► not compared: it was checked when it was written
 //! ```
 //!
-//! So an update can neither save a family that a predicate matched, nor make it match later.
-//! *Written* refers to the compared fields: address and attributes. A matching row is read as if it
-//! were marked as revoked. The sweep writes exactly this mark, and changes no reply.
+//! *Written* refers only to the fields that are compared: the address and the attributes. So a
+//! later update can neither rescue a family that a predicate matched, nor make a family match. A
+//! matching row is read as if it were already marked as revoked. The sweep later stores the same
+//! revocation in the row, so its progress never affects a reply.
 //!
-//! Active predicates are pinned rows. A tenant's row contains their number. If it is 0, no
-//! predicate is looked up; otherwise they are read together with the tenant's row, once for each
-//! command.
+//! A predicate is *active* until its sweep has finished. The rows of active predicates are pinned
+//! in memory, and the tenant's row counts them. Unless that count is 0, they are loaded together
+//! with the tenant's row, once for each command.
 
 use std::sync::Arc;
 
@@ -48,13 +49,15 @@ pub(crate) struct Predicate {
     pub(super) spared: Spared,
     pub(super) reason: Option<Arc<str>>,
     pub(crate) progress: SweepProgress,
-    /// The predicate whose sweep marks rows for this predicate: itself or an older one. `None`
-    /// until that sweep starts.
+    /// Identifies the sweep pass that processes this predicate. Predicates can share a pass, and
+    /// this is the position of the oldest among them. `None` until the pass starts.
     pub(super) walk: Option<Position>,
-    /// The current stage of the sweep, and the last visited key.
+    /// The kind of rows that the sweep is currently scanning.
     pub(super) stage: Stage,
+    /// The sweep's cursor: the last row key that it visited in the current stage.
     pub(super) after: Option<Vec<u8>>,
-    /// Whether an address with a port can match. In older releases it couldn't.
+    /// Whether the port is stripped from a login's address before it is compared. For predicates of
+    /// older releases it isn't, so an address with a port never matches them.
     ignores_ports: bool,
 }
 
@@ -72,7 +75,7 @@ pub(crate) struct MatchedFields<'a> {
     pub(crate) client: Option<&'a ClientId>,
     pub(crate) device: Option<&'a DeviceId>,
     pub(crate) session: Option<&'a SessionId>,
-    /// The address that was last seen.
+    /// The IP address from which the login was last used.
     pub(crate) ip: Option<&'a str>,
     pub(crate) attributes: &'a [(Arc<str>, Arc<str>)],
     pub(crate) created_at: UnixMs,
@@ -176,7 +179,8 @@ pub(crate) fn find_active_match(
         .map(Predicate::to_revocation)
 }
 
-/// Returns a matching predicate, active or finished, created at or after `fields.created_at`.
+/// Returns a predicate that matches a login with these fields, and was created at or after the
+/// login's creation time. Includes predicates whose sweep has finished.
 pub(crate) fn find_match_since(
     rows: TenantRows<'_>,
     fields: &MatchedFields<'_>,
@@ -188,7 +192,8 @@ pub(crate) fn find_match_since(
     find(rows, Position::default(), &applies)
 }
 
-/// Refuses a new family if a predicate would have revoked it, had it been created with its code.
+/// Refuses to create a family from an authorization code if a predicate that is newer than the code
+/// matches it. The family is compared as if it had been created together with the code.
 pub(crate) fn check_code(
     rows: TenantRows<'_>,
     code: &RecordRow,
@@ -198,6 +203,7 @@ pub(crate) fn check_code(
     if rows.tenant.last_predicate <= Some(code.created) {
         return Ok(());
     }
+
     let fields = MatchedFields {
         created_at: code.created_at,
         written: code.created,
@@ -208,8 +214,8 @@ pub(crate) fn check_code(
     hit.map_or(Ok(()), |by| Err(Refusal::Revoked(by).into()))
 }
 
-/// Returns an active predicate, or a finished one from position `first` on, for which `applies` is
-/// true.
+/// Returns the revocation of a predicate for which `applies` returns `true`. Searches all active
+/// predicates, and then the finished ones from position `first` on. Fails if the budget runs out.
 fn find(
     rows: TenantRows<'_>,
     first: Position,
@@ -219,6 +225,7 @@ fn find(
     {
         return Ok(Some(active.to_revocation()));
     }
+
     let mut from = keys::revocation(rows.id(), first);
     let (_, to) = keys::tenant_range(kind::REVOCATION, rows.id());
     while !rows.tables.is_spent() {
@@ -229,9 +236,12 @@ fn find(
                 return Ok(Some(finished.to_revocation()));
             }
         }
+
+        // A page that isn't full is the last one.
         let Some((last, _)) = page.get(limits::PREDICATES_MAX - 1) else { return Ok(None) };
         from = keys::successor(last);
     }
+
     Err(Refusal::too_costly().into())
 }
 
@@ -243,7 +253,8 @@ pub(super) fn begin(
     spared: Spared,
 ) -> RowsResult<()> {
     let id = &tenant.id;
-    assert!(usize::from(tenant.predicates) < limits::PREDICATES_MAX, "there is room");
+    assert!(usize::from(tenant.predicates) < limits::PREDICATES_MAX, "too many predicates");
+
     let rows_estimate = match sweep::Candidates::for_families(id, &command.matching) {
         sweep::Candidates::All => index::family_count(ctx.tables, id)?,
         sweep::Candidates::Index(_) => 0,
@@ -261,11 +272,13 @@ pub(super) fn begin(
         ignores_ports: command.matching.ip.is_some() && ctx.level >= Level::OF_IGNORED_PORTS,
     };
     ctx.put(keys::predicate(id, ctx.position), None, encode(&predicate));
+
     let mut changed = TenantRow { predicates: tenant.predicates + 1, ..tenant.row.clone() };
     if ctx.level >= Level::OF_PREDICATES_ON_CODES {
         changed.last_predicate = Some(ctx.position);
     }
     tenant::store(ctx, id, &changed)?;
+
     ctx.event(id, None, EventKind::Predicate { matching: Box::new(command.matching.clone()) });
     Ok(())
 }

@@ -4,10 +4,12 @@
 //!  REPLACED_CUTOFF ‖ tenant ‖ position of the key's first cutoff ‖ position  ──►  the cutoff
 //! ```
 //!
-//! The newest cutoff of a key revokes everything that the older ones did, so a check of an active
-//! login reads only that one. When a cutoff is replaced, it moves here until the logins that it
-//! ended are forgotten. These rows contain no names, and only the newest cutoff leads to them. So
-//! an erasure begins a new series, and the older rows can't be linked to a user.
+//! The newest cutoff under a row key revokes everything that the older ones did, so checking an
+//! active login reads only the newest. A replaced cutoff is archived here until the logins that it
+//! revoked are past their retention. The successive cutoffs under one row key form a *series*.
+//!
+//! Archived rows contain no names, and can only be found through the newest cutoff of their series.
+//! An erasure begins a new series, so that the older rows can no longer be linked to the user.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +32,8 @@ pub(crate) struct ReplacedCutoff {
     pub(crate) until: UnixMs,
 }
 
-/// Saves a cutoff that is being replaced. Returns the series that the new cutoff continues.
+/// Archives a cutoff that is being replaced. Returns the value for the new cutoff's `series` field,
+/// which is `None` if nothing was archived.
 pub(super) fn save(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -40,6 +43,7 @@ pub(super) fn save(
     if ctx.level < Level::OF_REPLACED_CUTOFFS || ctx.is_erasure || until <= ctx.now {
         return Ok(None);
     }
+
     let series = cutoff.series.unwrap_or(cutoff.position);
     let key = keys::replaced_cutoff(&tenant.id, series, cutoff.position);
     expiry::put(ctx, key, None, &ReplacedCutoff { cutoff, until }, until)?;
@@ -56,13 +60,15 @@ pub(super) fn find_at(
     if newest.position == position {
         return Ok(Some(newest));
     }
+
     let Some(series) = newest.series else { return Ok(None) };
     let key = keys::replaced_cutoff(id, series, position);
     Ok(read_row::<ReplacedCutoff>(tables, &key)?.map(|row| row.cutoff))
 }
 
-/// Returns the first cutoff of a series that revoked the login with these roots. `newest` must
-/// revoke the login, and `compared` is the login's position that cutoffs are compared with.
+/// Returns the earliest cutoff that revoked the login with these roots, among `newest` and the
+/// cutoffs that it replaced. `newest` must revoke the login. `compared` is the login's origin, or
+/// the position of its authentication.
 ///
 /// The result is the first cutoff after `compared` that did not spare the login. No cutoff spares a
 /// login that an earlier cutoff revoked, so a binary search finds it.
@@ -75,11 +81,14 @@ pub(super) fn first_to_revoke(
 ) -> RowsResult<Cutoff> {
     let Some(series) = newest.series else { return Ok(newest) };
     let key = |position| keys::replaced_cutoff(id, series, Position(position));
+
     let mut low = compared.0 + 1;
     let mut high = newest.position.0;
     let mut first = newest;
+    // Start at the lower bound, because most cutoffs have no exceptions.
     let mut probe = low;
     while low < high && !tables.is_spent() {
+        // Read the first archived cutoff in `search_from..high`.
         let mut found = read_rows(tables, (key(probe), key(high)), 1, |_| Some(()))?;
         match found.pop().map(|((), row): ((), ReplacedCutoff)| row.cutoff) {
             Some(cutoff) if cutoff.spared.spares(roots) => low = cutoff.position.0 + 1,
@@ -88,5 +97,6 @@ pub(super) fn first_to_revoke(
         }
         probe = low.midpoint(high);
     }
+
     Ok(first)
 }

@@ -1,8 +1,8 @@
 //! Reports: background scans that write to the feed which logins a revocation has ended.
 //!
-//! A revocation writes one row, and the feed repeats what it names. That is not enough for a view,
-//! which knows neither the device of a login nor its ancestors. Nor is it enough for the receivers
-//! of logouts, which need the id of each session.
+//! A revocation's own feed entry contains only the names that were revoked. That is not enough for
+//! a view, because a token's claims name neither the login's device nor its ancestors. Nor is it
+//! enough for the receivers of logouts, which need the id of each session.
 //!
 //! A report scans one index. It starts in the revoking command, and usually finishes there. A
 //! longer report is saved with its cursor, and the revocation sweep continues it. Each step is
@@ -29,24 +29,29 @@ use crate::tables::{Pages, ReadTables, RowsResult};
 use crate::tenant::Tenant;
 use crate::{family, session};
 
-/// The sentinel position that selects a tenant's reports in `SweepRevocation`. No predicate has it.
+/// The value of `SweepRevocation::revocation` that continues a tenant's reports instead of a
+/// predicate's sweep. No predicate can have position 0.
 pub(crate) const SWEEP_SENTINEL: Position = Position(0);
-/// The row limit for the revoking command's own scan, once for views and once for receivers.
+/// The most rows that the revoking command scans itself before it leaves the rest to the sweep. The
+/// limit applies separately to the reports for views and for receivers.
 const FIRST_STEP_ROWS: usize = 256;
 /// The number of rows read per batch. It is small because rows may be large.
 const SCAN_BATCH_ROWS: usize = 32;
 
-/// The purpose of a report. The sweep continues reports in this order.
+/// The reason for scanning a revocation's logins. The sweep continues unfinished reports in the
+/// order of these variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Purpose {
-    /// Revocations that views can't derive from a token's claims. Views are stale until it
-    /// finishes.
+    /// Lists the revoked logins that a view can't identify from a token's claims. Views are stale
+    /// until the report finishes.
     Views,
-    /// Sessions for back-channel logouts.
+    /// Lists the revoked sessions, so that their clients receive back-channel logouts.
     Logouts,
-    /// Logouts, plus per-login events in place of the single event of a cutoff with exceptions.
+    /// Lists the sessions and families that a cutoff with exceptions revoked. Besides the logouts,
+    /// receivers get one event per login instead of one event for the cutoff.
     Events,
-    /// Indexes the logins of earlier releases, and reports the ended ones to views.
+    /// Runs after an upgrade: adds existing logins to the indexes that earlier releases lacked, and
+    /// reports those that are already revoked to views.
     Backfill,
 }
 
@@ -57,16 +62,17 @@ struct RevocationSpan {
     last: Position,
 }
 
-/// A report and its progress.
+/// An unfinished scan that writes to the feed which logins a revocation has ended.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PendingReport {
     purpose: Purpose,
-    /// The prefix of the logins to visit, or of the index entries that lead to them.
+    /// The row key prefix to scan. It covers either the logins' rows or their entries in an index.
     prefix: Vec<u8>,
     /// The last visited key.
     after: Option<Vec<u8>>,
     span: RevocationSpan,
-    /// Later revocations of the same logins. They share one more pass, so reports don't pile up.
+    /// The revocations that needed the same scan while it was already running. One further pass
+    /// handles all of them, so that reports don't pile up.
     next_span: Option<RevocationSpan>,
     /// When the current pass began.
     pub(crate) at: UnixMs,
@@ -79,7 +85,7 @@ impl PendingReport {
     }
 
     fn key(&self, id: &TenantId) -> Vec<u8> {
-        let digest = *Sha256::digest(&self.prefix).first_chunk().expect("it has 32 bytes");
+        let digest = *Sha256::digest(&self.prefix).first_chunk().expect("SHA-256 is long enough");
         keys::report(id, self.purpose as u64, &KeyDigest(digest))
     }
 
@@ -101,6 +107,7 @@ impl PendingReport {
             let from = self.after.as_deref().map_or(first, keys::successor);
             let page_rows = (*rows_left).clamp(1, SCAN_BATCH_ROWS);
             let page = ctx.tables.scan(&from, &to, page_rows)?;
+
             for (key, _) in &page {
                 if *rows_left == 0 {
                     return Ok(false);
@@ -109,6 +116,7 @@ impl PendingReport {
                 self.after = Some(key.to_vec());
                 *rows_left = if is_step_budget_spent(ctx) { 0 } else { *rows_left - 1 };
             }
+
             if page.len() < page_rows {
                 return Ok(true);
             }
@@ -129,10 +137,12 @@ fn begin(
 ) -> RowsResult<()> {
     let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
     let mut rows_left = if is_step_budget_spent(ctx) { 0 } else { FIRST_STEP_ROWS };
+
     for prefix in prefixes {
         let mut report = PendingReport::new(ctx, purpose, prefix);
         let key = report.key(id);
         if let Some(mut running) = read_row::<PendingReport>(ctx.tables, &key)? {
+            // The same scan is already running, so queue this revocation for its next pass.
             running.next_span.get_or_insert(report.span).last = ctx.position;
             ctx.write(key, &running)?;
         } else if !report.advance(ctx, &tenant, &mut rows_left)? {
@@ -158,7 +168,7 @@ fn session_prefix(id: &TenantId, matching: &Criteria) -> Option<Vec<u8>> {
 /// Returns the narrowest key prefix that covers all families that this cutoff matches.
 fn family_prefix(id: &TenantId, matching: &Criteria) -> Vec<u8> {
     let [subject, client, device, session] = matching.keys();
-    // Many users may call their devices by the same name.
+    // Prefer the subject's index to the device's, because many users may share a device name.
     let device = device.filter(|_| subject.is_none());
     family::index::smallest(id, [subject, client, device, session])
         .unwrap_or_else(|| keys::tenant_range(kind::FAMILY, id).0)
@@ -172,6 +182,8 @@ pub(super) fn start_for_receivers(
     has_exceptions: bool,
 ) -> RowsResult<()> {
     let mut prefixes = Vec::from_iter(session_prefix(id, matching));
+
+    // The index by device is incomplete until its backfill has finished. Scan all sessions then.
     if prefixes.first().is_some_and(|prefix| prefix[0] == kind::DEVICE_SESSION) {
         let all = keys::tenant_range(kind::SESSION, id).0;
         let backfill = PendingReport::new(ctx, Purpose::Backfill, all);
@@ -179,14 +191,17 @@ pub(super) fn start_for_receivers(
             prefixes = vec![backfill.prefix];
         }
     }
+
     if !has_exceptions {
         return begin(ctx, id, Purpose::Logouts, prefixes);
     }
+
     prefixes.push(family_prefix(id, matching));
     begin(ctx, id, Purpose::Events, prefixes)
 }
 
-/// Extends the current command's changes with the indirect effects that views can't derive.
+/// Starts reports for the logins that the current command affects indirectly, through their device
+/// or an ancestor. A view can't identify those logins from a token's claims.
 pub(super) fn start_for_views(ctx: &mut Context<'_>) -> RowsResult<()> {
     // A command revokes in only one tenant.
     let Some((id, _)) = ctx.changes.first().filter(|_| ctx.level >= Level::OF_COMPLETE_FEED) else {
@@ -194,6 +209,7 @@ pub(super) fn start_for_views(ctx: &mut Context<'_>) -> RowsResult<()> {
     };
     let id = id.clone();
     let has_exchanges = has_rows(ctx.tables, kind::EXCHANGE, &id)?;
+
     let mut prefixes = Vec::new();
     for (tenant, change) in std::mem::take(&mut ctx.changes) {
         if let Change::Cutoff { subject, client, device: device @ Some(_), session, .. } = &change {
@@ -207,6 +223,7 @@ pub(super) fn start_for_views(ctx: &mut Context<'_>) -> RowsResult<()> {
             prefixes.extend(session_prefix(&id, &matching));
             prefixes.push(family_prefix(&id, &matching));
         }
+
         if has_exchanges {
             prefixes.extend(descendant_prefixes(&id, &change));
         }
@@ -214,11 +231,12 @@ pub(super) fn start_for_views(ctx: &mut Context<'_>) -> RowsResult<()> {
             ctx.changes.push((tenant, change));
         }
     }
+
     begin(ctx, &id, Purpose::Views, prefixes)
 }
 
-/// Returns whether a change resumes a family that is also suspended with an ancestor. A view has
-/// one mark for both suspensions, so it must not receive that change.
+/// Returns whether a change resumes a family that is still suspended through an ancestor. A view
+/// stores only one suspension per family, so this change would wrongly lift both.
 fn stays_suspended(tables: &dyn ReadTables, id: &TenantId, change: &Change) -> RowsResult<bool> {
     let Change::Resumed { what: Suspendable::Family(family) } = change else { return Ok(false) };
     let exchange = read_row::<Exchange>(tables, &exchange::key(id, *family))?;
@@ -238,7 +256,8 @@ fn descendant_prefixes(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
         }
         Change::Cutoff { device: Some(device), .. } => AncestorRoot::Device(device),
         Change::Cutoff { client: Some(client), .. } => AncestorRoot::Client(client),
-        // A tenant-wide cutoff denies every token, except those of spared sessions.
+        // A view already denies all tokens after a tenant-wide cutoff, except those of spared
+        // sessions. So only the families of those sessions need to be checked.
         Change::Cutoff { except, .. } => {
             let names = except.sessions.iter().map(|session| [session.as_str()]);
             return names.map(|name| keys::family_index(id, keys::index::SESSION, &name)).collect();
@@ -263,12 +282,13 @@ fn has_rows(tables: &dyn ReadTables, kind: u8, id: &TenantId) -> RowsResult<bool
     Ok(!tables.scan(&from, &to, 1)?.is_empty())
 }
 
-/// Prepares the tenants of earlier releases, when [`Level::OF_COMPLETE_FEED`] comes into force.
+/// Schedules a backfill report for the existing logins of every tenant, and starts tracking feed
+/// removals for tenants with streams. Called when [`Level::OF_COMPLETE_FEED`] comes into force.
 pub(crate) fn begin_backfill(ctx: &mut Context<'_>) -> RowsResult<()> {
     let mut tenants = Pages::new(keys::all(kind::TENANT), SCAN_BATCH_ROWS);
     while let Some(page) = tenants.next(ctx.tables)? {
         for id in page.iter().filter_map(|(key, _)| keys::parse_tenant(key)) {
-            // The rows of the indexes are small, unlike those of the logins.
+            // Use the indexes to test whether the tenant has logins, because index rows are small.
             for (logins, index) in
                 [(kind::FAMILY, kind::FAMILY_INDEX), (kind::SESSION, kind::SESSION_INDEX)]
             {
@@ -278,6 +298,7 @@ pub(crate) fn begin_backfill(ctx: &mut Context<'_>) -> RowsResult<()> {
                     ctx.write(report.key(&id), &report)?;
                 }
             }
+
             if has_rows(ctx.tables, kind::STREAM, &id)? {
                 horizon::begin_recording(ctx, &id)?;
             }
@@ -292,7 +313,8 @@ fn next_pending(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Option<Pen
     tables.scan(&from, &to, 1)?.first().map(|(_, row)| decode_row(row)).transpose()
 }
 
-/// Returns since when views have been waiting for a report; `None` if they aren't.
+/// Returns the start time of an unfinished report that keeps views stale, or `None` if there is
+/// none.
 pub(super) fn views_pending_since(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -301,7 +323,7 @@ pub(super) fn views_pending_since(
     Ok(for_views.map(|report| report.at))
 }
 
-/// Performs one step of the tenant's saved reports.
+/// Continues the tenant's unfinished reports, and visits at most `rows_max` rows.
 pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outcome {
     let tenant = ctx.tenant(id)?;
     let mut rows_left = rows_max as usize;
@@ -309,7 +331,8 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
         && let Some(mut report) = next_pending(ctx.tables, id)?
     {
         let key = report.key(id);
-        // The reports of a deleted tenant are only removed.
+        // Save an unfinished report, restart a finished one for its queued revocations, or else
+        // remove it. The reports of a deleted tenant count as finished without a scan.
         if let Some(tenant) = &tenant
             && !report.advance(ctx, tenant, &mut rows_left)?
         {
@@ -321,12 +344,16 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
         }
         rows_left = rows_left.saturating_sub(1);
     }
+
     if !ctx.changes.is_empty() {
         ctx.event(id, None, EventKind::EndsReported);
     }
-    // These changes need no reports of their own: the index lists all descendants of a root.
+    // Don't start further reports for these changes. The exchange index lists all descendants of a
+    // root, so this scan has also covered the children of each reported family.
     feed::write_changes(ctx)?;
-    // Reporting fewer rows than requested makes the leader back off longer, as large rows require.
+
+    // If the budget ran out, report fewer rows than were requested. The leader then waits longer
+    // before the next step, which limits the load that large rows cause.
     let visited = rows_max - (rows_left as u32).max(u32::from(is_step_budget_spent(ctx)));
     Ok(Done::Swept { visited, reclaimed: 0, more: next_pending(ctx.tables, id)?.is_some() })
 }

@@ -1,4 +1,5 @@
-//! Remembers for a day when a root was suspended, so that this time doesn't count against a grace.
+//! Stores a root's past suspensions for a day. A client can't retry a refresh while it is
+//! suspended, so that time must not count towards the grace period of its spent token.
 //!
 //! `Resume` writes one row, however many families it affects. Its key has a digest instead of the
 //! root's name. The row never grants or ends access by itself.
@@ -16,7 +17,8 @@ use crate::tables::RowsResult;
 use crate::tables::digest::row_digest;
 use crate::tenant::{self, TenantRow, TenantRows};
 
-/// The bit of a tenant's `suspensions` that is set once a family was resumed.
+/// The bit in a tenant's `suspensions` field that records that one of its families has ever been
+/// resumed. While it is clear, no family's past suspensions need to be looked up.
 const FAMILY_RESUMED_BIT: u8 = 8;
 
 /// Records that the suspension of a root, which began at `since`, ends now.
@@ -29,10 +31,13 @@ pub(super) fn record_resumption(
     if ctx.level < Level::OF_INTERRUPTED_GRACE {
         return Ok(());
     }
+
     let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
     let mut row = past_suspensions(ctx.tenant_rows(&tenant), target)?;
     row.push(Interruption { from: since, to: ctx.now });
     expiry::write(ctx, key(id, target), &row, forgotten_at(&row))?;
+
+    // Record in the tenant's row that this kind of root has suspensions to look up.
     let suspensions = tenant.suspensions | kind_and_name(target).0;
     if suspensions != tenant.suspensions {
         tenant::store(ctx, id, &TenantRow { suspensions, ..tenant.row.clone() })?;
@@ -40,13 +45,15 @@ pub(super) fn record_resumption(
     Ok(())
 }
 
-/// Returns the recent suspension periods of a root. An ongoing suspension counts until now, except
-/// for a family, whose own row stores it.
+/// Returns the recent suspension periods of a root. An ongoing suspension is included as a period
+/// that ends now. A family's ongoing suspension is not included, because it is stored in the
+/// family's own row.
 pub(crate) fn periods(rows: TenantRows<'_>, target: &Suspendable) -> RowsResult<Vec<Interruption>> {
     let (kind, _) = kind_and_name(target);
     if rows.tenant.suspensions & kind == 0 {
         return Ok(Vec::new());
     }
+
     let mut periods = past_suspensions(rows, target)?.periods;
     if kind != FAMILY_RESUMED_BIT {
         let (_, key) = suspension::kind_and_key(rows.id(), target);

@@ -1,4 +1,4 @@
-//! Roots: what a family, session or record depends on, and what revoked it first.
+//! Finds the first revocation that applies to a family, session or record through its roots.
 //!
 //! ```text
 //!   tenant ── subject, client, device ──► cutoffs, compared with the thing's origin
@@ -11,13 +11,13 @@
 //! them. A revocation writes one row, and no code enumerates what depends on a root. A revocation
 //! is permanent. A suspension is not, and starts no retention.
 //!
-//! An **origin** is the oldest position that something was created from: that of the consumed code
-//! or record, of its session, or of the check of the user's credentials; without any, its own
-//! creation. So a thief with a session or a code from before a revocation can't create anything
-//! that is still active after it.
+//! An **origin** is the oldest position from which a login or record derives: the position of the
+//! consumed code or record, of its session, or of the check of the user's credentials. Without any
+//! of these, it is the position of its own creation. A thief who holds a session or a code from
+//! before a revocation therefore can't use it to create a login that escapes the revocation.
 //!
-//! A tenant's row contains the kinds of revocations that were ever made in it. Only those are
-//! looked up, in memory.
+//! A tenant's row records which kinds of revocations the tenant has ever used. Only those kinds are
+//! looked up, and their rows are in memory.
 
 use crate::context::level::{self, Level};
 use crate::ids::{ClientId, DeviceId, FamilyId, GrantId, Position, SessionId, SubjectId, UnixMs};
@@ -27,8 +27,8 @@ use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 use crate::{family, session};
 
-/// The roots of a family, session or record. Roots that are `None` can't revoke it; its tenant
-/// always can.
+/// The roots of a family, session or record, which is called their *owner* here. Revoking any root
+/// that is set revokes the owner. The tenant is always an implicit root.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Roots<'a> {
     /// The kind of object that has these roots.
@@ -44,8 +44,8 @@ pub(crate) struct Roots<'a> {
     pub(crate) grant: Option<&'a GrantId>,
     /// The oldest position that the owner derives from. Cutoffs are compared with it.
     pub(crate) origin: Position,
-    /// The position of the owner's creation. A session or family created later with the same id is
-    /// not its root.
+    /// The position of the owner's creation. A session or family that is created after this
+    /// position is not a root of the owner, even if it reuses a root's id.
     pub(crate) created: Position,
     /// Position at which the user's credentials were checked, if known. `RequireReauthentication`
     /// is compared with it.
@@ -59,11 +59,12 @@ pub(crate) struct Roots<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RootsOwner {
     Family(FamilyId),
-    /// The session that the roots name.
+    /// The roots belong to the session in [`Roots::session`].
     Session,
     Record,
-    /// A record that has survived the logouts of all users. Of the cutoffs without criteria, only
-    /// the revocation of the whole tenant at this position applies to it.
+    /// A record that is not revoked when all users are logged out. The only tenant-wide cutoff that
+    /// applies to it is the explicit revocation of the whole tenant, at the position
+    /// `whole_tenant`.
     KeptRecord {
         whole_tenant: Position,
     },
@@ -75,6 +76,7 @@ impl Roots<'_> {
     pub(crate) fn origin_for(&self, mask: u8) -> Option<Position> {
         match self.owner {
             RootsOwner::KeptRecord { whole_tenant } if mask == 0 => {
+                // Compare from just before that revocation, so that earlier logouts don't match.
                 (self.origin < whole_tenant).then(|| Position(whole_tenant.0 - 1))
             }
             _ => Some(self.origin),
@@ -82,9 +84,11 @@ impl Roots<'_> {
     }
 }
 
-/// Returns the first of two causes. Revocations come before suspensions, which may end. Otherwise
-/// the clock decides, because an expiry has no position. The clock has the same order as the
-/// positions, since it never runs back.
+/// Returns the earlier of two reasons why a login is inactive.
+///
+/// A permanent reason always takes precedence over a suspension, which may be lifted. Otherwise
+/// their timestamps are compared, because an expiry has no position. Timestamps sort like
+/// positions, since the cluster's clock never runs backwards.
 pub(crate) fn earliest(left: Option<RevokedBy>, right: Option<RevokedBy>) -> Option<RevokedBy> {
     let causes = left.into_iter().chain(right);
     causes.min_by_key(|by| (!by.is_permanent(), by.at, by.position))
@@ -94,10 +98,13 @@ pub(crate) fn earliest(left: Option<RevokedBy>, right: Option<RevokedBy>) -> Opt
 /// `None` if all roots are active.
 pub(crate) fn revoked_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Option<RevokedBy>> {
     let mut revoked = revocation::find_cutoff(rows, roots)?;
+
     if let Some(session) = roots.session {
         let ended = session::ended(rows, session, roots.created)?;
         revoked = earliest(revoked, ended);
-        // A record may name a session without its subject.
+
+        // A record may name a session but no subject. It must still be suspended when the session's
+        // subject is.
         if roots.subject.is_none()
             && let Some(by) = session::revoked_by(rows, session)?.filter(|by| !by.is_permanent())
             && level::in_force(rows.tables)? >= Level::OF_SESSION_ROOTS
@@ -105,9 +112,11 @@ pub(crate) fn revoked_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<
             revoked = earliest(revoked, Some(by));
         }
     }
+
     if let Some(family) = roots.family {
         revoked = earliest(revoked, family_ended_by(rows, family, roots.created)?);
     }
+
     Ok(earliest(revoked, suspended_by(rows, roots)?))
 }
 
@@ -127,16 +136,20 @@ fn family_ended_by(
     family: FamilyId,
     bound_at: Position,
 ) -> RowsResult<Option<RevokedBy>> {
+    // An expiry is represented as a revocation without a position.
     let expired_at = |at| RevokedBy {
         cause: RevocationCause::Family,
         position: Position::default(),
         at,
         reason: None,
     };
+
+    // If the family is gone or its id was reused, treat it as having expired long ago.
     let loaded = family::load(rows, family)?;
     let Some(loaded) = loaded.filter(|loaded| loaded.row.created <= bound_at) else {
         return Ok(Some(expired_at(UnixMs::default())));
     };
+
     Ok(match loaded.liveness(rows.now, rows.now).refusal() {
         None => None,
         Some(Refusal::Revoked(by)) => Some(by),

@@ -1,9 +1,11 @@
 //! Exceptions: the logins that a revocation spares although they match.
 //!
 //! Only families and sessions that are active at the position of the revocation are spared. Each is
-//! saved with the position of its creation, so a later one with the same id does not match. A newer
-//! cutoff with the same keys replaces the whole list and the position. Whatever an earlier cutoff
-//! revoked is not active any more, so it is never on the newer list.
+//! stored with the position of its creation, so a later login that reuses the id is not spared.
+//!
+//! A newer cutoff with the same names replaces the older cutoff, including its exceptions. That
+//! can't revive a login which the older cutoff revoked: the login is no longer active, so it never
+//! becomes an exception of the newer cutoff.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,8 +24,8 @@ use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 use crate::{family, limits, session};
 
-/// Returns the cutoff in force that a new cutoff with these criteria would replace. Returns `None`
-/// at the levels of earlier releases.
+/// Returns the cutoff in force that a new cutoff with these criteria would replace. Always returns
+/// `None` below [`Level::OF_LASTING_REVOCATIONS`].
 fn replaced_cutoff(rows: TenantRows<'_>, matching: &Criteria) -> RowsResult<Option<Cutoff>> {
     if !matching.is_exact() || level::in_force(rows.tables)? < Level::OF_LASTING_REVOCATIONS {
         return Ok(None);
@@ -43,8 +45,9 @@ pub(crate) struct Spared {
 }
 
 impl Spared {
-    /// Returns the exceptions that are active. If `matching` ends a family's session or one of its
-    /// ancestors, the family is not spared: it ends with them.
+    /// Determines which of the logins in `except` a revocation can spare. A login must be active. A
+    /// family is not spared if the criteria in `matching` revoke its session or one of its
+    /// ancestors, because the family is revoked with them.
     pub(crate) fn resolve(
         rows: TenantRows<'_>,
         matching: &Criteria,
@@ -55,11 +58,14 @@ impl Spared {
         let earlier = replaced_cutoff(rows, matching)?;
         let mut partly_revoked = Vec::new();
         let mut carried_over = Vec::new();
+
+        // Resolve the sessions first, because a family depends on whether its session is spared.
         for name in &except.sessions {
             let Some(loaded) = session::load(rows, name)? else { continue };
             if loaded.ended(now).is_some() || spared.has_session(name) {
                 continue;
             }
+
             let since = loaded.row.authenticated_at;
             match earlier
                 .as_ref()
@@ -75,20 +81,26 @@ impl Spared {
                 }
             }
         }
+
         for (index, family) in except.families.iter().chain(&carried_over).enumerate() {
             let Some(loaded) = family::load(rows, *family)? else { continue };
             let in_partly_revoked =
                 loaded.row.session.as_ref().is_some_and(|bound| partly_revoked.contains(&bound));
             let is_full = spared.families.len() + spared.sessions.len() >= limits::EXCEPTIONS_MAX;
+
+            // A family that is only carried over must belong to a partly revoked session, and must
+            // fit within the limit.
             if index >= except.families.len() && (!in_partly_revoked || is_full) {
                 continue;
             }
+
             let loaded = loaded.without_suspension();
             if loaded.liveness(now, now) != Liveness::Active || spared.has_family(*family) {
                 continue;
             }
+
             // The earlier cutoff did not match this family, but may have revoked records that are
-            // bound to it. They would become active again.
+            // bound to it. Sparing the family now would make those records active again.
             if let Some(earlier) = &earlier
                 && loaded.row.origin < earlier.position
                 && !earlier.spared.spares(&loaded.row.roots(*family))
@@ -96,10 +108,13 @@ impl Spared {
             {
                 continue;
             }
+
             if !spared.loses_session(rows, matching, &loaded.row)? {
                 spared.families.push((*family, loaded.row.created));
             }
         }
+
+        // Check the ancestors last, because an ancestor may itself be spared.
         if level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS {
             for (family, _) in spared.families.clone() {
                 if spared.loses_ancestor(rows, matching, family)? {
@@ -107,10 +122,12 @@ impl Spared {
                 }
             }
         }
+
         Ok(spared)
     }
 
-    /// Returns whether `matching` ends the session to which a family is bound.
+    /// Returns whether a revocation with the criteria `matching` and these exceptions revokes the
+    /// session of the family in `row`.
     fn loses_session(
         &self,
         rows: TenantRows<'_>,
@@ -154,6 +171,9 @@ impl Spared {
             let named = |name: &SessionId| Some(name) == roots.session;
             self.sessions.iter().any(|(session, created)| named(session) && accepts(*created))
         };
+
+        // Ids can be reused, so compare creation positions, too. A login must be exactly the spared
+        // one. A dependent login or record must not be older than its spared root.
         let same = |created| created == roots.created;
         let since = |created: Position| created <= roots.created;
         match roots.owner {

@@ -1,12 +1,13 @@
 //! `Suspend` and `Resume`: deactivate a root for a while.
 //!
-//! A suspension is evaluated like a revocation, with three differences: it does not compare
-//! origins, it starts no retention, and it can end. Lifetimes continue meanwhile. Resuming does not
-//! reactivate anything that was also revoked.
+//! A suspension is evaluated like a revocation, with three differences. It applies to all logins of
+//! the root regardless of their origin, it doesn't start their retention period, and it can be
+//! lifted. Logins continue to expire while they are suspended. Resuming does not reactivate a login
+//! that was also revoked.
 //!
-//! The suspension of a subject, client or tenant is a pinned row. It is only looked up if the
-//! tenant's row says that such a suspension was ever made. The suspension of a family is in the
-//! family's own row.
+//! The suspension of a subject, client or tenant is a row that is pinned in memory. It is only
+//! looked up if the tenant's row records that this kind of root has ever been suspended. The
+//! suspension of a family is stored in the family's own row.
 
 use std::sync::Arc;
 
@@ -40,12 +41,13 @@ impl Suspended {
     }
 }
 
-/// Kinds of roots whose suspension has a row of its own, as bits in the tenant's row.
+/// Identifies a subject's suspension, in row keys and as a bit in the tenant's `suspensions` field.
+/// [`CLIENT`] and [`TENANT`] do so for the other roots whose suspensions have their own rows.
 pub(crate) const SUBJECT: u8 = 1;
 pub(crate) const CLIENT: u8 = 2;
 pub(crate) const TENANT: u8 = 4;
 
-/// Returns the first suspension of the named roots.
+/// Returns the earliest suspension that is in force for the subject, the client or the tenant.
 pub(crate) fn suspended_by(
     rows: TenantRows<'_>,
     subject: Option<&str>,
@@ -64,10 +66,11 @@ pub(crate) fn suspended_by(
     Ok(first)
 }
 
-/// `Suspend`: writes one row, in force from its position on. If the root is already suspended, the
-/// first suspension stays.
+/// Applies `Suspend`, which takes effect immediately. If the root is already suspended, the
+/// existing suspension is left unchanged.
 pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend) -> Outcome {
     command.check()?;
+
     let reason = command.reason.clone();
     let suspended = Suspended { position: ctx.position, at: ctx.now, reason };
     let (kind, key) = match &command.what {
@@ -79,16 +82,19 @@ pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend)
     if ctx.tables.get(&key)?.is_some() {
         return Ok(Done::Suspended { already: true });
     }
+
     ctx.put(key, None, encode(&suspended));
     if tenant.suspensions & kind == 0 {
         let suspensions = tenant.suspensions | kind;
         tenant::store(ctx, &tenant.id, &TenantRow { suspensions, ..tenant.row.clone() })?;
     }
+
     ctx.event(&tenant.id, None, EventKind::Suspended { what: command.what.clone() });
     Ok(Done::Suspended { already: false })
 }
 
-/// `Resume`: removes the row. Everything that was not also revoked is active again.
+/// Applies `Resume`: lifts a root's suspension. Its logins become active again, unless they have
+/// been revoked or have expired.
 pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -> Outcome {
     let key = match &command.what {
         Suspendable::Family(family) => {
@@ -99,6 +105,7 @@ pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -
     let Some(old) = ctx.tables.get(&key)? else {
         return Ok(Done::Resumed { already: true });
     };
+
     ctx.delete(&key, &old);
     resumed::record_resumption(ctx, &tenant.id, &command.what, decode_row::<Suspended>(&old)?.at)?;
     ctx.event(&tenant.id, None, EventKind::Resumed { what: command.what.clone() });
@@ -114,8 +121,8 @@ pub(crate) fn has_row(
     Ok(tables.get(&kind_and_key(id, target).1)?.is_some())
 }
 
-/// Replaces a subject's suspension with one that starts now and has no reason. The new suspension
-/// doesn't predate an erasure at this position, so it survives the erasure.
+/// Replaces a subject's suspension with one that starts now and has no reason. An erasure only
+/// removes rows that are older than itself, so this keeps the subject suspended through an erasure.
 pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, target: &Suspendable) -> RowsResult<()> {
     let suspended = Suspended { position: ctx.position, at: ctx.now, reason: None };
     ctx.write(kind_and_key(id, target).1, &suspended)
@@ -127,7 +134,7 @@ pub(super) fn kind_and_key(id: &TenantId, target: &Suspendable) -> (u8, Vec<u8>)
         Suspendable::Subject(subject) => (SUBJECT, subject.as_str()),
         Suspendable::Client(client) => (CLIENT, client.as_str()),
         Suspendable::Tenant => (TENANT, ""),
-        Suspendable::Family(_) => unreachable!("a family's suspension stands in its own row"),
+        Suspendable::Family(_) => unreachable!("a family's suspension is stored in its own row"),
     };
     (kind, keys::suspension(id, kind, name))
 }
@@ -142,7 +149,8 @@ pub(crate) fn parse_target(kind: u8, name: &str) -> Option<Suspendable> {
     }
 }
 
-/// Suspends or resumes a family. A revoked or expired family is refused with its state.
+/// Suspends a family, or resumes it if `suspended` is `None`. Fails with the corresponding refusal
+/// if the family is unknown, revoked or expired.
 fn change_family(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -153,6 +161,7 @@ fn change_family(
     let loaded = family::load(ctx.tenant_rows(tenant), family)?;
     let mut loaded = loaded.ok_or(Refusal::NotFound)?.without_suspension();
     loaded.liveness(ctx.now, ctx.now).require_active()?;
+
     let already = loaded.row.suspended.is_some() == suspended.is_some();
     let suspends = suspended.is_some();
     if !already {
@@ -161,10 +170,12 @@ fn change_family(
         }
         loaded.row.suspended = suspended;
         ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
+
         let what = what.clone();
         let kind =
             if suspends { EventKind::Suspended { what } } else { EventKind::Resumed { what } };
         ctx.event(&tenant.id, Some(family), kind);
     }
+
     Ok(if suspends { Done::Suspended { already } } else { Done::Resumed { already } })
 }

@@ -1,13 +1,16 @@
 //! The sweep of a predicate: marks every matching row as revoked, in limited steps.
 //!
-//! The oldest predicate of a tenant is swept first. If its sweep visits all rows, it marks them for
-//! all predicates that are active when it begins. So 64 predicates need two passes, not 64. A row
-//! that several predicates match is marked with the first one, which replies name. The order of the
-//! rows never changes, and rows that are added meanwhile need no visit. Each step is one entry. A
-//! crash leaves it either undone or done, together with its progress.
+//! The oldest predicate of a tenant is swept first. If it needs a full scan, the same pass also
+//! serves all other predicates that are active when the pass begins. A burst of 64 predicates
+//! therefore needs two passes, not 64. A row that several predicates match is marked with the
+//! oldest of them, which is also the one that replies report.
 //!
-//! After the pass, those predicates are no longer compared. Their rows are kept for
-//! [`limits::RETENTION`].
+//! A cursor is enough to resume a pass: the order of the rows never changes, and rows that are
+//! added meanwhile can't match. Each step is one log entry, so its changes and its cursor are
+//! stored atomically.
+//!
+//! After the pass, logins are no longer compared with its predicates. The predicates' rows are kept
+//! for [`limits::RETENTION`].
 
 use bytes::Bytes;
 
@@ -34,7 +37,7 @@ const SCAN_BATCH_ROWS: usize = 64;
 pub(crate) enum Candidates {
     /// All rows of the tenant.
     All,
-    /// The rows that an index leads to. Contains the prefix of its entries.
+    /// The logins that an index lists under this key prefix.
     Index(Vec<u8>),
 }
 
@@ -65,8 +68,8 @@ impl Candidates {
         (after.map_or(from, |after| keys::successor(after)), to)
     }
 
-    /// Returns the family that a row belongs to. An index entry also contains the position of its
-    /// creation.
+    /// Parses the family id from a scanned row key. If the key is an index entry, also returns the
+    /// position at which the family was created.
     pub(crate) fn family(&self, key: &[u8]) -> Option<(FamilyId, Option<Position>)> {
         match self {
             Self::All => keys::parse_family(key).map(|(_, family)| (family, None)),
@@ -76,7 +79,7 @@ impl Candidates {
         }
     }
 
-    /// Returns the session that a row belongs to.
+    /// Parses the session id from a scanned row key.
     pub(crate) fn session(&self, key: &[u8]) -> Option<SessionId> {
         match self {
             Self::All => keys::parse_session(key),
@@ -84,7 +87,8 @@ impl Candidates {
         }
     }
 
-    /// Returns the row under `key`. A full scan reuses `found` instead of reading the row again.
+    /// Returns the login's row under `key`. In a full scan, `scanned_value` already is that row.
+    /// After an index scan, the row must be read.
     fn row(&self, tables: &dyn ReadTables, key: &[u8], found: &Bytes) -> RowsResult<Option<Bytes>> {
         match self {
             Self::All => Ok(Some(found.clone())),
@@ -98,23 +102,25 @@ pub(crate) fn can_match_sessions(matching: &Criteria) -> bool {
     matching.client.is_none()
 }
 
-/// Performs one step of the tenant's reports, or of its oldest active predicate. Does nothing for
-/// any other predicate.
+/// Applies `SweepRevocation`: performs one step of the tenant's reports, or of the sweep of its
+/// oldest active predicate. Does nothing if the command names any other predicate.
 pub(crate) fn sweep(ctx: &mut Context<'_>, command: &SweepRevocation) -> Outcome {
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
     if command.revocation == report::SWEEP_SENTINEL && ctx.level >= Level::OF_COMPLETE_FEED {
         return report::sweep(ctx, &command.tenant, rows_max);
     }
+
     let empty_result = Done::Swept { visited: 0, reclaimed: 0, more: false };
     let Some(tenant) = ctx.tenant(&command.tenant)? else { return Ok(empty_result) };
     if tenant.active_predicates.first().is_none_or(|oldest| oldest.position != command.revocation) {
         return Ok(empty_result);
     }
+
     let (visited, marked, done) = step(ctx, &tenant, command.revocation, rows_max)?;
     Ok(Done::Swept { visited, reclaimed: marked, more: !done })
 }
 
-/// A predicate for which a pass marks rows.
+/// A predicate that takes part in a sweep pass, together with its stored row.
 struct SweptPredicate {
     key: Vec<u8>,
     /// The predicate's row before any change.
@@ -138,6 +144,8 @@ impl SweepPass {
         let Some(SweptPredicate { predicate: first, .. }) = members.first() else {
             return Ok(None);
         };
+
+        // Newer predicates can only share a full scan, and only if they join it at its start.
         let is_starting = first.walk.is_none();
         let is_full_scan =
             matches!(Candidates::for_families(rows.id(), &first.matching), Candidates::All);
@@ -145,6 +153,7 @@ impl SweepPass {
             let shares_pass = is_full_scan && (is_starting || predicate.walk == Some(oldest));
             shares_pass || predicate.position == oldest
         });
+
         members.iter_mut().for_each(|member| member.predicate.walk = Some(oldest));
         Ok(Some(Self(members)))
     }
@@ -165,8 +174,8 @@ impl SweepPass {
     }
 }
 
-/// Visits up to `rows_max` rows. Returns how many it visited and marked, and whether it has
-/// finished.
+/// Continues the sweep of the predicate at the position `revocation` for up to `rows_max` rows.
+/// Returns the number of rows visited, the number marked as revoked, and whether the pass finished.
 fn step(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -176,6 +185,7 @@ fn step(
     let Some(mut pass) = SweepPass::load(ctx.tenant_rows(tenant), revocation)? else {
         return Ok((0, 0, true));
     };
+
     let mut remaining = rows_max as usize;
     let mut marked = 0;
     while remaining > 0 && pass.oldest().stage != Stage::Done && !ctx.tables.is_spent() {
@@ -183,6 +193,8 @@ fn step(
         let (scanned, matched) = sweep_rows(ctx, tenant, &mut pass, page)?;
         pass.record_scanned(scanned);
         marked += matched;
+
+        // A short batch with budget to spare means that this stage has no more rows.
         if scanned < page && !ctx.tables.is_spent() {
             let sessions =
                 pass.0.iter().any(|member| can_match_sessions(&member.predicate.matching));
@@ -195,6 +207,7 @@ fn step(
         }
         remaining -= scanned;
     }
+
     let done = pass.oldest().stage == Stage::Done;
     if done {
         finish_pass(ctx, tenant, pass)?;
@@ -206,7 +219,8 @@ fn step(
     Ok((rows_max - remaining as u32, marked, done))
 }
 
-/// Ends the predicates. Their results remain available for a while.
+/// Deactivates the predicates of a finished pass. Their results can be queried for another
+/// [`limits::RETENTION`].
 fn finish_pass(ctx: &mut Context<'_>, tenant: &Tenant, pass: SweepPass) -> RowsResult<()> {
     let predicates = tenant.predicates.saturating_sub(pass.0.len() as u16);
     for SweptPredicate { key, old, mut predicate } in pass.0 {
@@ -216,10 +230,12 @@ fn finish_pass(ctx: &mut Context<'_>, tenant: &Tenant, pass: SweepPass) -> RowsR
         let finished_key = keys::revocation(&tenant.id, predicate.position);
         subject_index::update(ctx, &finished_key, &[], predicate.name().as_slice())?;
         expiry::write(ctx, finished_key, &predicate, predicate.forgotten_at())?;
+
         let revocation = predicate.position;
         let progress = predicate.progress;
         ctx.event(&tenant.id, None, EventKind::PredicateSwept { revocation, progress });
     }
+
     tenant::store(ctx, &tenant.id, &TenantRow { predicates, ..tenant.row.clone() })
 }
 
@@ -239,6 +255,7 @@ fn sweep_rows(
     };
     let (from, to) = source.range(id, kind, oldest.after.as_ref());
     let rows = ctx.tables.scan(&from, &to, rows_max)?;
+
     let mut scanned = 0;
     let mut marked = 0;
     for (key, found) in &rows {
@@ -251,13 +268,15 @@ fn sweep_rows(
             break;
         }
     }
+
     if let Some((key, _)) = rows[..scanned].last() {
         pass.oldest().after = Some(key.to_vec());
     }
     Ok((scanned, marked))
 }
 
-/// Returns whether a login whose retention ends at `at` no longer needs a revocation mark.
+/// Returns whether the sweep can skip a login whose retention ends at `at`, because that time has
+/// passed and none of the login's access tokens can still be valid.
 fn is_forgotten(ctx: &Context<'_>, tenant: &Tenant, at: UnixMs) -> RowsResult<bool> {
     Ok(ctx.now >= at && outliving::revocable_rows(ctx, tenant)?.now >= at)
 }
@@ -276,15 +295,19 @@ fn mark_family(
     let key = keys::family(id, family);
     let Some(bytes) = source.row(ctx.tables, &key, found)? else { return Ok(false) };
     let mut row = FamilyRow::decode(&bytes)?;
+
     // A newer family may have reused the id. That family has its own index entry.
     let is_id_reused = created.is_some_and(|created| created != row.created);
     if is_id_reused || row.dead.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
         return Ok(false);
     }
+
     let matched = predicate::find_active_match(tenant, &row.matched_fields(), &row.roots(family));
     let Some(by) = matched else { return Ok(false) };
     let Some(predicate) = pass.predicate_at(by.position) else { return Ok(false) };
     predicate.progress.families += 1;
+
+    // Avoid a redundant event for stream receivers if the family had already ended.
     if ended::has_streams(ctx, id)? {
         let earlier = family::find_revocation(ctx.tenant_rows(tenant), family)?;
         let earlier = earlier.filter(|earlier| earlier.position < by.position);
@@ -293,6 +316,7 @@ fn mark_family(
             ended::record_already_ended(ctx, id, true);
         }
     }
+
     let cause = by.cause;
     row.mark_revoked(by);
     ctx.put(key, Some(&bytes), row.encode());
@@ -317,11 +341,14 @@ fn mark_session(
     if row.dead.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
         return Ok(false);
     }
+
     let matched =
         predicate::find_active_match(tenant, &row.matched_fields(&session), &row.roots(&session));
     let Some(by) = matched else { return Ok(false) };
     let Some(predicate) = pass.predicate_at(by.position) else { return Ok(false) };
     predicate.progress.sessions += 1;
+
+    // Avoid a redundant event for stream receivers if the session had already ended.
     if ended::has_streams(ctx, id)? {
         let rows = ctx.tenant_rows(tenant);
         let earlier = session::permanent_revocation(rows, &session, row.created)?;
@@ -335,6 +362,7 @@ fn mark_session(
             ended::record_already_ended(ctx, id, true);
         }
     }
+
     row.dead = Some(by);
     ctx.put(key, Some(&bytes), encode(&row));
     let subject = row.subject;

@@ -18,12 +18,12 @@ use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
-/// The most index keys that are counted to determine the size of an index.
+/// The most index entries that are read to estimate the total number of candidate families.
 const INDEX_COUNTED_MAX: usize = 100_000;
 
-/// Returns a revocation by [`crate::command::Operation::RevokeWhere`] from its position. It is
-/// available for at least [`limits::RETENTION`]: for a predicate from the end of its sweep on, for
-/// a cutoff from its creation on.
+/// Returns the status of the [`crate::command::Operation::RevokeWhere`] at the position
+/// `revocation`. The status is available for at least [`limits::RETENTION`] after a cutoff was
+/// created, or after a predicate's sweep finished.
 ///
 /// # Errors
 /// Returns [`Refusal::TenantUnknown`], [`Refusal::NotFound`], or a storage error.
@@ -38,15 +38,18 @@ pub fn revocation(
     if let Some(active) = active.map(Predicate::view) {
         return Ok(active);
     }
+
     let done: Option<Predicate> = read_row(tables, &keys::revocation(tenant, revocation))?;
     if let Some(done) = done {
         let loaded = Some(done).filter(|done| now < done.forgotten_at()).map(Predicate::view);
         return Ok(loaded.ok_or(Refusal::NotFound)?);
     }
+
     Ok(cutoff(tables, now, tenant, revocation)?.ok_or(Refusal::NotFound)?)
 }
 
-/// Returns a cutoff from its entry in the feed.
+/// Builds the status of the cutoff at the position `revocation` from its feed entry. Returns `None`
+/// if there is no such cutoff, or if the entry has expired.
 fn cutoff(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -61,9 +64,12 @@ fn cutoff(
     if now >= entry.ends_at() {
         return Ok(None);
     }
+
     for change in entry.changes {
         let Change::Cutoff { subject, client, device, session, except } = change else { continue };
         let matching = Criteria { subject, client, device, session, ..Criteria::default() };
+
+        // The feed doesn't contain the reason, so read it from the cutoff's row.
         let names = matching.keys();
         let newest = read_row(tables, &keys::cutoff(id, cutoff_mask(names), names))?;
         let row =
@@ -80,7 +86,7 @@ fn cutoff(
     Ok(None)
 }
 
-/// A predicate that must be swept.
+/// A tenant's pending background work for revocations: a predicate's sweep, or unfinished reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DueSweep {
     /// The predicate's tenant.
@@ -88,8 +94,8 @@ pub struct DueSweep {
     /// The position of the tenant's oldest active predicate, or zero if only reports of ended
     /// logins are pending.
     pub revocation: Position,
-    /// Whether the tenant has at least [`limits::PREDICATES_HIGH_WATERMARK`] active predicates, so
-    /// that callers may be waiting for capacity.
+    /// Whether the tenant has at least [`limits::PREDICATES_HIGH_WATERMARK`] active predicates. It
+    /// is then near its limit, at which new predicates are refused until a sweep finishes.
     pub crowded: bool,
 }
 
@@ -101,6 +107,7 @@ pub fn next_revocation_sweep(
     tables: &dyn ReadTables,
     after: Option<&TenantId>,
 ) -> Result<Option<DueSweep>, TablesError> {
+    // The second iteration wraps around to the first tenant.
     for after in [after, None] {
         let first_key = |kind| -> RowsResult<_> {
             let (from, to) = keys::revocation::range_after_tenant(kind, after);
@@ -113,6 +120,7 @@ pub fn next_revocation_sweep(
         let Some((tenant, revocation)) = due.min_by_key(|(id, _)| keys::tenant(id)) else {
             continue;
         };
+
         let (from, to) = keys::tenant_range(kind::PREDICATE, &tenant);
         let active = tables.scan(&from, &to, limits::PREDICATES_HIGH_WATERMARK)?.len();
         let crowded = active >= limits::PREDICATES_HIGH_WATERMARK;
@@ -136,16 +144,16 @@ pub fn sweep_due_since(tables: &dyn ReadTables, due: &DueSweep) -> RowsResult<Op
 /// Selects whether to count the matches of a proposed or an applied revocation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MatchScope {
-    /// The logins that a revocation with these exceptions would revoke now: all direct matches that
-    /// are active or suspended.
+    /// Counts the logins that a revocation with these exceptions would revoke now. These are the
+    /// active or suspended logins whose own fields match the criteria.
     Proposed(Except),
-    /// The direct matches that the revocation at this position was the first to revoke. The count
-    /// is stable until their rows are removed.
+    /// Counts the logins whose own fields match the criteria, and whose first revocation was the
+    /// one at this position. The count stays the same until the sweep removes their rows.
     Applied(Position),
 }
 
-/// Counts matching families and sessions incrementally. Visits up to [`limits::COUNT_EXACT_MAX`] of
-/// each.
+/// Counts the logins that match a revocation, in several steps: first families, then sessions. It
+/// visits at most [`limits::COUNT_EXACT_MAX`] rows in each stage; beyond that the count is inexact.
 #[derive(Debug, Clone)]
 pub(crate) struct LoginCounter {
     matching: Criteria,
@@ -191,12 +199,15 @@ impl LoginCounter {
     ) -> Result<Option<MatchCount>, Error> {
         let loaded = Tenant::require(tables, tenant)?;
         let rows = loaded.rows(tables, now);
+
+        // On the first call, validate a proposed revocation and resolve its exceptions.
         if let (None, MatchScope::Proposed(except)) = (&self.spared, &self.scope) {
             self.matching.check()?;
             except.check()?;
             check_created_before(&self.matching, now)?;
             self.spared = Some(Spared::resolve(rows, &self.matching, except)?);
         }
+
         let remaining = limits::COUNT_EXACT_MAX - self.scanned;
         let rows_max = rows_max.clamp(1, usize::try_from(remaining).unwrap_or(usize::MAX).max(1));
         let visited = if self.in_session_stage {
@@ -204,13 +215,15 @@ impl LoginCounter {
         } else {
             self.scan_families(rows, rows_max)?
         };
-        // A family scan stops early when the budget is exhausted. Sessions have no costly ancestor
-        // chains.
+
+        // A short batch normally completes the stage. But a family scan also stops early when the
+        // budget is exhausted. A session scan doesn't, because sessions have no ancestors to load.
         let is_cut_short = !self.in_session_stage && visited > 0 && tables.is_spent();
         let is_complete = visited < rows_max && !is_cut_short;
         if !is_complete && self.scanned < limits::COUNT_EXACT_MAX {
             return Ok(None);
         }
+
         self.finish_stage(rows, is_complete)?;
         let more = !self.in_session_stage && can_match_sessions(&self.matching);
         self.in_session_stage = true;
@@ -220,13 +233,15 @@ impl LoginCounter {
         Ok((!more).then_some(self.count))
     }
 
-    /// Ends the current stage.
+    /// Stores the result of the family or session stage. If the family scan was not complete, the
+    /// number of families is extrapolated.
     fn finish_stage(&mut self, rows: TenantRows<'_>, is_complete: bool) -> RowsResult<()> {
         self.count.exact &= is_complete;
         if self.in_session_stage {
             self.count.sessions = self.found;
             return Ok(());
         }
+
         self.count.families = self.found;
         if !is_complete {
             let source = Candidates::for_families(rows.id(), &self.matching);
@@ -237,6 +252,7 @@ impl LoginCounter {
                     rows.tables.scan(&from, &to, INDEX_COUNTED_MAX)?.len() as u64
                 }
             };
+
             // Extrapolate from the visited families, which are ordered by their random ids or by
             // creation.
             let scaled = u128::from(self.found) * u128::from(total.max(self.scanned));
@@ -274,12 +290,14 @@ impl LoginCounter {
         let source = Candidates::for_families(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::FAMILY, self.after.as_ref());
         let found = rows.tables.scan(&from, &to, rows_max)?;
+
         let mut visited = 0;
         for (key, _) in &found {
             if visited > 0 && rows.tables.is_spent() {
                 break;
             }
             visited += 1;
+
             let Some((family, created)) = source.family(key) else { continue };
             let Some(loaded) = family::load(rows, family)? else { continue };
             let row = &loaded.row;
@@ -287,10 +305,12 @@ impl LoginCounter {
             if is_id_reused || !matches_now(&self.matching, rows, &row.matched_fields())? {
                 continue;
             }
+
             let liveness = loaded.liveness(rows.now, rows.now);
             let is_live = matches!(liveness, Liveness::Active | Liveness::Suspended(_));
             self.add(&row.roots(family), is_live, loaded.revoked.as_ref(), row.idle_expires_at);
         }
+
         if let Some((key, _)) = found[..visited].last() {
             self.after = Some(key.to_vec());
         }
@@ -302,6 +322,7 @@ impl LoginCounter {
         let source = Candidates::for_sessions(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::SESSION, self.after.as_ref());
         let (names, scanned) = match &self.matching.session {
+            // A single named session needs no scan. Reporting 0 rows completes the stage.
             Some(name) => (vec![name.clone()], 0),
             None => {
                 let found = rows.tables.scan(&from, &to, rows_max)?;
@@ -311,6 +332,7 @@ impl LoginCounter {
             }
         };
         self.scanned += scanned as u64;
+
         for name in names {
             let Some(loaded) = session::load(rows, &name)? else { continue };
             let row = &loaded.row;

@@ -25,6 +25,7 @@ use crate::tables::{COLD_KINDS, EXPIRY_KIND, LOGIN_KINDS, PINNED_END};
 
 pub(crate) use crate::rows::kinds::kind;
 
+// The `tables` module repeats some kind numbers for the storage engine. Check that they match.
 const _: () = assert!(kind::DELETED_TENANT < PINNED_END && kind::FAMILY >= PINNED_END);
 const _: () = assert!(kind::EXPIRY == EXPIRY_KIND);
 const _: () = assert!(matches!(LOGIN_KINDS, [kind::FAMILY, kind::SESSION, kind::RECORD]));
@@ -42,6 +43,7 @@ const _: () = assert!(matches!(
     ]
 ));
 
+/// Starts a row key with its kind and tenant, and reserves `extra_bytes` for the rest.
 fn start(kind: u8, tenant: &TenantId, extra_bytes: usize) -> Vec<u8> {
     let tenant = tenant.as_str().as_bytes();
     let mut key = Vec::with_capacity(3 + tenant.len() + extra_bytes);
@@ -50,7 +52,8 @@ fn start(kind: u8, tenant: &TenantId, extra_bytes: usize) -> Vec<u8> {
     key
 }
 
-/// Appends the length of a text, then the text. Identifiers have at most 256 bytes, so it fits.
+/// Appends `text` with a two-byte length prefix, which is enough for identifiers of up to 256
+/// bytes.
 fn push_text(key: &mut Vec<u8>, text: &[u8]) {
     key.extend_from_slice(&(text.len() as u16).to_be_bytes());
     key.extend_from_slice(text);
@@ -111,6 +114,7 @@ macro_rules! key {
     ($kind:ident $constructor:ident $fields:tt) => {};
 }
 
+/// Generates the key constructors from the table of row kinds.
 macro_rules! keys {
     ($(
         $(#[$doc:meta])* $number:literal $name:ident $constructor:ident $key:tt $value:tt
@@ -123,6 +127,7 @@ every_kind!(keys);
 
 /// Returns the range of all keys that start with `prefix`.
 pub(crate) fn range(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
+    // The end is the prefix plus one. Trailing 0xff bytes would overflow, so drop them first.
     let mut end = prefix.clone();
     while end.pop_if(|byte| *byte == 0xff).is_some() {}
     if let Some(last) = end.last_mut() {
@@ -168,7 +173,7 @@ pub(crate) fn parse_tenant(key: &[u8]) -> Option<TenantId> {
     split_tenant(key).map(|(tenant, _)| tenant)
 }
 
-/// Returns the tenant and the name that follows it.
+/// Parses the tenant and the length-prefixed name that follows it from a row key.
 pub(crate) fn parse_name(key: &[u8]) -> Option<(TenantId, &str)> {
     let (tenant, rest) = split_tenant(key)?;
     Some((tenant, take_text(rest)?.0))
@@ -346,8 +351,8 @@ pub(crate) fn parse_session(key: &[u8]) -> Option<SessionId> {
     SessionId::new(parse_name(key)?.1).ok()
 }
 
-/// The types of rows of kind [`kind::FAMILY_INDEX`]. In the key, names follow the type. In an
-/// index, the creation and id of a family follow the names.
+/// The tags that distinguish rows of kind [`kind::FAMILY_INDEX`]. A row key consists of the tag and
+/// the indexed names. An index entry's key then ends with the family's creation position and id.
 pub(crate) mod index {
     /// The number of family rows of the tenant.
     pub(crate) const COUNT: u8 = 0;
@@ -357,18 +362,20 @@ pub(crate) mod index {
     pub(crate) const DEVICE: u8 = 4;
     pub(crate) const SESSION: u8 = 5;
     pub(crate) const GRANT: u8 = 6;
-    /// Families that count towards a subject's caps.
+    /// The tag of a *roster*: the row that lists the families that count towards a subject's caps.
     pub(crate) const ROSTER: u8 = 0x10;
-    /// Families that count towards the caps of a subject and a client.
+    /// The tag of the row that lists the families that count towards a subject's caps for one
+    /// client.
     pub(crate) const ROSTER_CLIENT: u8 = 0x11;
 }
 
-/// Returns the index or roster that a key belongs to.
+/// Parses the [`index`] tag from a key of kind [`kind::FAMILY_INDEX`].
 pub(crate) fn parse_family_index(key: &[u8]) -> Option<u8> {
     split_tenant(key)?.1.first().copied()
 }
 
-/// Returns the prefix of all keys of one index, or the whole key of a roster.
+/// Returns the key prefix of a family index's entries for `names`. If `tag` selects a roster (the
+/// list of families that count towards a cap), the result is that row's complete key.
 pub(crate) fn family_index(tenant: &TenantId, tag: u8, names: &[&str]) -> Vec<u8> {
     let extra_bytes = names.iter().map(|name| 2 + name.len()).sum::<usize>();
     let mut key = start(kind::FAMILY_INDEX, tenant, 1 + extra_bytes + INDEX_SUFFIX_BYTES);
@@ -380,7 +387,8 @@ pub(crate) fn family_index(tenant: &TenantId, tag: u8, names: &[&str]) -> Vec<u8
 /// The length of an index key's suffix: the creation position and the family id.
 const INDEX_SUFFIX_BYTES: usize = 24;
 
-/// Returns the key of a family's index entry. Sorted by creation.
+/// Appends a family to the key prefix `index`, and returns the entry's key. Entries sort by the
+/// position at which their families were created.
 pub(crate) fn index_entry(mut index: Vec<u8>, created: Position, family: FamilyId) -> Vec<u8> {
     index.extend_from_slice(&created.0.to_be_bytes());
     index.extend_from_slice(&family.0);
@@ -428,7 +436,7 @@ mod ancestor {
     pub(crate) const BY_DIGEST: u8 = 0;
     /// Maps a family and generation to a digest, so that the digest can be removed.
     pub(crate) const BY_FAMILY: u8 = 1;
-    /// The sweep visits this row to remove all rows of a family.
+    /// The row that the sweep visits in order to remove all token digests of a family.
     pub(crate) const CHAIN: u8 = 2;
 }
 
@@ -445,13 +453,13 @@ pub(crate) fn is_ancestor(key: &[u8]) -> bool {
     split_tenant(key).is_some_and(|(_, rest)| rest.first() == Some(&ancestor::BY_DIGEST))
 }
 
-/// Returns the key of the row that the sweep visits when it may remove a family's chain. `created`
-/// distinguishes families that had the same id one after the other.
+/// Returns the key of the row that the sweep visits in order to remove the digests of a family's
+/// opaque tokens. `created` distinguishes families that had the same id one after the other.
 pub(crate) fn chain(tenant: &TenantId, family: FamilyId, created: Position) -> Vec<u8> {
     family_instance_key(ancestor::CHAIN, tenant, family, created)
 }
 
-/// Returns the tenant, family and creation in a key of [`chain`].
+/// Parses the tenant, the family and its creation position from a key that [`chain`] built.
 pub(crate) fn parse_chain(key: &[u8]) -> Option<(TenantId, FamilyId, Position)> {
     let (tenant, rest) = split_tenant(key)?;
     let (family, created) = rest.get(1..)?.split_at_checked(16)?;
@@ -483,7 +491,7 @@ pub(crate) fn link(mut generation: Vec<u8>, digest: SecretDigest) -> Vec<u8> {
     generation
 }
 
-/// Returns the digest in the key of a link.
+/// Parses the token digest from a key that [`link`] built.
 pub(crate) fn link_target(key: &[u8]) -> Option<SecretDigest> {
     Some(SecretDigest(*key.last_chunk::<16>()?))
 }
@@ -494,7 +502,8 @@ pub(crate) fn reply(tenant: &TenantId, request: RequestId) -> Vec<u8> {
     key
 }
 
-/// Returns the key of a denial of all access tokens of a family. No client has an empty name.
+/// Returns the key of the row that denies all access tokens of a family that was never created. It
+/// has an empty client name, so it can't collide with the denial of a real client's `jti`.
 pub(crate) fn denied_family(tenant: &TenantId, family: FamilyId) -> Vec<u8> {
     denied(tenant, family.to_string().as_str(), "")
 }
@@ -542,7 +551,7 @@ pub(crate) fn expiry(due: UnixMs, target: &[u8]) -> Vec<u8> {
     key
 }
 
-/// Returns the start of the entries due at `due` or later.
+/// Returns the lower bound of the expiry index's keys that are due at `due` or later.
 pub(crate) fn expiry_from(due: UnixMs) -> Vec<u8> {
     due_from(kind::EXPIRY, due.0)
 }
@@ -559,12 +568,13 @@ pub(crate) fn lease_due(due: LeaseMs, target: &[u8]) -> Vec<u8> {
     key
 }
 
-/// Returns the start of the entries due at `due` or later.
+/// Returns the lower bound of the lease index's keys that are due at `due` or later.
 pub(crate) fn lease_due_from(due: LeaseMs) -> Vec<u8> {
     due_from(kind::LEASE_DUE, due.0)
 }
 
-/// Returns the tenant and the lock in the key of any kind of lock row, and a waiter's position.
+/// Parses the tenant and the lock's name from the key of any lock row. For a waiter's row, also
+/// returns the waiter's position.
 pub(crate) fn parse_lock(key: &[u8]) -> Option<(TenantId, LockName, Option<Position>)> {
     let (tenant, rest) = split_tenant(key)?;
     let (lock, rest) = take_text(rest)?;
@@ -575,7 +585,7 @@ pub(crate) fn parse_lock(key: &[u8]) -> Option<(TenantId, LockName, Option<Posit
 mod tests {
     use super::range;
 
-    /// One in 256 digests ends with 0xff.
+    /// Covers prefixes that end with 0xff, as one in 256 digests does.
     #[test]
     fn prefix_range_ends_before_the_next_prefix() {
         let end = |prefix: &[u8]| range(prefix.to_vec()).1;

@@ -1,5 +1,6 @@
-//! All kinds of rows, and how each is treated by code that processes all rows. A kind that leaves a
-//! column empty does not compile. `maintenance/dispatch.rs` implements the answers.
+//! The table of all kinds of rows. Its columns tell the maintenance tasks, which process every row,
+//! how to treat each kind. A kind that leaves a column empty does not compile.
+//! `maintenance/dispatch.rs` turns the columns into code.
 //!
 //! | column | question |
 //! |---|---|
@@ -13,21 +14,22 @@
 //! The files in the table are in `maintenance/`. A kind's key constructor is the function of the
 //! same name in `keys`.
 //!
-//! `by` names a custom handler, for cases that no keyword covers.
+//! In a column, `by` names a custom handler, for cases that no keyword covers. *Pinned* means that
+//! the store always keeps the rows of this kind in memory.
 
-/// Passes the table to another macro.
+/// Invokes the macro `$then` with the table of all row kinds as its input.
 macro_rules! every_kind {
     ($then:ident) => {
         $then! {
-            /// The level in force. Pinned, and before all others: code that reads rows in their
-            /// order first learns whether this release can read them.
+            /// The level in force. Pinned. It sorts before all other rows, so code that reads rows
+            /// in order learns first whether this release can decode them.
             0x00 LEVEL level [no_tenant] [crate::context::level::Level]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
             /// A tenant's settings. Pinned.
             0x01 TENANT tenant [tenant] [crate::tenant::TenantRow]
                 clock [moves |by, row| by.correct_tenant(row)] person [nobody] backup [kept]
                 due [never]
-            /// A tenant's keys. Pinned.
+            /// The keys with which a tenant's tokens are authenticated. Pinned.
             0x02 TENANT_KEYS tenant_keys [tenant] [crate::tenant::TenantKeysRow]
                 clock [stays "an old key is kept longer"] person [nobody] backup [kept] due [never]
             /// A cutoff. Pinned.
@@ -44,7 +46,7 @@ macro_rules! every_kind {
                 [crate::revocation::Cutoff]
                 clock [moves |by, row| by.shift(&mut row.at)]
                 person [named |row| row.position] backup [kept] due [ends |row| row.ends_at()]
-            /// The last jump of the clock, or where it was undone. Pinned.
+            /// The last forward jump of the clock, or the position at which it was undone. Pinned.
             0x06 CLOCK_JUMP clock_jump [no_tenant] [crate::context::clock::Jump]
                 clock [stays "it goes with the jump"] person [nobody] backup [out] due [never]
             /// The deletion of all records with an index key, until the sweep has removed them.
@@ -101,7 +103,7 @@ macro_rules! every_kind {
             0x14 OUTAGES outages [no_tenant] [crate::context::outages::Interruptions]
                 clock [moves |by, row| row.correct(|at| by.shift(at))]
                 person [nobody] backup [out] due [never]
-            /// An unfinished report of the logins that a revocation has ended. Pinned.
+            /// An unfinished scan that lists a revocation's logins in the feed. Pinned.
             0x15 REPORT report [tenant, number purpose, digest logins]
                 [crate::revocation::report::PendingReport]
                 clock [moves |by, row| by.shift(&mut row.at)]
@@ -116,7 +118,7 @@ macro_rules! every_kind {
             0x40 FAMILY family [tenant, family] [own crate::family::FamilyRow]
                 clock [by correct_family] person [by owns_family erase_family] backup [by unseal]
                 due [by crate::family::reclaim::visit]
-            /// A remembered reply.
+            /// The stored reply to a request, which is returned again for a retry.
             0x41 REPLY reply [tenant, request] [crate::request::Remembered]
                 clock [moves |by, row| by.correct_reply(row)]
                 person [nobody] backup [out] due [by crate::request::visit]
@@ -129,16 +131,18 @@ macro_rules! every_kind {
             0x43 SESSION session [tenant, text session] [crate::session::SessionRow]
                 clock [by correct_session] person [by owns_session erase_session] backup [kept]
                 due [by crate::session::visit]
-            /// Entries that find families by their roots, rosters of caps, and the number of family
-            /// rows.
+            /// An index entry that finds a family by its roots, a list of the families that count
+            /// towards a cap, or the tenant's number of family rows.
             0x44 FAMILY_INDEX family_index [tenant, family_index] [by family_index]
                 clock [stays "no instant"] person [by always_matches erase_roster] backup [kept]
                 due [by crate::family::cap::visit]
-            /// Digests of opaque tokens, and which of them each family has had.
+            /// The mapping between the digests of opaque tokens and their families, in both
+            /// directions.
             0x45 ANCESTOR ancestor [tenant, ancestor] [by ancestor]
                 clock [by correct_ancestor] person [nobody] backup [kept]
                 due [in_steps crate::family::opaque::visit]
-            /// An entry of a session's indexes: by subject, and its clients.
+            /// An entry of the index of a subject's sessions, or of the index of a session's
+            /// clients.
             0x46 SESSION_INDEX session_index [tenant, session_index] [crate::session::IndexRow]
                 clock [moves |by, row| by.is_new(row.session) && by.shift(&mut row.forgotten_at)]
                 person [named |row| row.session] backup [kept] due [ends |row| row.forgotten_at]
@@ -155,7 +159,7 @@ macro_rules! every_kind {
                 [crate::record::attempts::Misses]
                 clock [moves |by, row| by.shift(&mut row.ends_at)]
                 person [nobody] backup [kept] due [ends |row| row.ends_at]
-            /// A proof that was seen.
+            /// A single-use proof, such as a DPoP proof, that must not be accepted again.
             0x4a SEEN seen [tenant, text record_kind, text issuer, digest key]
                 [crate::record::seen::Seen]
                 clock [stays "named by its issuer"]
@@ -166,7 +170,8 @@ macro_rules! every_kind {
             /// A caller that waits for a lock.
             0x4c LOCK_WAITER lock_waiter [tenant, text lock, number since] [crate::lock::Waiter]
                 clock [stays "in lease time"] person [nobody] backup [out] due [never]
-            /// The published result of a single flight.
+            /// The result that the holder of a single-flight lock has published for the other
+            /// callers.
             0x4d LOCK_RESULT lock_result [tenant, text lock] [crate::lock::FlightResult]
                 clock [stays "in lease time"] person [nobody] backup [out] due [never]
             /// An access token that is denied.
@@ -178,7 +183,8 @@ macro_rules! every_kind {
                 clock [moves |by, row| by.shift(&mut row.at) && by.shift(&mut row.until)]
                 person [by owns_change erase_changes] backup [kept]
                 due [by crate::signals::retention::visit]
-            /// An entry of the expiry index in lease time.
+            /// An entry of the expiry index for locks, which is ordered by the monotonic lease
+            /// clock.
             0x50 LEASE_DUE lease_due [no_tenant, millis due_lease_ms, target] [()]
                 clock [stays "in lease time"] person [nobody] backup [out] due [never]
             /// A predicate whose sweep has finished.
@@ -226,7 +232,8 @@ macro_rules! every_kind {
                 [crate::revocation::replaced::ReplacedCutoff]
                 clock [moves |by, row| by.shift(&mut row.cutoff.at) && by.shift(&mut row.until)]
                 person [nobody] backup [kept] due [ends |row| row.until]
-            /// The requests of earlier rotations of a family.
+            /// A page with the request ids of a family's earlier rotations, for recognising
+            /// retries.
             0x5e TRAIL_PAGE trail_page [tenant, family, number page]
                 [crate::family::trail::TrailPage]
                 clock [moves |by, row| by.shift(&mut row.followed_at)]
@@ -241,17 +248,19 @@ macro_rules! every_kind {
                 [own crate::redis::collection::MemberPage]
                 clock [stays "moved afterwards, with its key"]
                 person [nobody] backup [kept] due [never]
-            /// The pages of a collection that is gone, until the sweep has removed them.
+            /// The pending removal of a deleted Redis collection's pages.
             0x61 REDIS_DROPPED redis_dropped [tenant, number created, number nth]
                 [crate::redis::collection::pages::DroppedPages]
                 clock [stays "no instant"] person [nobody] backup [kept]
                 due [in_steps crate::redis::collection::pages::visit]
-            /// The suspensions of one root that have ended lately.
+            /// The recently lifted suspensions of one root, which don't count towards a token's
+            /// grace.
             0x62 RESUMED resumed [tenant, digest root] [crate::context::outages::Interruptions]
                 clock [moves |by, row| row.correct(|at| by.shift(at))]
                 person [nobody] backup [out]
                 due [ends |row| crate::revocation::resumed::forgotten_at(&row)]
-            /// An exchanged family whose end is not in the feed yet. Removed with the family.
+            /// A family from a token exchange whose revocation is not in the feed yet. The row is
+            /// removed with the family at the latest.
             0x63 EXCHANGE exchange [tenant, digest family] [crate::revocation::exchange::Exchange]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
             /// An entry of the index of exchanged families by the roots of their ancestors.
@@ -265,6 +274,7 @@ macro_rules! every_kind {
 }
 pub(crate) use every_kind;
 
+/// Generates a constant with the number of each row kind.
 macro_rules! numbers {
     ($(
         $(#[$doc:meta])* $number:literal $name:ident $constructor:ident $key:tt $value:tt

@@ -7,12 +7,15 @@ use crate::ids::{LeaseMs, Position, UnixMs};
 use crate::reply::StateDigest;
 use crate::tables::digest::bytes_digest;
 
-/// All parts of the state that are not rows. Small; the store saves them together with the rows.
+/// The counters and clocks of the state, which are not rows. The store saves them together with the
+/// rows.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Meta {
-    /// Added to log indexes in positions. 0 until a restore sets it above everything ever issued.
+    /// The offset that is added to a log index to compute a position. It is 0 until a restore
+    /// raises it, so that new positions are higher than any that the original cluster issued.
     pub base: u64,
-    /// The largest timestamp so far, unless the clock was set back since.
+    /// The cluster's wall clock: the largest timestamp of any applied log entry, unless a clock
+    /// correction has set it back since.
     pub clock: UnixMs,
     /// Lease time: milliseconds on the leaders' monotonic clocks since the cluster was created.
     pub lease_clock: LeaseMs,

@@ -15,18 +15,24 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
     command.check()?;
     admission::check_lifetime(command.lifetime, &tenant.settings)?;
     admission::check_authenticated_at(command.authenticated_at, ctx.position)?;
+
     let subject = Some(command.subject.as_str());
     if let Some(by) = suspension::suspended_by(ctx.tenant_rows(tenant), subject, None)? {
         return Err(Refusal::Suspended(by).into());
     }
+
     let mut row = new_row(ctx, tenant, command);
     row.proof = command.proof.as_ref().map(|proof| super::resolve_proof(ctx, proof)).transpose()?;
     row.check();
+
+    // Refuse the session if the user was revoked between the authentication and this command.
     let roots = row.roots(&command.session);
     if let Some(by) = revocation::find_cutoff(ctx.tenant_rows(tenant), &roots)? {
         return Err(Refusal::Revoked(by).into());
     }
-    // A forgotten row may still exist if the sweep has not removed it yet.
+
+    // The id can be reused once an earlier session is past its retention and its access tokens have
+    // expired. Its row may still exist, if the sweep has not removed it yet.
     let key = keys::session(&tenant.id, &command.session);
     let bytes = ctx.tables.get(&key)?;
     let old = bytes.as_ref().map(|old| super::read(tenant, &command.session, old)).transpose()?;
@@ -36,6 +42,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
     {
         return Err(Refusal::AlreadyExists.into());
     }
+
     if let Some(old) = &old {
         devices::remove(ctx, &tenant.id, &command.session, old)?;
     }
@@ -46,6 +53,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
         index::subject_entry_key(&tenant.id, &command.subject, &command.session),
         &row,
     )?;
+
     Ok(Done::SessionCreated(SessionCreated {
         expires_at: row.expires_at,
         idle_expires_at: row.idle_expires_at,
@@ -57,6 +65,7 @@ fn new_row(ctx: &Context<'_>, tenant: &Tenant, command: &CreateSession) -> Sessi
     let settings = &tenant.settings;
     let expires_at = now.plus(command.lifetime.unwrap_or(settings.family_lifetime_max));
     let idle = command.idle.unwrap_or(settings.idle_default);
+
     SessionRow {
         idle_expires_at: now.plus(idle).min(expires_at),
         touched_at: now,

@@ -1,5 +1,5 @@
-//! The index of sessions by device. An entry is written and removed in the same command as the
-//! device in its session's row, so it needs no expiry of its own.
+//! The index of sessions by device. The command that adds a device to a session's row, or removes
+//! it, also adds or removes the index entry. The entry therefore needs no expiry of its own.
 
 use super::SessionRow;
 use crate::context::Context;

@@ -19,19 +19,24 @@ use crate::tenant::Tenant;
 pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) -> Outcome {
     let id = &tenant.id;
     command.check()?;
+
     let rows = outliving::revocable_rows(ctx, tenant)?;
     let loaded = super::load(rows, &command.session)?;
     let Some(mut loaded) = loaded else { return Ok(Done::NothingToRevoke) };
     if loaded.liveness(rows.now) == Liveness::Gone {
         return Ok(Done::NothingToRevoke);
     }
+
     let clients_max = limits::NOTIFIED_CLIENTS_MAX;
     let (clients, more) =
         index::clients(ctx.tables, id, &command.session, loaded.row.created, None, clients_max)?;
-    // A suspension can be lifted, so a suspended session can still be ended.
+
+    // A suspended session doesn't count as already ended, because the suspension can be lifted.
     let ended = loaded.ended(ctx.now);
     let already = ended.is_some();
-    // The access tokens of an expired session may live longer.
+
+    // A session that has only expired must still be revoked, because its access tokens may outlive
+    // it.
     let expired = ctx.level >= Level::OF_LASTING_REVOCATIONS
         && ended.is_some_and(|by| by.is_expiry())
         && super::permanent_revocation(
@@ -41,22 +46,26 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
         )?
         .is_none();
     let is_new = !already || expired;
-    // A device cutoff may have ended the session, and views don't know a session's device.
+
+    // If a device's cutoff ended the session, views may have missed that, because they don't know a
+    // session's device. They must then be notified even though the session has already ended.
     let is_new_to_views = ctx.level >= Level::OF_INDIRECT_ENDS
         && loaded.row.device.is_some()
         && loaded.row.dead.is_none();
     if is_new || is_new_to_views {
-        assert!(loaded.row.dead.is_none(), "a session dies once");
+        assert!(loaded.row.dead.is_none(), "a session's row is marked as revoked only once");
         loaded.row.dead = Some(ctx.revocation(RevocationCause::Session, command.reason.clone()));
         let session = command.session.clone();
         let subject = loaded.row.subject.clone();
         ctx.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));
+
         if is_new {
             ctx.event(id, None, EventKind::SessionEnded { session, subject });
         } else {
             notify_views(ctx, id, session)?;
         }
     }
+
     Ok(Done::SessionEnded(SessionEnded { already, clients, more }))
 }
 

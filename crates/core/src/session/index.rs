@@ -6,10 +6,10 @@
 //!                                     or when `TouchSession` adds the client
 //! ```
 //!
-//! An index entry is written in the same log entry as the session or client that it leads to, and
-//! expires with its session. Expired entries, and those of an earlier session with the same id, are
-//! ignored even before the sweep removes them. So the end of a session reads a limited list, and no
-//! family.
+//! An index entry is written in the same log entry that creates its session or adds its client, and
+//! it expires with the session. Expired entries, and those of an earlier session with the same id,
+//! are ignored even before the sweep removes them. Thanks to the index of clients, ending a session
+//! finds the clients to notify without reading any family.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,8 +27,8 @@ use crate::tenant::TenantRows;
 /// An entry of a session index.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct IndexRow {
-    /// Position of its session's creation. The entry does not apply to another session with the
-    /// same id.
+    /// The position at which the entry's session was created. It distinguishes that session from
+    /// another one with the same id.
     pub(crate) session: Position,
     /// When the session, and this entry with it, can be removed.
     pub(crate) forgotten_at: UnixMs,
@@ -56,6 +56,7 @@ pub(super) fn insert_entry(
     if existing.is_some_and(|existing| existing.session == session.created) {
         return Ok(false);
     }
+
     let row = IndexRow { session: session.created, forgotten_at: session.forgotten_at() };
     expiry::put(ctx, key, old.as_ref(), &row, row.forgotten_at)?;
     Ok(true)
@@ -77,7 +78,7 @@ pub(super) fn extend_retention(
 
 /// Adds `client` to a session, because one of the client's families is bound to it.
 ///
-/// Refused if the session has too many clients. Then nothing is changed.
+/// Fails without changing anything if the session already has the maximum number of clients.
 pub(crate) fn bind(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -107,12 +108,14 @@ pub(super) fn add_client(
     if row.clients as usize >= limits::SESSION_CLIENTS_MAX {
         return Err(Refusal::limit("SESSION_CLIENTS_MAX", limits::SESSION_CLIENTS_MAX).into());
     }
+
     insert_entry(ctx, key, row)?;
     row.clients += 1;
     Ok(true)
 }
 
-/// Returns whether a user signed in to a client in the session created at `created`.
+/// Returns whether the user has signed in to `client` during a session. `created` is the position
+/// of the session's creation, which excludes earlier sessions with the same id.
 pub(super) fn has_client(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -125,8 +128,9 @@ pub(super) fn has_client(
     Ok(entry.is_some_and(|entry| entry.session == created))
 }
 
-/// Returns up to `limit` clients of the session created at `created` after `after`, and whether
-/// there are more. Sorted by the length of their names, then by bytes.
+/// Returns a page of up to `limit` clients of a session, and whether more follow. `created` is the
+/// position of the session's creation, and `after` is the last client of the previous page. Clients
+/// are sorted by the length of their names, then by bytes.
 pub(super) fn clients(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -141,8 +145,8 @@ pub(super) fn clients(
     Ok((names.iter().filter_map(|name| ClientId::new(name).ok()).collect(), more))
 }
 
-/// Returns up to `limit` sessions of a subject after `after` that are not forgotten, and whether
-/// there are more.
+/// Returns a page of up to `limit` sessions of a subject, and whether more follow. `after` is the
+/// last session of the previous page. Sessions past their retention are omitted.
 pub(super) fn sessions(
     rows: TenantRows<'_>,
     subject: &SubjectId,
@@ -156,8 +160,8 @@ pub(super) fn sessions(
     Ok((names.iter().filter_map(|name| SessionId::new(name).ok()).collect(), more))
 }
 
-/// Returns up to `limit` entries under `prefix` after `after` that satisfy `is_current`, and
-/// whether there are more. Stale entries that await the sweep don't count.
+/// Returns the names in up to `limit` index entries under `prefix`, and whether more follow. Starts
+/// after the name `after`, and skips the stale entries for which `is_current` returns `false`.
 fn page(
     tables: &dyn ReadTables,
     prefix: &[u8],
@@ -169,6 +173,7 @@ fn page(
     if let Some(after) = after {
         from = keys::successor(&keys::session_entry(from, after));
     }
+
     let mut names = Vec::new();
     let mut pages = Pages::new((from, to), limit + 1);
     while let Some(page) = pages.next(tables)? {
@@ -183,5 +188,6 @@ fn page(
             }
         }
     }
+
     Ok((names, false))
 }

@@ -26,9 +26,12 @@ pub fn session(
     Ok(view(session.clone(), loaded, now))
 }
 
-/// Returns the sessions of a subject after `after`, without their payloads. It visits up to
-/// `rows_max` rows. Ended sessions are only included if `ended` is set, and until their retention
-/// has passed. So a page may contain fewer rows, or none, although another page follows.
+/// Returns a page of a subject's sessions, without their payloads. `after` is the cursor from the
+/// previous page.
+///
+/// Ended and suspended sessions are only included if `include_ended` is set, and only within their
+/// retention. At most `rows_max` sessions are visited, so a page may be short or empty although
+/// another page follows.
 ///
 /// # Errors
 /// Returns [`Refusal::TenantUnknown`] or a storage error.
@@ -46,6 +49,7 @@ pub fn sessions(
     let tenant_rows = loaded_tenant.rows(tables, now);
     let (names, more) = index::sessions(tenant_rows, subject, after, limit)?;
     let next = names.last().filter(|_| more).cloned();
+
     let mut rows = Vec::new();
     for session in names {
         let Some(loaded) = super::load(tenant_rows, &session)? else { continue };
@@ -58,6 +62,7 @@ pub fn sessions(
             rows.push(SessionView { payload: Bytes::new(), ..view(session, loaded, now) });
         }
     }
+
     Ok(Page { rows, next })
 }
 
@@ -73,6 +78,7 @@ pub(crate) fn list_active(
     for _ in 0..=10 {
         let (names, more) = index::sessions(rows, subject, after.as_ref(), limit)?;
         after = names.last().cloned();
+
         for session in names {
             if rows.tables.is_spent() {
                 return Ok((active, true));
@@ -84,6 +90,7 @@ pub(crate) fn list_active(
                 active.push(session);
             }
         }
+
         if !more {
             return Ok((active, false));
         }
@@ -91,8 +98,9 @@ pub(crate) fn list_active(
     Ok((active, true))
 }
 
-/// Returns up to `rows_max` clients of a session after `after`. Sorted by the length of their
-/// names, then by bytes. Available as long as the session.
+/// Returns a page of up to `rows_max` clients of a session. `after` is the cursor from the previous
+/// page. Clients are sorted by the length of their names, then by bytes. They can be listed until
+/// the session is past its retention.
 ///
 /// # Errors
 /// Fails if the tenant or session is unknown, or storage fails.
@@ -148,7 +156,8 @@ fn view(session: SessionId, loaded: LoadedSession, now: UnixMs) -> SessionView {
     }
 }
 
-/// Returns the subject of a session if the user signed in to this client in it.
+/// Returns the session's subject if the user signed in to `client` during this session, or else
+/// `None`.
 ///
 /// # Errors
 /// Fails if the tenant or session is unknown, or storage fails.
@@ -159,7 +168,8 @@ pub fn signed_in(
     session: &SessionId,
     client: &ClientId,
 ) -> Result<Option<SubjectId>, Error> {
-    // A client that was offline may receive its logout long after the session ended.
+    // Don't use `load_retained`: a client that was offline may receive its logout more than one
+    // retention period after the session ended.
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let loaded = super::load(loaded_tenant.rows(tables, now), session)?.ok_or(Refusal::NotFound)?;
     let has_client = index::has_client(tables, tenant, session, loaded.row.created, client)?;

@@ -1,5 +1,5 @@
-//! The row of a session. It exists longer than every family bound to the session, because those end
-//! with the session at the latest.
+//! The row of a session. It is retained at least as long as every family that is bound to the
+//! session, because a bound family expires no later than its session.
 //!
 //! ```text
 //!  created ─────── touched ──► idle end … absolute end ──── + retention: forgotten
@@ -30,7 +30,8 @@ pub(crate) struct SessionRow {
     pub(crate) dead: Option<RevokedBy>,
     /// Counts changes of attributes and payload.
     pub(crate) version: u64,
-    /// The number of distinct clients: of bound families, or added by `TouchSession`.
+    /// The number of distinct clients that have a family bound to the session, or that
+    /// `TouchSession` has added.
     pub(crate) clients: u32,
     pub(crate) subject: SubjectId,
     pub(crate) device: Option<DeviceId>,
@@ -41,7 +42,7 @@ pub(crate) struct SessionRow {
     pub(crate) authenticated_at: Position,
     pub(crate) expires_at: UnixMs,
     pub(crate) idle: DurationMs,
-    /// Position of its creation, or of the last change of its attributes or payload.
+    /// The position of the session's creation, or of the last change to its attributes or payload.
     pub(crate) updated: Position,
     pub(crate) attributes: Vec<(Arc<str>, Arc<str>)>,
     pub(crate) payload: Bytes,
@@ -52,9 +53,9 @@ pub(crate) struct SessionRow {
 impl SessionRow {
     /// Asserts the invariants of the row.
     pub(crate) fn check(&self) {
-        assert!(self.idle_expires_at <= self.expires_at, "idle outlives the session");
-        assert!(self.created <= self.updated, "it was created before it was changed");
-        assert!(self.authenticated_at <= self.created, "it was made from what came before it");
+        assert!(self.idle_expires_at <= self.expires_at, "idle expiry is after absolute expiry");
+        assert!(self.created <= self.updated, "the session was updated before its creation");
+        assert!(self.authenticated_at <= self.created, "the session predates its authentication");
     }
 
     /// Returns the roots that the session depends on.
@@ -94,13 +95,14 @@ impl SessionRow {
         self.expires_at.plus(limits::RETENTION)
     }
 
-    /// Returns when the session ended or will expire. Ignores cutoffs, because they can move.
+    /// Returns the earlier of the session's expiry and the revocation in its own row. Cutoffs are
+    /// ignored, because their time changes when a newer cutoff replaces them.
     pub(super) fn ends_at(&self) -> UnixMs {
         self.dead.as_ref().map_or(self.idle_expires_at, |by| by.at.min(self.idle_expires_at))
     }
 
-    /// Evaluates the session by the current clock, so that no session becomes active again after a
-    /// read reported it as expired.
+    /// Returns the session's state at `now`. Unlike for families, a request's age is not taken into
+    /// account. Otherwise a delayed request could revive a session that a read reported as expired.
     pub(crate) fn liveness(&self, revoked: Option<&RevokedBy>, now: UnixMs) -> Liveness {
         liveness(self.expires_at, self.idle_expires_at, revoked, now, now)
     }
@@ -116,14 +118,16 @@ impl SessionRow {
     }
 }
 
-/// Represents a session's expiry as a revocation, without a position, of everything bound to it.
+/// Returns the revocation that bound families and records report when their session expired at
+/// `at`. Its position is 0, because no command caused it.
 pub(crate) fn expiry_revocation(at: UnixMs) -> RevokedBy {
     let cause = RevocationCause::Session;
     let position = Position::default();
     RevokedBy { cause, position, at, reason: None }
 }
 
-/// Clears the payload, attributes and proof after the retention. Returns whether the row changed.
+/// Clears the payload, attributes and authentication details of a session that ended more than one
+/// retention period ago. Returns whether the row changed.
 pub(crate) fn clear_expired_data(row: &mut SessionRow, now: UnixMs) -> bool {
     let is_past_retention = row.ends_at().passed(limits::RETENTION, now);
     let has_data = !row.payload.is_empty() || !row.attributes.is_empty() || row.proof.is_some();
@@ -136,8 +140,8 @@ pub(crate) fn clear_expired_data(row: &mut SessionRow, now: UnixMs) -> bool {
     changed
 }
 
-/// Returns when the sweep should visit the session again. Always later than `now`, until it is
-/// forgotten.
+/// Returns when the sweep should next visit the session: first to clear its data, and then to
+/// remove its row. The result is later than `now`, unless the row can already be removed.
 pub(crate) fn next_visit(row: &SessionRow, now: UnixMs) -> UnixMs {
     let retention_end = row.ends_at().plus(limits::RETENTION);
     if now < retention_end { retention_end.min(row.forgotten_at()) } else { row.forgotten_at() }

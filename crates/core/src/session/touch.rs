@@ -2,8 +2,8 @@
 //! session's attributes and payload, by compare-and-set on its version.
 //!
 //! A touch alone does not change the version, so an active user can't make an administrator's
-//! update fail. The same applies to an added client and to another authentication: neither depends
-//! on what the caller read.
+//! conditional update fail. Adding a client or recording a new authentication keeps the version,
+//! too, because neither change depends on values that the caller read before.
 
 use super::index;
 use crate::codec::encode;
@@ -18,12 +18,14 @@ pub(crate) fn touch(ctx: &mut Context<'_>, tenant: &Tenant, command: &TouchSessi
     let loaded = super::load(ctx.tenant_rows(tenant), &command.session)?;
     let mut loaded = loaded.ok_or(Refusal::NotFound)?;
     loaded.liveness(ctx.now).require_active()?;
+
     let row = &mut loaded.row;
     Refusal::check_version(command.version, row.version)?;
     if command.attributes.is_some() || command.payload.is_some() {
         row.version += 1;
         row.updated = ctx.position;
     }
+
     if let Some(attributes) = &command.attributes {
         row.attributes = attributes.clone();
     }
@@ -36,9 +38,11 @@ pub(crate) fn touch(ctx: &mut Context<'_>, tenant: &Tenant, command: &TouchSessi
     if let Some(client) = &command.client {
         index::add_client(ctx, &tenant.id, &command.session, row, client)?;
     }
+
     row.touched_at = ctx.now;
     row.idle_expires_at = ctx.now.plus(row.idle).min(row.expires_at);
     row.check();
+
     let version = row.version;
     let idle_expires_at = row.idle_expires_at;
     ctx.put(loaded.key, Some(&loaded.bytes), encode(row));

@@ -1,7 +1,8 @@
 //! The issuer of a tenant, and its keys, which sign the events that are sent to receivers.
 //!
-//! The state machine neither creates nor uses keys; the nodes do. The row contains the times at
-//! which a key starts to sign and ends, so all nodes agree:
+//! The state machine only stores the signing keys; the nodes generate them and sign with them. The
+//! row contains the times at which each key starts to sign and is removed, so all nodes use the
+//! same key:
 //!
 //! ```text
 //!  published ──────────────▶ signs ──────────────▶ another key signs ────────▶ removed
@@ -53,17 +54,21 @@ pub fn load_all(tables: &dyn ReadTables) -> Result<Vec<(TenantId, StoredIssuer)>
     read_rows(tables, keys::all(kind::ISSUER), limits::TENANTS_MAX, keys::parse_tenant)
 }
 
+/// Applies `SetIssuer`: creates, replaces or removes a tenant's issuer, if the version matches.
 pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> Outcome {
     command.check()?;
+
     let key = keys::issuer(&command.tenant);
     let stored: Option<StoredIssuer> = read_row(ctx.tables, &key)?;
     let version = stored.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(command.version), version)?;
+
     match (&command.issuer, stored) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => ctx.remove(&key)?,
         (Some(issuer), _) => {
             ctx.tenant(&command.tenant)?.ok_or(Refusal::TenantUnknown)?;
+
             let has_same_url = |(tenant, stored): &(TenantId, StoredIssuer)| {
                 let found = stored.issuer.url.trim_end_matches('/');
                 *tenant != command.tenant && found == issuer.url.trim_end_matches('/')
@@ -75,9 +80,11 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> Outcome {
                 );
                 return Err(Refusal::invalid("url", &problem).into());
             }
+
             let stored = StoredIssuer { issuer: issuer.clone(), version: version + 1 };
             ctx.write(key, &stored)?;
         }
     }
+
     Ok(Done::IssuerSet { version: command.issuer.as_ref().map_or(0, |_| version + 1) })
 }

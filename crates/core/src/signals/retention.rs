@@ -1,7 +1,8 @@
 //! Keeps the entries of the feed that a stream has yet to receive, for up to a week.
 //!
-//! The sweep records the newest entry that it removes, in the same command. So a receiver is only
-//! notified of missed events if an entry that it had not received is really gone.
+//! When the sweep removes a feed entry, it records the entry's position in the same command. A
+//! receiver is therefore only notified of missed events if an entry that it had not received was
+//! actually removed.
 
 use bytes::Bytes;
 
@@ -16,26 +17,31 @@ use crate::revocation::horizon::FeedStart;
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 
-/// How long an entry is kept for a stream that has not received it.
+/// The longest time for which a feed entry is kept because a stream has not received it.
 const UNDELIVERED_RETENTION: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
 /// The interval between sweep visits to an undelivered entry.
 const UNDELIVERED_SWEEP_INTERVAL: DurationMs = DurationMs::from_secs(24 * 60 * 60);
-/// The minimum interval between the sweep's reads of a tenant's stream progress.
+/// How long the sweep caches the delivery progress of a tenant's streams before reading it again.
 const PROGRESS_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(60);
 
-/// Called by the sweep for an entry of the feed.
+/// Tells the sweep whether to remove a feed entry, or when to check it again. An expired entry is
+/// kept for up to [`UNDELIVERED_RETENTION`] while a stream has not received it.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let row: FeedRow = decode_row(bytes)?;
     if ctx.now < row.ends_at() || ctx.level < Level::OF_COMPLETE_FEED {
         return Ok(VisitResult::from_expiry(row.ends_at(), ctx.now));
     }
+
     let names = keys::parse_tenant(key).zip(keys::feed_position(key));
-    let (id, position) = names.expect("only keys of the feed are of its kind");
+    let (id, position) = names.expect("the key is a feed entry's row key");
+
+    // Refresh the cached delivery progress if it is old and would keep this entry.
     let mut start = FeedStart::load(ctx.tables, &id)?;
     if start.delivered < position && start.checked_at.passed(PROGRESS_CHECK_INTERVAL, ctx.now) {
         start.delivered = delivered_position(ctx, &id)?;
         start.checked_at = ctx.now;
     }
+
     let retained_until = row.at.plus(UNDELIVERED_RETENTION);
     let is_needed = start.delivered < position && ctx.now < retained_until;
     let result = if is_needed && !names_erased_subject(ctx.tables, key, bytes)? {
@@ -45,11 +51,13 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         start.removed_at = start.removed_at.max(row.at);
         VisitResult::Remove
     };
+
     ctx.write(keys::feed_start(&id), &start)?;
     Ok(result)
 }
 
-/// Returns the position up to which no stream of the tenant needs the feed.
+/// Returns the position up to which all of the tenant's streams have acknowledged the feed.
+/// Disabled streams are ignored.
 fn delivered_position(ctx: &Context<'_>, id: &TenantId) -> RowsResult<Position> {
     let mut delivered = ctx.position;
     for (name, stored) in stream::list_for_tenant(ctx.tables, id)? {
@@ -72,6 +80,7 @@ pub(crate) fn names_erased_subject(
     let Some(id) = keys::parse_tenant(key).filter(|_| key[0] == keys::kind::FEED) else {
         return Ok(false);
     };
+
     let row: FeedRow = decode_row(bytes)?;
     for subject in row.changes.iter().filter_map(Change::subject) {
         if tables.get(&keys::erased(&id, subject))?.is_some() {
@@ -94,6 +103,9 @@ pub fn has_missed_events(
     if feed::reaches_back_to(progress.at, now) {
         return Ok(false);
     }
+
+    // The stream is further behind than the guaranteed retention. Assume a loss unless the recorded
+    // removals prove that all its entries still exist.
     let start = FeedStart::load(tables, tenant)?;
     Ok(level::in_force(tables)? < Level::OF_COMPLETE_FEED
         || feed::is_undone(progress.at, now)

@@ -1,8 +1,8 @@
 //! The secret permutation of a status list's slots. Without it, the index in a token would reveal
 //! how many tokens were issued before.
 //!
-//! A Feistel network permutes the 2^20 slots of a list. Tokens contain the result, so the algorithm
-//! must never change.
+//! A Feistel network permutes the 2^20 slots of a list. Issued tokens contain the permuted index,
+//! so the algorithm must never change.
 //!
 //! ```text
 //!  slot │ upper half │ lower half │     each round:  upper, lower = lower, upper ^ mix(lower)
@@ -19,10 +19,10 @@ const FEISTEL_ROUNDS: usize = 10;
 /// The number of values that half of a slot number can have.
 const HALF_RANGE: usize = 1 << (STATUS_LIST_LEN.trailing_zeros() / 2);
 
-/// The secret order of a tenant's lists.
+/// The secret permutation that maps a token's slot to its public index in a tenant's status lists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shuffle {
-    /// The first list with this order. Older lists show tokens in the order of issue.
+    /// The number of the first shuffled list. Older lists have their tokens in the order of issue.
     pub(crate) from: u64,
     seed: Hidden,
 }
@@ -48,6 +48,7 @@ impl Shuffle {
         ListOrder(all.map(|(round, half)| self.mix(list, round, half)).collect())
     }
 
+    /// The Feistel round function: hashes half of a slot number with the secret seed.
     fn mix(&self, list: u64, round: usize, half: usize) -> u16 {
         let mut mixed = Sha256::new_with_prefix(&self.seed.0);
         mixed.update(list.to_be_bytes());
@@ -58,7 +59,8 @@ impl Shuffle {
     }
 }
 
-/// The order of one list, computed in advance: 20 KiB.
+/// A lookup table (20 KiB) of the Feistel round function for one status list. It maps slots to
+/// public indexes without hashing.
 #[derive(Debug)]
 pub(crate) struct ListOrder(Vec<u16>);
 
@@ -86,10 +88,13 @@ mod tests {
     fn each_slot_maps_to_a_distinct_index() {
         let shuffle = Shuffle { from: 0, seed: Hidden(vec![7; 32]) };
         let order = shuffle.list_order(3);
+
         let mut seen = vec![false; STATUS_LIST_LEN as usize];
         for slot in 0..STATUS_LIST_LEN as u32 {
             let index = order.index(slot);
-            assert!(!std::mem::replace(&mut seen[index as usize], true), "{index} twice");
+            assert!(!std::mem::replace(&mut seen[index as usize], true), "duplicate index {index}");
+
+            // Compare only a sample with the direct computation, which is slow.
             assert!(slot % 4_099 != 0 || index == shuffle.index(3, slot));
         }
     }

@@ -1,6 +1,6 @@
-//! `SendSignal`: sends an event that is not a revocation to receivers, such as a changed password.
-//! The feed contains it, in the same order as the revocations. Watchers of revocations don't
-//! receive it.
+//! `SendSignal`: sends stream receivers an event other than a revocation, such as a password
+//! change. The event is written to the feed, so it is ordered with the revocations. It is not sent
+//! to watchers.
 
 use crate::context::Context;
 use crate::error::Outcome;

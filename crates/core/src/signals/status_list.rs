@@ -6,9 +6,10 @@
 //!  tokens of the list ─────────────────┴▶ check ─▶ bits
 //! ```
 //!
-//! An update only checks new tokens, and known tokens that a recent change may affect. To find
-//! these, the list remembers hashes of the names in each token, so the other tokens are not even
-//! read. Tokens that also depend on something that they don't name are always checked.
+//! An update only checks new tokens, and those older tokens that a change in the feed may affect.
+//! To find the affected tokens without reading all rows, the list keeps hashes of each token's
+//! *names*: its subject, client, device, session, family and `jti`. A token that depends on a root
+//! which its claims don't name is checked after every change.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -26,7 +27,7 @@ use crate::signals::tracked::{self, Tracked};
 use crate::tables::{ReadTables, TablesError};
 use crate::tenant::{Tenant, TenantRows};
 
-/// The bits of one list, and the position up to which they are correct.
+/// One Token Status List in a node's memory, which is updated incrementally from the feed.
 #[derive(Debug)]
 pub struct StatusList {
     number: u64,
@@ -35,20 +36,21 @@ pub struct StatusList {
     bits: Vec<u8>,
     /// The number of bit changes so far.
     changes: u64,
-    /// The name hashes of the checked tokens, by slot.
+    /// The hashed claims of each token that is already in the list, indexed by slot.
     names: Vec<NameHashes>,
-    /// The state up to which the feed is included; `None` before the first update.
+    /// The state at which the last completed update began. The next update reads the feed from
+    /// there. `None` until the first update completes.
     last_update: Option<UpdateStart>,
     update: Option<ListUpdate>,
 }
 
-/// The state at the beginning of an update.
+/// The cluster's position, time and predicates at the moment when an update of a status list began.
 #[derive(Debug, Clone, Copy)]
 struct UpdateStart {
     position: Position,
     clock: UnixMs,
-    /// A hash of the active predicates. The feed only contains a predicate's revocations after its
-    /// sweep.
+    /// A hash of the active predicates. If it changes, all tokens are checked again, because a
+    /// predicate's revocations only reach the feed when its sweep marks them.
     predicates: u64,
 }
 
@@ -61,7 +63,7 @@ struct ListUpdate {
     after: Option<Position>,
     /// The number of slots that had been checked when the update started.
     known: usize,
-    /// The next previously checked slot to compare with the changes.
+    /// The next slot below `known_slots` whose token must be compared with the changes.
     compared: usize,
 }
 
@@ -94,8 +96,9 @@ impl StatusList {
         self.changes
     }
 
-    /// Checks up to `rows_max` tokens, or reads as many entries of the feed. Returns whether the
-    /// update is complete. Then the list is correct as of the beginning of the update, or later.
+    /// Performs one step of an update: checks up to `rows_max` tokens, or reads up to `rows_max`
+    /// feed entries. Returns `true` once the update is complete. The list then reflects at least
+    /// all revocations from before the update began.
     ///
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
@@ -112,21 +115,28 @@ impl StatusList {
             self.changes += 1;
             return Ok(true);
         };
+
         let update = self.update.take();
         let clock = FeedClock::load(tables, meta)?;
         let mut update = update.unwrap_or_else(|| self.begin(meta, clock, &tenant));
+
+        // Phase 1: read the feed since the last update, and collect the names that it affects.
         if let Some(after) = update.after {
             let found = feed::entries(tables, id, after, rows_max)?;
             found.iter().for_each(|entry| update.changed.add(entry));
             let last = found.last().map(|entry| entry.position);
             update.after = last.filter(|_| found.len() == rows_max);
+            // If nothing has changed, skip phase 2.
             update.compared = if update.changed.is_empty() { update.known } else { 0 };
             self.update = Some(update);
             return Ok(false);
         }
+
         let rows = tenant.rows(tables, meta.clock);
         let begin = self.number * STATUS_LIST_LEN;
         let end = begin + STATUS_LIST_LEN;
+
+        // Phase 2: check the known tokens that have one of those names again.
         if update.compared < update.known {
             for (slot, token) in self.next_affected(&mut update, rows, rows_max)? {
                 let access = access::check_claims(&rows, &token.claims.as_claims())?;
@@ -135,6 +145,9 @@ impl StatusList {
             self.update = Some(update);
             return Ok(false);
         }
+
+        // Before adding the first token, load the list's permutation. If a restore has lost all
+        // tokens of this list, deny them all instead.
         if self.names.is_empty() {
             let slots = tracked::load_slots(tables, id)?;
             if slots.has_lost(self.number) {
@@ -145,11 +158,13 @@ impl StatusList {
             }
             self.order = slots.order(self.number);
         }
+
+        // Phase 3: add the tokens that were issued since the last update.
         let page = tracked::page(tables, id, begin + self.names.len() as u64..end, rows_max)?;
         for (slot, token) in &page {
             let access = access::check_claims(&rows, &token.claims.as_claims())?;
             self.set(*slot, access != Access::Active);
-            // Expired tokens leave gaps.
+            // The rows of expired tokens are gone, so fill their slots with empty hashes.
             self.names.resize((*slot - begin) as usize, NameHashes::default());
             self.names.push(NameHashes::from_token(token));
         }
@@ -157,12 +172,15 @@ impl StatusList {
             self.update = Some(update);
             return Ok(false);
         }
-        // Only a restore adds lost slots, so marking them once is enough.
+
+        // Deny the slots whose tokens were lost in a restore. Only a restore adds such slots, so
+        // doing this in the first update is enough.
         if self.last_update.is_none() {
             for (from, to) in tracked::load_slots(tables, id)?.lost {
                 (from.max(begin)..to.min(end)).for_each(|slot| self.set(slot, true));
             }
         }
+
         self.last_update = Some(update.start);
         Ok(true)
     }
@@ -182,14 +200,17 @@ impl StatusList {
             }
             update.compared += 1;
         }
+
         let (Some(first), Some(last)) = (slots.first(), slots.last()) else {
             return Ok(Vec::new());
         };
         if last - first < 2 * slots.len() as u64 {
-            // It is faster to read neighbours together. Checking a few more tokens does no harm.
+            // At least half of the slots in the range are affected, so one scan is faster than
+            // single reads. Checking the unaffected tokens, too, does no harm.
             let range = *first..last + 1;
             return tracked::page(rows.tables, rows.id(), range, 2 * slots.len());
         }
+
         let mut found = Vec::with_capacity(slots.len());
         for slot in slots {
             found.extend(tracked::page(rows.tables, rows.id(), slot..slot + 1, 1)?);
@@ -197,16 +218,20 @@ impl StatusList {
         Ok(found)
     }
 
+    /// Starts an update. All tokens are checked again if the feed has a gap since the last update,
+    /// or if the active predicates have changed.
     fn begin(&self, meta: &Meta, clock: FeedClock, tenant: &Tenant) -> ListUpdate {
         let predicates = tenant.active_predicates.iter().map(|predicate| predicate.position.0);
         let predicates =
             predicates.fold(0, |sum: u64, position| sum.wrapping_mul(31).wrapping_add(position));
         let start = UpdateStart { position: meta.position, clock: meta.clock, predicates };
+
         let mut changed = ChangedNames::default();
         if let Some(seen) = self.last_update {
             let is_known = clock.reaches_back_to(seen.position, seen.clock);
             changed.all = !is_known || seen.predicates != predicates;
         }
+
         let after = self.last_update.map(|seen| seen.position);
         ListUpdate { start, changed, after, known: self.names.len(), compared: self.names.len() }
     }
@@ -214,6 +239,7 @@ impl StatusList {
     fn set(&mut self, slot: u64, denied: bool) {
         let slot = (slot % STATUS_LIST_LEN) as u32;
         let index = self.order.as_ref().map_or(slot, |order| order.index(slot)) as usize;
+
         let byte = &mut self.bits[index / 8];
         let bit = 1 << (index % 8);
         let new = if denied { *byte | bit } else { *byte & !bit };
@@ -222,7 +248,7 @@ impl StatusList {
     }
 }
 
-/// A name in a token or in a change.
+/// An identifier by which a change in the feed can affect an access token.
 #[derive(Clone, Copy)]
 enum Name<'a> {
     Subject(&'a SubjectId),
@@ -234,13 +260,16 @@ enum Name<'a> {
 }
 
 impl Name<'_> {
-    /// Returns the type of the name, and its hash. Two names may have the same hash.
+    /// Returns the index of the name's type, and the name's hash. A hash collision only causes an
+    /// unnecessary check.
     fn kind_and_hash(self) -> (usize, u32) {
         fn hash_name(name: &impl Hash) -> u32 {
             let mut hasher = DefaultHasher::new();
             name.hash(&mut hasher);
+            // 0 is reserved for a missing name.
             (hasher.finish() as u32).max(1)
         }
+
         match self {
             Self::Subject(id) => (0, hash_name(id)),
             Self::Client(id) => (1, hash_name(id)),
@@ -252,7 +281,7 @@ impl Name<'_> {
     }
 }
 
-/// The names in a token as hashes: 28 bytes for each token.
+/// The hashes of the identifiers in an access token's claims. They take 28 bytes per token.
 #[derive(Debug, Clone, Copy, Default)]
 struct NameHashes {
     /// One hash per type of name, or 0 if the token has no such name.
@@ -276,10 +305,10 @@ impl NameHashes {
     }
 }
 
-/// The changes since the last update, by their names.
+/// The hashed identifiers that the feed has revoked, suspended or resumed since the last update.
 #[derive(Debug, Default)]
 struct ChangedNames {
-    /// Whether any token may be affected.
+    /// Whether every token must be checked again, regardless of its claims.
     all: bool,
     hashes: [HashSet<u32>; 6],
 }
@@ -312,6 +341,7 @@ impl ChangedNames {
                 Change::Signal(_) | Change::Ended(_) | Change::WasOver { .. } => continue,
                 _ => return self.all = true,
             };
+
             let (kind, number) = name.kind_and_hash();
             self.hashes[kind].insert(number);
         }

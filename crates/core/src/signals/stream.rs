@@ -89,13 +89,16 @@ pub fn is_client_suspended(
     suspension::has_row(tables, tenant, &Suspendable::Client(client))
 }
 
+/// Applies `SetStream`: creates, replaces or deletes a stream, if the version matches.
 pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
     command.check()?;
     let SetStream { tenant, id, stream, version } = command;
+
     let key = keys::stream(tenant, id);
     let stored: Option<StoredStream> = read_row(ctx.tables, &key)?;
     let found = stored.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(*version), found)?;
+
     let progress_key = keys::heard(tenant, id);
     match (stream, &stored) {
         (None, None) => return Err(Refusal::NotFound.into()),
@@ -108,24 +111,29 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
             if stored.is_none() && is_at_capacity(ctx.tables, tenant)? {
                 evict_abandoned(ctx, tenant)?;
             }
+
             let old_status = stored.map_or(Status::Disabled, |stored| stored.stream.status);
             let stored = StoredStream { stream: stream.clone(), version: version + 1 };
             ctx.write(key, &stored)?;
+
+            // A new or previously disabled stream only receives the events after this command.
             if old_status == Status::Disabled {
                 let through = EventPosition::last_in_command(ctx.position);
                 ctx.write(progress_key, &Acknowledged { through, at: ctx.now, ahead: Vec::new() })?;
             }
         }
     }
+
     Ok(Done::StreamSet { version: stream.as_ref().map_or(0, |_| version + 1) })
 }
 
-/// Deletes the least recently acknowledged stream if it counts as abandoned. Some receivers create
-/// a stream at every start and never delete it.
+/// Frees capacity for a new stream by deleting the one that has gone longest without acknowledging
+/// events. Fails if no stream has been silent for [`limits::STREAM_ABANDONED_AFTER`]. This is
+/// needed because some receivers create a stream at every start and never delete it.
 fn evict_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error> {
     let mut oldest: Option<(UnixMs, StreamId)> = None;
     for (id, stored) in list_for_tenant(ctx.tables, tenant)? {
-        // Operators create the streams for logouts, so these are never deleted.
+        // Never evict a back-channel logout stream, because an operator has created it.
         if !matches!(stored.stream.delivery, Delivery::Logout { .. })
             && let Some((_, acknowledged)) = load(ctx.tables, tenant, &id)?
             && acknowledged.at.passed(limits::STREAM_ABANDONED_AFTER, ctx.now)
@@ -134,6 +142,7 @@ fn evict_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error
             oldest = Some((acknowledged.at, id));
         }
     }
+
     let Some((_, id)) = oldest else {
         return Err(Refusal::limit("STREAMS_MAX", limits::STREAMS_MAX).into());
     };
@@ -148,6 +157,8 @@ pub(crate) fn acknowledge(
     let key = keys::heard(tenant, id);
     let Some(old) = ctx.tables.get(&key)? else { return Err(Refusal::NotFound.into()) };
     let previous: Acknowledged = decode_row(&old)?;
+
+    // Merge the acknowledgements with the stored ones, so that progress never moves backwards.
     let (through, at) =
         (previous.through, previous.at).max((acknowledged.through, acknowledged.at));
     let mut ahead = [&previous.ahead[..], &acknowledged.ahead[..]].concat();
@@ -156,6 +167,7 @@ pub(crate) fn acknowledge(
     ahead.dedup();
     // Acknowledgements above the limit are dropped, and those events are resent.
     ahead.truncate(limits::ACKNOWLEDGED_AHEAD_MAX);
+
     let new = Acknowledged { through, at, ahead };
     if new != previous {
         ctx.put(key, Some(&old), encode(&new));

@@ -39,9 +39,10 @@ pub use crate::command::access::{StatusPlace, TrackAccessToken};
 pub struct Tracked {
     /// The claims of the token.
     pub claims: AccessClaims,
-    /// When the token has expired on all clocks.
+    /// The token's expiry plus the tolerated clock skew. The row is removed at this time.
     pub until: UnixMs,
-    /// Whether the token depends on a root that it does not name, as an exchanged token does.
+    /// Whether the token can be revoked through a root that its claims don't contain, such as the
+    /// parent family of a token exchange.
     pub hangs_elsewhere: bool,
 }
 
@@ -58,24 +59,26 @@ impl Tracked {
 pub struct StatusPlaces {
     /// The next free slot.
     pub next: u64,
-    /// Ranges of slots that may have been allocated after a backup that was later restored. Their
-    /// tokens are unknown, so they are denied. Newest last.
+    /// The ranges of slots that a restore has skipped, oldest first. They may have been allocated
+    /// after the backup was taken. The claims of their tokens are lost, so the tokens are denied.
     pub lost: Vec<(u64, u64)>,
     /// The base URLs of the lists, each with the first list that uses it, oldest first. Tokens
     /// contain the URL of their list, so it must not change until they expire.
     pub homes: Vec<(u64, Arc<str>)>,
-    /// The secret permutation of the newer lists.
+    /// The secret permutation from slots to public indexes. Lists older than it are not shuffled.
     pub(crate) shuffle: Option<Shuffle>,
 }
 
-/// The number of base URLs to remember. They don't change more often than this within a token's
-/// lifetime.
+/// The number of status list base URLs that a tenant stores. The URL is assumed to change less
+/// often than this within an access token's lifetime.
 const BASE_URLS_MAX: usize = 16;
 
 impl StatusPlaces {
-    /// Returns the initial state for a tenant without a row. A restored tenant may have allocated
-    /// slots after its backup, so this skips one list per second since the tenant's creation. No
-    /// list fills in one second.
+    /// Returns the allocation state for a tenant that has none stored.
+    ///
+    /// A restored tenant may have allocated slots after its backup, and they must not be reused. So
+    /// one list is skipped for each second between the tenant's creation and the restore. That is
+    /// enough, because a list takes more than a second to fill.
     fn initial(tenant: &Tenant) -> Self {
         let Some(restored) = &tenant.restored else { return Self::default() };
         let lists = restored.at.since(tenant.created_at).0 / 1_000 + 2;
@@ -128,7 +131,8 @@ impl StatusPlaces {
         number < self.next.div_ceil(limits::STATUS_LIST_LEN)
     }
 
-    /// Returns whether all tokens of a list are unknown.
+    /// Returns whether a restore has skipped every slot of the list `number`, so that all its
+    /// tokens must be denied.
     #[must_use]
     pub fn has_lost(&self, number: u64) -> bool {
         let begin = number * limits::STATUS_LIST_LEN;
@@ -136,7 +140,8 @@ impl StatusPlaces {
     }
 }
 
-/// The number of restores whose lost slots are remembered. Older tokens have expired by then.
+/// The number of restores whose skipped slots are stored. Tokens from before even earlier restores
+/// are assumed to have expired.
 const RESTORES_MAX: usize = 16;
 
 /// Loads a tenant's slot allocation state.
@@ -150,8 +155,8 @@ pub fn load_slots(tables: &dyn ReadTables, tenant: &TenantId) -> Result<StatusPl
     Ok(Tenant::load(tables, tenant)?.as_ref().map(StatusPlaces::initial).unwrap_or_default())
 }
 
-/// Skips all slots that may have been allocated since `backup_at`: one list per second, because no
-/// list fills in one second.
+/// Skips all status list slots that may have been allocated after a restored backup was taken. It
+/// skips one list for each second since `backup_at`, because a list takes longer than that to fill.
 pub(crate) fn restore(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -160,6 +165,8 @@ pub(crate) fn restore(
     let key = keys::tracked_count(id);
     let Some(old) = ctx.tables.get(&key)? else { return Ok(()) };
     let mut slots: StatusPlaces = decode_row(&old)?;
+
+    // Add 2 to round up both the partly used list and the partial second.
     let list = slots.next / limits::STATUS_LIST_LEN + ctx.now.since(backup_at).0 / 1_000 + 2;
     let begin = list * limits::STATUS_LIST_LEN;
     slots.lost.push((slots.next, begin));
@@ -169,8 +176,9 @@ pub(crate) fn restore(
     Ok(())
 }
 
-/// Skips all slots that a deleted tenant with the same name may have allocated: ten lists per
-/// second since 1970, which is more than its tokens and restores can have used.
+/// Skips all status list slots that a deleted tenant with the same name may have allocated. It
+/// skips ten lists for each second since 1970, which is more than the deleted tenant can have used
+/// up by issuing tokens or through restores.
 pub(crate) fn skip_all_earlier(ctx: &mut Context<'_>, id: &TenantId) -> Result<(), TablesError> {
     let next = ctx.now.0 / 100 * limits::STATUS_LIST_LEN;
     let slots = StatusPlaces { next, lost: vec![(0, next)], ..StatusPlaces::default() };
@@ -191,7 +199,7 @@ pub fn page(
     read_rows(tables, range, rows_max, keys::tracked_index)
 }
 
-/// Called by the sweep for a token.
+/// Tells the sweep whether a tracked access token has expired, or when to check it again.
 pub(crate) fn visit(
     ctx: &Context<'_>,
     _: &[u8],
@@ -207,53 +215,64 @@ pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAcces
                        with `jeton issuer set`";
         return Err(Refusal::invalid("tenant", problem).into());
     };
+
     let last = ctx.now.plus(tenant.settings.access_ttl_max);
     let until = denial::denial_expiry(command.expires_at, last)?;
     if until <= ctx.now {
         let problem = "has passed: send the token's exp in milliseconds";
         return Err(Refusal::invalid("expires_at", problem).into());
     }
+
     let (claims, hangs_elsewhere) = complete_claims(ctx, tenant, &command.claims)?;
     if claims.jti.is_some() && claims.client.is_none() {
         let problem = "is missing, and its family is not known: a jti is denied together with the \
                        client that it was issued to";
         return Err(Refusal::invalid("claims.client", problem).into());
     }
+
+    // Allocate the next slot.
     let key = keys::tracked_count(&tenant.id);
     let old = ctx.tables.get(&key)?;
     let slots: Option<StatusPlaces> = old.as_ref().map(|row| decode_row(row)).transpose()?;
     let mut slots = slots.unwrap_or_else(|| StatusPlaces::initial(tenant));
     slots.set_base_url(&issuer.issuer.endpoints);
     if slots.shuffle.is_none() && ctx.level >= Level::OF_SHUFFLED_LISTS {
+        // Start shuffling with a new list, because issued tokens must keep their indexes.
         let from = slots.new_list();
         slots.shuffle = Some(Shuffle::new(from, &issuer.issuer, ctx.position));
     }
     let slot = slots.next;
     slots.next += 1;
     ctx.put(key, old.as_ref(), encode(&slots));
+
+    // Store the claims, from which the token's bit is computed.
     let token = Tracked { claims, until, hangs_elsewhere };
     let key = keys::tracked(&tenant.id, slot);
     subject_index::update(ctx, &key, &[], token.name().as_slice())?;
     expiry::put(ctx, key, None, &token, until)?;
+
     let (list, index) = slots.index(slot);
     let uri = Arc::from(slots.uri(&tenant.id, list, &issuer.issuer.endpoints));
     Ok(Done::AccessTokenTracked(Box::new(StatusPlace { uri, index })))
 }
 
-/// Fills in the token's claims from its family. Also returns whether the token has unnamed roots.
+/// Fills in a token's missing claims from its family. Also returns whether the token may be revoked
+/// through a root that the completed claims don't contain.
 fn complete_claims(
     ctx: &Context<'_>,
     tenant: &Tenant,
     claims: &AccessClaims,
 ) -> Result<(AccessClaims, bool), Error> {
     let mut claims = claims.clone();
-    // A family or session that does not exist yet may be created later, with names that the token
-    // lacks.
+    // Assume unnamed roots for a family or session: if it doesn't exist yet, it may be created
+    // later with roots that the token's claims lack.
     let mut hangs_elsewhere = claims.family.is_some() || claims.session.is_some();
+
     // A token with neither a position nor an issue time gets this command's position.
     if claims.issued_at.is_none() {
         claims.position.get_or_insert(ctx.position);
     }
+
     let rows = ctx.tenant_rows(tenant);
     if let Some(family) = claims.family
         && let Some(loaded) = family::load(rows, family)?
@@ -263,12 +282,14 @@ fn complete_claims(
         claims.client.get_or_insert(row.client.clone());
         claims.device = claims.device.or(row.device.clone());
         claims.session = claims.session.or(row.session.clone());
+
         let names_all_roots = claims.subject.as_ref() == Some(&row.subject)
             && claims.client.as_ref() == Some(&row.client)
             && row.device.is_none_or(|id| claims.device.as_ref() == Some(&id))
             && row.session.is_none_or(|id| claims.session.as_ref() == Some(&id));
         hangs_elsewhere = row.links.parent.is_some() || !names_all_roots;
     }
+
     if let Some(session) = &claims.session {
         let loaded = session::load(rows, session)?;
         let names_all_roots = loaded.is_some_and(|loaded| {
@@ -278,5 +299,6 @@ fn complete_claims(
         });
         hangs_elsewhere |= !names_all_roots;
     }
+
     Ok((claims, hangs_elsewhere))
 }

@@ -24,8 +24,9 @@ impl<'a, R> Metered<'a, R> {
 /// The first bytes of the keys of families, sessions and records.
 pub(crate) const LOGIN_KINDS: [u8; 3] = [0x40, 0x43, 0x47];
 
-/// Returns the extra cost of a large row, which is decompressed from its own frame and copied when
-/// decoded. Redis keys are also charged per element, so their threshold is higher.
+/// Returns the extra cost of reading a large row, which the store must decompress separately, and
+/// which is copied again when it is decoded. The size threshold is higher for rows other than
+/// logins, because Redis keys are already charged per element.
 fn surcharge(key: &[u8], bytes: usize) -> Work {
     let is_login = key.first().is_some_and(|kind| LOGIN_KINDS.contains(kind));
     let threshold_bytes = if is_login { 8 * 1024 } else { 64 * 1024 };
@@ -63,7 +64,8 @@ impl<R: DerefMut<Target: Tables>> Tables for Metered<'_, R> {
     }
 }
 
-/// Runs `read` without charging the budget, for reads that not every replica performs.
+/// Runs `read` without charging the budget. Use it for reads that not every replica performs,
+/// because all replicas must count the same work for a command.
 pub(crate) fn unmetered<R>(tables: &dyn ReadTables, read: impl FnOnce(&dyn ReadTables) -> R) -> R {
     let before = tables.budget().map(|budget| (budget, budget.spent()));
     let found = read(tables);

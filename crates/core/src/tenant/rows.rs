@@ -1,4 +1,4 @@
-//! The rows of one tenant at one moment. All rules about the tenant's data use them.
+//! [`TenantRows`], the read context for all code that evaluates a tenant's data.
 
 use crate::ids::{TenantId, UnixMs};
 use crate::tables::ReadTables;

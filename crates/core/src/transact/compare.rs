@@ -1,9 +1,11 @@
 //! The conditions of a transaction.
 //!
 //! A record *exists* if a read would return it. This includes consumed records, but not records
-//! with a revoked or suspended root. A lock is *held with a fence* by lease time, as of the entry
-//! with the transaction. So a holder that has lost its lease without noticing can't change anything
-//! any more, however late its request arrives.
+//! with a revoked or suspended root.
+//!
+//! A lock's lease and fence are checked against the lease clock when the transaction's log entry is
+//! applied. A holder that has lost its lease without noticing therefore can't change anything,
+//! however late its request arrives.
 
 use crate::command::{Comparison, RequestName};
 use crate::context::Context;
@@ -22,7 +24,8 @@ pub(super) fn first_unmet(
     request: RequestName,
     comparisons: &[Comparison],
 ) -> Result<Option<u32>, Error> {
-    // Check whether all comparisons are allowed before evaluating any of them.
+    // First refuse comparisons on record kinds that limit failed lookups. Otherwise a caller could
+    // use comparisons to guess keys without being counted.
     for (index, comparison) in comparisons.iter().enumerate() {
         if let Some((kind, _)) = compared_record(comparison)
             && kind::settings(ctx.tables, &tenant.id, kind)?.attempts.is_some()
@@ -32,6 +35,7 @@ pub(super) fn first_unmet(
             return Err(Refusal::invalid(&field, problem).into());
         }
     }
+
     for (index, comparison) in (0..).zip(comparisons) {
         if !holds(ctx, tenant, request, comparison)? {
             return Ok(Some(index));
@@ -63,6 +67,7 @@ fn holds(
         None => None,
     };
     let visible = loaded.as_ref().and_then(|loaded| loaded.visible(ctx.now));
+
     Ok(match comparison {
         Comparison::RecordVersion { version, created, .. } => visible.is_some_and(|row| {
             row.version == *version && created.is_none_or(|created| created == row.created)
@@ -71,8 +76,8 @@ fn holds(
         Comparison::RecordAbsent { .. } => visible.is_none(),
         Comparison::FamilyAlive { family } => {
             let loaded = family::load(ctx.tenant_rows(tenant), *family)?;
-            // The time when the request was made counts, so that a family does not expire while the
-            // request waits in a queue.
+            // Check expiry at the time when the request was first sent, so that a family does not
+            // expire while the request waits in a queue.
             let at = ctx.now.minus(request.age);
             loaded.is_some_and(|loaded| loaded.liveness(ctx.now, at).refusal().is_none())
         }

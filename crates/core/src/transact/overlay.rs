@@ -38,11 +38,13 @@ impl ReadTables for Overlay<'_> {
         if from >= to {
             return Ok(Vec::new());
         }
+
         let range = (Bound::Included(from), Bound::Excluded(to));
         let changed: Vec<_> = self.changes.range::<[u8], _>(range).collect();
         if changed.is_empty() {
             return self.base.scan(from, to, rows_max);
         }
+
         // Each change hides at most one row, so reading this many more rows is enough.
         let base_rows = self.base.scan(from, to, rows_max.saturating_add(changed.len()))?;
         let mut rows: BTreeMap<Bytes, Bytes> = base_rows.into_iter().collect();
@@ -70,8 +72,8 @@ impl Tables for Overlay<'_> {
     }
 }
 
-/// Collects events until the commit. No operation of a transaction changes a lock, so there is
-/// nothing else to collect.
+/// Buffers the events of a transaction until it commits. Lock notifications need no buffer, because
+/// no operation of a transaction changes a lock.
 #[derive(Default)]
 pub(super) struct CollectedEvents {
     events: Vec<Event>,
@@ -94,7 +96,7 @@ impl Replies for CollectedEvents {
     }
 }
 
-/// The changes of a command over an overlay.
+/// The uncommitted effects of a transaction: its row changes, events and feed entries.
 pub(super) struct Draft {
     changes: BTreeMap<Vec<u8>, Option<Bytes>>,
     rows: u128,
@@ -102,7 +104,8 @@ pub(super) struct Draft {
     feed: Vec<(TenantId, Change)>,
 }
 
-/// Runs `work` over the rows of `ctx` without changing them.
+/// Runs `work` on an overlay of the rows of `ctx`. Returns its result and its buffered changes,
+/// which the caller can commit or drop.
 pub(super) fn draft<W>(
     ctx: &Context<'_>,
     work: impl FnOnce(&mut Context<'_>) -> Result<W, Error>,
@@ -123,6 +126,7 @@ pub(super) fn draft<W>(
         is_erasure: ctx.is_erasure,
         changes: Vec::new(),
     };
+
     let output = work(&mut draft_ctx)?;
     let feed = draft_ctx.changes;
     Ok((output, Draft { changes: tables.changes, rows, collected, feed }))
@@ -138,7 +142,9 @@ impl Draft {
                 None => ctx.tables.delete(&key),
             }
         }
-        // The draft has updated the digest with every change.
+
+        // The draft started from the context's digest and updated it with every change, so the
+        // draft's digest is now the correct one.
         *ctx.rows_digest = self.rows;
         ctx.changes.extend(self.feed);
         self.collected.events.into_iter().for_each(|event| ctx.replies.event(event));
@@ -155,6 +161,7 @@ mod tests {
     use super::*;
     use crate::tables::MemTables;
 
+    /// Generates short keys from only four byte values, so that writes often hit the same key.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         prop::collection::vec(0_u8..4, 0..3)
     }
@@ -173,7 +180,7 @@ mod tests {
     }
 
     proptest! {
-        /// Reads of an overlay return the same as reads of rows with the changes written to them.
+        /// Reading through an overlay gives the same results as applying its writes to the rows.
         #[test]
         fn overlay_reads_match_applied_writes(
             first in changes(), then in changes(), from in key(), to in key(), max in 0_usize..30,
@@ -181,16 +188,21 @@ mod tests {
             let mut base = MemTables::new();
             change(&mut base, &first);
             let untouched = base.clone();
+
+            // Apply the same writes to a plain copy of the rows (the model) and to an overlay.
             let mut model = base.clone();
             change(&mut model, &then);
             let mut overlay = Overlay { base: &base, changes: BTreeMap::new() };
             change(&mut overlay, &then);
+
             for max in [max, usize::MAX] {
                 let ours = overlay.scan(&from, &to, max);
                 let theirs = model.scan(&from, &to, max);
                 prop_assert_eq!(ours.unwrap(), theirs.unwrap());
             }
             prop_assert_eq!(overlay.get(&from).unwrap(), model.get(&from).unwrap());
+
+            // Committing the overlay gives the model's rows. The base itself is unchanged.
             let mut after = base.clone();
             for (key, value) in overlay.changes {
                 match value {

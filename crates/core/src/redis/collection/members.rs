@@ -1,7 +1,7 @@
 //! Reads and changes the members of a collection, and keeps its two trees consistent.
 //!
 //! An expired hash field stays in the trees until the sweep removes it. This module hides such
-//! fields, so a million can expire at once without any command having to remove them.
+//! fields from commands, so no command has to remove them, even if a million fields expire at once.
 
 use std::ops::Range;
 
@@ -17,8 +17,9 @@ use crate::redis::number::SeededRandom;
 use crate::redis::pattern::matches;
 use crate::redis::row::{FieldEnds, KeyEnd, KeyType};
 
-/// A step of a scan ends after about this many members or bytes.
+/// The approximate number of members that one call of a command such as `HSCAN` visits at most.
 const SCAN_BATCH_MEMBERS: usize = 256;
+/// The approximate number of bytes that one call of a command such as `HSCAN` visits at most.
 const SCAN_BATCH_BYTES: usize = 64 * 1024;
 
 /// A view of a collection at a fixed time, which loads pages on demand.
@@ -58,10 +59,12 @@ impl Members<'_> {
         }
     }
 
+    /// Returns `false` for an expired hash field. A field's `number` is its expiry, or 0 for none.
     fn exists(&self, member: &Member) -> bool {
         self.collection.kind != KeyType::Hash || !(1..=self.now.0).contains(&member.number)
     }
 
+    /// Returns the `order` under which the member `name` is sorted in the `members` tree.
     fn name_order(&self, name: &[u8]) -> u64 {
         if self.collection.origin.is_some() { name_digest(name) } else { 0 }
     }
@@ -116,7 +119,8 @@ impl Members<'_> {
         self.collection.ordered.range(&self.reader, ranks)
     }
 
-    /// Returns the lowest and the highest order in the `ordered` tree.
+    /// Returns the lowest and the highest `order` (an encoded score or a field's expiry) in the
+    /// `ordered` tree, or `None` if the tree is empty.
     pub fn order_bounds(&self) -> Result<Option<(u64, u64)>, CommandAbort> {
         let Some(last) = self.collection.ordered.len().checked_sub(1) else { return Ok(None) };
         Ok(Some((self.ranked(0..1)?[0].order, self.ranked(last..last + 1)?[0].order)))
@@ -131,20 +135,24 @@ impl Members<'_> {
         let tree = &self.collection.members;
         let reader = &self.reader;
         let from = if reader.origin.is_some() { tree.seek(reader, (cursor, b""))?.0 } else { 0 };
+
         let mut found = Vec::<&Member>::new();
         let mut bytes = 0;
         let mut next = 0;
         tree.traverse(reader, from..usize::MAX, false, &mut |_, member| {
             let is_full = found.len() >= SCAN_BATCH_MEMBERS || bytes >= SCAN_BATCH_BYTES;
-            // A cursor can't point between names with the same digest.
+            // A cursor can't point between names with the same digest, so a full batch only ends
+            // where the digest changes.
             if is_full && found.last().is_some_and(|last| last.order < member.order) {
                 next = member.order;
                 return false;
             }
+
             bytes += member_bytes(self.collection.kind, member);
             found.push(member);
             true
         })?;
+
         let is_match = |name| pattern.is_none_or(|pattern| matches(pattern, name, reader.budget));
         found.retain(|member| self.exists(member) && is_match(&member.name));
         reader.charge(Work::built(found.len()))?;
@@ -156,12 +164,14 @@ impl Members<'_> {
         let len = self.len()?;
         let max_count = if count < 0 && len > 0 { limits::KEY_CHOICES_MAX } else { len };
         let wanted = max_count.min(count.unsigned_abs() as usize);
+
         if count < 0 && self.expired_count()? > len && wanted > len {
-            // Most random picks would hit an expired field.
+            // Most random picks would hit an expired field, so pick from the unexpired fields only.
             let all = self.all()?;
             let indexes = SeededRandom(seed).indexes(len, true);
             return Ok(indexes.take(wanted).filter_map(|index| all.get(index).copied()).collect());
         }
+
         let mut indexes = SeededRandom(seed).indexes(self.collection.members.len(), count < 0);
         let mut chosen = Vec::new();
         while chosen.len() < wanted
@@ -207,6 +217,7 @@ impl Members<'_> {
         )
     }
 
+    /// Adds or replaces a member and its entry in the `ordered` tree. Returns whether it is new.
     fn put_with(
         &mut self,
         ordered_entry: Option<Member>,
@@ -217,6 +228,8 @@ impl Members<'_> {
         self.collection.bytes += member_bytes(self.collection.kind, &new);
         let number = new.number;
         let old = self.collection.members.put(&self.reader, None, new)?;
+
+        // The `ordered` tree only changes if the score or the expiry has changed.
         let keeps_entry = old.as_ref().is_some_and(|old| old.number == number);
         if let Some(old) = &old {
             self.record_removal(old, keeps_entry)?;
@@ -224,6 +237,7 @@ impl Members<'_> {
         if let Some(ordered_entry) = ordered_entry.filter(|_| !keeps_entry) {
             self.collection.ordered.put(&self.reader, None, ordered_entry)?;
         }
+
         Ok(old.is_none_or(|old| !self.exists(&old)))
     }
 
@@ -271,15 +285,16 @@ impl Members<'_> {
             .collect()
     }
 
-    /// Replaces all members. The old ones cost nothing, because the sweep removes their pages.
+    /// Replaces all members. The command is not charged for removing the old members, because the
+    /// sweep removes their pages later.
     pub fn replace(&mut self, members: Vec<Member>) {
         *self.collection = Collection::new(self.collection.kind, members);
         self.reader.origin = None;
         self.is_changed = true;
     }
 
-    /// Updates the field expiry bounds, and returns whether anything changed. Call it after all
-    /// changes.
+    /// Completes an edit: recomputes the earliest and latest expiry of a hash's fields. Returns
+    /// whether the collection has changed. Must be called after the last change.
     pub fn finish(&mut self) -> Result<bool, CommandAbort> {
         if self.is_changed && self.collection.kind == KeyType::Hash {
             let all_expire = self.collection.ordered.len() == self.collection.members.len();

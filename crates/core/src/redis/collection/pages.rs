@@ -21,11 +21,12 @@ const READ_BATCH_ROWS: usize = 8;
 /// Tracks the removal of pages that no key references any more.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct DroppedPages {
-    /// All pages with lower numbers were removed.
+    /// The page number at which the removal continues. All pages with lower numbers are gone.
     next: u64,
 }
 
-/// Writes the changed pages of a collection. `index` must be unique within the command.
+/// Writes the changed pages of a collection, and returns the metadata for the key's row. `index`
+/// becomes part of a new collection's id, so it must be unique within the command.
 pub(in crate::redis) fn write(
     ctx: &mut Context<'_>,
     tenant: &TenantId,
@@ -64,15 +65,18 @@ pub(in crate::redis) fn drop_batch(
     let found = ctx.tables.scan(&from, &to, READ_BATCH_ROWS)?;
     for (key, page) in &found {
         ctx.delete(key, page);
+        // A page's row key ends with the page number.
         *next = key.last_chunk().copied().map_or(0, u64::from_be_bytes);
     }
     Ok(found.len() as u32)
 }
 
-/// Called by the sweep: removes some of the dropped pages.
+/// Removes about `rows_max` pages of a deleted collection. The sweep calls it with the key of a
+/// [`DroppedPages`] row until no pages are left.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let (tenant, id) = keys::redis::parse_dropped(key).expect("only rows of this kind are due");
-    let mut dropped: DroppedPages = read_row(ctx.tables, key)?.expect("the sweep has found it");
+    let (tenant, id) = keys::redis::parse_dropped(key).expect("the key is for dropped pages");
+    let mut dropped: DroppedPages = read_row(ctx.tables, key)?.expect("the sweep just read this row");
+
     let mut rows = 0;
     while let removed @ 1.. = drop_batch(ctx, &tenant, id, &mut dropped.next)? {
         rows += removed;
@@ -81,5 +85,6 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
             return Ok(VisitResult::Bulk { rows, next: Some(ctx.now) });
         }
     }
+
     Ok(VisitResult::Bulk { rows, next: None })
 }

@@ -6,8 +6,8 @@
 //!               └─ 520 ─── …
 //! ```
 //!
-//! A page is split when it is full, and removed when it is empty. Pages are never merged: at worst,
-//! each member has one of its own.
+//! A page is split when it is full, and removed when it is empty. Pages are never merged, so in the
+//! worst case each leaf page holds a single member.
 
 use std::cell::OnceCell;
 use std::ops::Range;
@@ -23,12 +23,14 @@ use crate::redis::draft::{CommandAbort, KeySource};
 use crate::redis::row::{PageLink, PagesOrigin};
 use crate::tables::{RowsResult, TablesError};
 
-/// A larger page is split. Changing this changes what apply writes, so it needs a new level.
+/// The size above which a page is split. All nodes must write identical rows, so changing this
+/// value needs a new level.
 const PAGE_BYTES_MAX: usize = 768;
 /// The size overhead of a member or subtree in a page, excluding its strings.
 const ITEM_OVERHEAD_BYTES: usize = 16;
 
-/// An element of a collection. The table in [`super`] says what its fields mean.
+/// An element of a collection. The meaning of its fields depends on the collection's type; see the
+/// table in [`super`].
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Member {
     pub(crate) order: u64,
@@ -115,7 +117,8 @@ impl PageReader<'_> {
 }
 
 impl MemberPage {
-    /// Decodes a page, which holds at most two strings of the maximum size.
+    /// Decodes the row of a page. The size limit allows for a member whose name and value both have
+    /// the maximum size.
     pub(crate) fn decode(row: &[u8]) -> RowsResult<Self> {
         let bytes_max = 2 * limits::KEY_VALUE_BYTES_MAX + PAGE_BYTES_MAX;
         decode(row, bytes_max).map_err(|error| TablesError(Box::new(error)))
@@ -145,8 +148,8 @@ impl MemberPage {
                 members.shrink_to_fit();
                 (half[0].separator_after(&members[members.len() - 1]), Self::Leaf(half))
             }
-            // With fewer children, long separator keys could make the tree's height linear in its
-            // size.
+            // Each half must keep at least two children. Otherwise long separator keys could make
+            // the tree's height linear in its size.
             (true, Self::Branch(subtrees)) if subtrees.len() >= 4 => {
                 let mut half = subtrees.split_off(subtrees.len() / 2);
                 (std::mem::take(&mut half[0].edge), Self::Branch(half))
@@ -190,6 +193,7 @@ impl Subtree {
         self.link.members as usize
     }
 
+    /// Returns the subtree's top page, and loads it on first use.
     fn page(&self, reader: &PageReader<'_>) -> Result<&MemberPage, CommandAbort> {
         reader.charge(Work::visited(8))?;
         match self.page.get() {
@@ -198,13 +202,14 @@ impl Subtree {
         }
     }
 
+    /// Returns the subtree's top page for editing. The first call charges for writing the page.
     fn page_mut(&mut self, reader: &PageReader<'_>) -> Result<&mut MemberPage, CommandAbort> {
         let page = self.page(reader)?;
         if !self.is_changed {
             reader.charge(Work::rows(2) + Work::written(page.bytes()))?;
         }
         self.is_changed = true;
-        Ok(self.page.get_mut().expect("it was read"))
+        Ok(self.page.get_mut().expect("the page was loaded above"))
     }
 
     /// Splits a changed page until it fits, and returns its new right siblings.
@@ -213,11 +218,15 @@ impl Subtree {
             return Vec::new();
         };
         self.link.members -= half.link.members;
+
+        // Either half may still be too large.
         let before = self.split();
         let after = half.split();
         before.into_iter().chain([half]).chain(after).collect()
     }
 
+    /// Inserts a member at `rank`, or by its sort key if `rank` is `None`. Returns the replaced
+    /// member, if any. The caller must split this subtree's page if it has become too large.
     fn put(
         &mut self,
         reader: &PageReader<'_>,
@@ -227,6 +236,7 @@ impl Subtree {
         let old = match self.page_mut(reader)? {
             MemberPage::Leaf(members) => {
                 let search = || members.binary_search_by_key(&new.sort_key(), Member::sort_key);
+                // A given rank is treated like a failed search, so it always inserts.
                 match rank.map_or_else(search, Err) {
                     Ok(index) => Some(std::mem::replace(&mut members[index], new)),
                     Err(index) => {
@@ -236,17 +246,20 @@ impl Subtree {
                 }
             }
             MemberPage::Branch(subtrees) => {
+                // Find the child by key or by rank. The loop makes the rank relative to that child.
                 let mut index =
                     if rank.is_some() { 0 } else { child_index(subtrees, new.sort_key()) };
                 while let Some(later) = rank.filter(|rank| *rank > subtrees[index].len()) {
                     (rank, index) = (Some(later - subtrees[index].len()), index + 1);
                 }
+
                 let old = subtrees[index].put(reader, rank, new)?;
                 let siblings = subtrees[index].split();
                 subtrees.splice(index + 1..index + 1, siblings);
                 old
             }
         };
+
         self.link.members += u64::from(old.is_none());
         Ok(old)
     }
@@ -258,8 +271,10 @@ impl Subtree {
         (first, ranks): (usize, &Range<usize>),
         (removed, freed): (&mut Vec<Member>, &mut Vec<u64>),
     ) -> Result<(), CommandAbort> {
-        // A page that becomes empty is not written, so it isn't paid for.
+        // A page that loses all its members is deleted instead of written. Mark it as changed now,
+        // so that `page_mut` doesn't charge for a write.
         self.is_changed |= ranks.start <= first && first + self.len() <= ranks.end;
+
         let page = self.page_mut(reader)?;
         match page {
             MemberPage::Leaf(leaf) => removed.extend(leaf.drain(leaf_indexes(leaf, first, ranks))),
@@ -267,12 +282,15 @@ impl Subtree {
                 for (index, first) in overlapping(subtrees, first, ranks) {
                     subtrees[index].remove(reader, (first, ranks), (removed, freed))?;
                 }
+
+                // Drop the empty children. The new first child must not have a separator key.
                 subtrees.retain(|subtree| subtree.len() > 0);
                 if let Some(first) = subtrees.first_mut() {
                     first.edge = Default::default();
                 }
             }
         }
+
         self.link.members = page.members();
         if self.link.members == 0 {
             freed.push(std::mem::take(self).link.number);
@@ -311,12 +329,16 @@ impl Subtree {
         }
     }
 
+    /// Appends the changed pages to `changes`. Children come first, because their parent stores the
+    /// page numbers that are allocated here.
     fn write(&mut self, last_number: &mut u64, changes: &mut PageChanges) {
         let is_written = self.is_changed && self.link.members > 0;
         let Some(page) = self.page.get_mut().filter(|_| is_written) else { return };
+
         if let MemberPage::Branch(subtrees) = page {
             subtrees.iter_mut().for_each(|subtree| subtree.write(last_number, changes));
         }
+
         if self.link.number == 0 {
             *last_number += 1;
             self.link.number = *last_number;
@@ -396,14 +418,16 @@ impl Tree {
         }
     }
 
-    /// Inserts a member at a rank, or else by its key. Returns the member that it has replaced.
+    /// Inserts a member at `rank`, or by its sort key if `rank` is `None`. Returns the member that
+    /// was replaced, if any.
     pub(super) fn put(
         &mut self,
         reader: &PageReader<'_>,
         rank: Option<usize>,
         new: Member,
     ) -> Result<Option<Member>, CommandAbort> {
-        // The draft pays for writing a collection that has no pages yet.
+        // If the collection has no pages yet, the draft charges for writing it as a whole. Charge
+        // only a read here, so that the write isn't counted twice.
         let cost = if reader.origin.is_some() { Work::written } else { Work::read };
         reader.charge(Work::built(1) + cost(new.bytes()))?;
         let old = self.root.put(reader, rank, new)?;
@@ -422,12 +446,15 @@ impl Tree {
             reader.charge(Work::built(ranks.len()))?;
             self.root.remove(reader, (0, &ranks), (&mut removed, &mut self.freed))?;
         }
+
+        // While the root has a single child, make that child the root.
         while let Some(MemberPage::Branch(subtrees)) = self.root.page.get_mut()
             && let [only] = &mut subtrees[..]
         {
             self.freed.push(self.root.link.number);
             self.root = std::mem::take(only);
         }
+
         Ok(removed)
     }
 
@@ -470,7 +497,8 @@ impl Tree {
         Ok(found)
     }
 
-    /// Numbers the new pages, adds all changed ones to `changes`, and returns the root.
+    /// Allocates numbers for the new pages, and appends all changed and removed pages to `changes`.
+    /// Returns the link to the root page.
     pub(super) fn write(mut self, last_number: &mut u64, changes: &mut PageChanges) -> PageLink {
         changes
             .extend(self.freed.iter().filter(|number| **number > 0).map(|number| (*number, None)));

@@ -13,8 +13,8 @@ use crate::redis::row::{KeyType, KeyValue};
 use crate::reply::RedisAnswer;
 
 impl Draft<'_> {
-    /// Returns the members of a key, which must have type `kind`. Only [`Self::edit`] may change
-    /// them.
+    /// Returns the members of a key for reading; use [`Self::edit`] to change them. A missing key
+    /// reads as an empty collection. Fails if the key's type is not `kind`.
     pub(in crate::redis) fn members(
         &mut self,
         name: &Bytes,
@@ -23,6 +23,7 @@ impl Draft<'_> {
         if self.get(name)?.is_some_and(|key| key.value.kind() != kind) {
             return Err(RedisError::WrongType.into());
         }
+
         let collection = match self.touched.get_mut(name).and_then(|cached| cached.key.as_mut()) {
             Some(key) => key.unpack(),
             None => self.empty.insert(Collection::new(kind, [])),
@@ -49,8 +50,10 @@ impl Draft<'_> {
         Ok(result)
     }
 
-    /// Checks the size limits for an edit. Older levels limit the whole collection: if the edit may
-    /// exceed that limit, returns a copy for rollback.
+    /// Checks the size limits before an edit adds the strings in `added`.
+    ///
+    /// Levels without paged collections limit the size of the whole collection. If the edit may
+    /// exceed that limit, returns a copy of the key, with which the edit can be rolled back.
     fn prepare_edit(
         &mut self,
         name: &Bytes,
@@ -60,16 +63,22 @@ impl Draft<'_> {
         let (growth, largest) = added.fold((0, 0), |(growth, largest), text| {
             (growth + text.len() + 2 * limits::KEY_ELEMENT_BYTES, text.len().max(largest))
         });
+
+        // An edit that adds nothing is a removal, which must also apply to a hidden key.
         if growth == 0 {
             self.delete_hidden(name)?;
         }
+
         if self.level >= Level::OF_PAGED_COLLECTIONS {
             return Ok(check_value(largest).map(|()| None)?);
         }
+
         let may_exceed = check_value(self.members(name, kind)?.bytes() + growth).is_err();
         if may_exceed { self.copy(name) } else { Ok(None) }
     }
 
+    /// Records a completed edit: creates the key if it was missing, and deletes it if it is now
+    /// empty. Restores `rollback` and fails if the collection has become too large.
     fn commit_edit(
         &mut self,
         name: &Bytes,
@@ -77,15 +86,17 @@ impl Draft<'_> {
         is_empty: bool,
         rollback: Option<Key>,
     ) -> Result<(), CommandAbort> {
-        let touched = self.touched.get_mut(name).expect("it was read");
+        let touched = self.touched.get_mut(name).expect("the edit loaded the key");
         let key = touched.key.get_or_insert_with(|| Key {
             collection: self.empty.take().map(Box::new),
             ..Key::new(KeyValue::empty(kind), None)
         });
         touched.bytes = key.written_bytes();
+
         if self.level < Level::OF_PAGED_COLLECTIONS {
             check_value(key.bytes()).inspect_err(|_| touched.key = rollback)?;
         }
+
         if is_empty {
             return self.delete(name).map(drop);
         }

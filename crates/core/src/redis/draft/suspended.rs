@@ -1,11 +1,14 @@
-//! Decides what a write does to a session that a suspension hides.
+//! Decides how Redis commands affect a web session that is hidden because its user is suspended.
 //!
-//! A write that deletes or replaces the session, or the field that names its user, is a logout and
-//! ends the session. Any other change is refused, so that the session is neither lost nor returns
-//! against the app's intent. A longer lifetime is ignored, because apps request it with each read.
+//! - A write that deletes or replaces the session, or the field with its user id, is a logout. It
+//!   ends the session.
+//! - An extension of the lifetime is ignored, because apps request one with each read.
+//! - Any other change is refused. Applying it would lose the hidden session, and ignoring it would
+//!   bring back data that the app meant to change.
 //!
-//! Commands run as if the key didn't exist. Afterwards, a logout clears the key's `is_protected`.
-//! Apply refuses a draft that has changed a protected key, so refusal is the default.
+//! Each command first runs as if the key didn't exist. If the command was a logout, this module
+//! then clears the key's `is_protected` flag. The state machine refuses a draft that has changed a
+//! protected key, so any change that this module doesn't recognise is refused.
 
 use bytes::Bytes;
 
@@ -29,7 +32,7 @@ impl Draft<'_> {
         self.touched.values().any(|touched| touched.is_protected && touched.is_changed)
     }
 
-    /// Fails if the key, which must have been read, is a suspended session.
+    /// Fails if the key `name` is a suspended session. The draft must already have loaded the key.
     pub(in crate::redis) fn refuse_if_suspended(
         &mut self,
         name: &Bytes,
@@ -64,6 +67,7 @@ impl Draft<'_> {
             }
             Text(TextCommand::Set(set)) if self.is_protected(&set.name) => match set.when {
                 SetWhen::Always => self.log_out(&set.name),
+                // `SET ... XX` is a logout only if the new value no longer names the same user.
                 SetWhen::Present
                     if self.names_owner(&set.name, &KeyValue::Text(set.value.clone()))
                         == Some(false) =>
@@ -98,7 +102,8 @@ impl Draft<'_> {
         self.has_suspended && self.touched.get(name).is_some_and(|touched| touched.is_protected)
     }
 
-    /// Marks a suspended session as changed, although the command has found no key.
+    /// Marks the key as changed if it is a suspended session. Unless the session is also logged
+    /// out, the state machine will then refuse the draft.
     fn mark_changed(&mut self, name: &Bytes) -> Result<(), CommandAbort> {
         if self.is_protected(name) {
             let write_cost = self.touch(name)?.mark_changed(name);
@@ -107,7 +112,8 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// Lets the draft's key, or its absence, replace a suspended session.
+    /// Ends the suspended session under `name`, if any, by allowing the draft to overwrite or
+    /// delete its row.
     fn log_out(&mut self, name: &Bytes) -> Result<(), CommandAbort> {
         if self.is_protected(name) {
             self.mark_changed(name)?;
@@ -116,6 +122,8 @@ impl Draft<'_> {
         Ok(())
     }
 
+    /// Handles a new expiry for a suspended session. An expiry in the past is a logout, any other
+    /// shortening is refused, and an extension is ignored.
     fn settle_expiry(
         &mut self,
         name: &Bytes,
@@ -127,9 +135,12 @@ impl Draft<'_> {
         if !shortens_expiry(when, session.end.map(|old| old.at), end.at) {
             return Ok(());
         }
+
         if end.at <= self.now { self.log_out(name) } else { self.mark_changed(name) }
     }
 
+    /// Handles a new expiry for fields of a suspended session. An expiry in the past counts as
+    /// deleting the fields, any other shortening is refused, and an extension is ignored.
     fn settle_field_expiry(
         &mut self,
         name: &Bytes,
@@ -141,6 +152,7 @@ impl Draft<'_> {
         let Some(mut stored) = self.suspended_fields(name, fields.iter())? else {
             return self.mark_changed(name);
         };
+
         stored.retain(|field| {
             shortens_expiry(when, (field.number > 0).then_some(UnixMs(field.number)), end.at)
         });
@@ -150,7 +162,8 @@ impl Draft<'_> {
         if stored.is_empty() { Ok(()) } else { self.mark_changed(name) }
     }
 
-    /// Ends a suspended session if the deleted or replaced `fields` named its user.
+    /// Logs a suspended session out if one of `fields`, which a command has deleted or replaced,
+    /// contained the session's user id.
     fn settle_fields<'f>(
         &mut self,
         name: &Bytes,
@@ -164,8 +177,8 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// Returns whether a value names the user of the stored key. Returns `None` if it is
-    /// unreadable.
+    /// Returns whether the user id in `value` is that of the stored key's owner. Returns `None` if
+    /// the key has no owner, or if the owner rules can't parse `value`.
     fn names_owner(&self, name: &Bytes, value: &KeyValue) -> Option<bool> {
         let (owner, _) = self.touched.get(name)?.owner.as_ref()?;
         match KeyRules::new(self.owner_rules, name).find(value, &self.budget) {
@@ -180,14 +193,16 @@ impl Draft<'_> {
         if !self.is_protected(name) {
             return Ok(None);
         }
+
         let Some(found) = self.source.find(name)? else { return Ok(None) };
         let value = &found.key.value;
         self.charge(Work::rows(3) + Work::read(value.bytes()) + Work::built(value.elements()))?;
         Ok(Some(Key::from_row(name, found.key)))
     }
 
-    /// Reads fields of a suspended hash. Returns `None` for any other key, and in the draft of a
-    /// script, which has no rules and leaves the decision to apply.
+    /// Reads the given fields of a suspended session that is stored as a hash. Returns `None` for
+    /// any other key. Also returns `None` while a script runs on a node: that draft has no owner
+    /// rules, so the state machine decides later.
     fn suspended_fields<'f>(
         &self,
         name: &Bytes,
@@ -197,6 +212,7 @@ impl Draft<'_> {
         if self.owner_rules.is_empty() || session.value.kind() != KeyType::Hash {
             return Ok(None);
         }
+
         let hash = session.unpack().open(&*self.source, &self.budget, self.now);
         let mut stored = Vec::new();
         for field in fields {

@@ -1,4 +1,4 @@
-//! Gives each changed key its owner, from the value that it has after all commands of an entry.
+//! Assigns an owner to each changed key, based on its value after all commands of a log entry.
 //!
 //! | the value | the key |
 //! |---|---|
@@ -10,8 +10,9 @@
 //! | belongs to a suspended user | refused: nobody could read it |
 //! | is a hash that has outgrown a session's size | refused: its user could not be checked |
 //!
-//! An adopted session is neither a late save nor a new login. So logouts by the app and suspensions
-//! don't block it, but a revocation since the session began does.
+//! A *late save* is a write by a request that was still running when its session ended. A session
+//! that `JETON.ADOPT` imports is neither a late save nor a new login. Logouts by the app and
+//! suspensions therefore don't block it, but a revocation since the session began does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,13 +31,13 @@ use crate::redis::read::DatabaseRows;
 use crate::redis::row::{KeyOwner, KeyState, KeyValue};
 use crate::revocation::{find_cutoff_since, roots};
 
-/// The changes of an entry, with their owners.
+/// The keys that one log entry writes or deletes, after their owners have been assigned.
 #[derive(Default)]
 pub(in crate::redis) struct OwnedChanges {
     pub(in crate::redis) keys: Vec<(Bytes, Option<Key>)>,
     /// The number of values that may be sessions but could not be parsed.
     pub(in crate::redis) unreadable: u32,
-    /// How many writes were dropped.
+    /// The number of writes that were dropped because they would have recreated an ended session.
     pub(in crate::redis) late: u32,
 }
 
@@ -46,18 +47,21 @@ pub(in crate::redis) struct OwnerAssignment<'a> {
     pub(in crate::redis) command: &'a RunKeys,
     /// The steps of the command that were executed.
     pub(in crate::redis) steps: &'a [RedisCommand],
-    /// The owners of the keys that existed before.
+    /// The owners that the changed keys had before this log entry, by key name.
     pub(in crate::redis) former: BTreeMap<Bytes, KeyOwner>,
-    /// The sessions that were stored in pages. Only they can have lost a field by its expiry.
+    /// The names of the sessions that were stored in pages. Only a paged hash can have expiring
+    /// fields, so only these sessions can have lost their user id through a field's expiry.
     pub(in crate::redis) paged: BTreeSet<Bytes>,
-    /// The keys of `JETON.ADOPT`, each with the earliest time at which its session may have begun.
+    /// The keys that `JETON.ADOPT` has declared to be existing sessions. Each name maps to the
+    /// earliest time at which its session may have begun.
     pub(in crate::redis) adopted: BTreeMap<Bytes, UnixMs>,
     pub(in crate::redis) position: Position,
     pub(in crate::redis) budget: &'a Budget,
 }
 
 impl OwnerAssignment<'_> {
-    /// Assigns the owners. If that is refused, none of the changes may be written.
+    /// Assigns an owner to each changed key, and drops the writes that would recreate an ended
+    /// session. If this returns an error, none of the changes may be written.
     pub(in crate::redis) fn run(
         &self,
         changes: Vec<(Bytes, Option<Key>)>,
@@ -66,6 +70,7 @@ impl OwnerAssignment<'_> {
         let named: BTreeMap<_, _> = owners.iter().map(|(name, subject)| (name, subject)).collect();
         let mut owned = OwnedChanges::default();
         let mut dropped = BTreeSet::new();
+
         for (name, mut key) in changes {
             let named = named.get(&name).copied();
             if let Some(key) = key.as_mut().filter(|_| named.is_some() || !owner_rules.is_empty())
@@ -75,6 +80,7 @@ impl OwnerAssignment<'_> {
                 owned.late += 1;
                 continue;
             }
+
             if let Some(owner) = key.as_ref().and_then(|key| key.owner.as_ref())
                 && !self.survives_adoption(&name, owner)?
             {
@@ -82,12 +88,16 @@ impl OwnerAssignment<'_> {
             }
             owned.keys.push((name, key));
         }
+
+        // Two kinds of writes can't be dropped silently, and are refused instead. After a
+        // create-only command, the caller would believe that it holds a lock.
         let created = self.steps.iter().flat_map(RedisCommand::created_if_absent);
-        // If a renamed key stayed, two keys would share its pages.
+        // If a dropped write left the source of a rename in place, two keys would share its pages.
         let moved = owned.keys.iter().filter_map(|(_, key)| Some(&key.as_ref()?.origin()?.name));
         if owned.late > 0 && created.chain(moved).any(|name| dropped.contains(name)) {
             return Err(RedisError::OwnerRevoked.into());
         }
+
         Ok(owned)
     }
 
@@ -105,7 +115,8 @@ impl OwnerAssignment<'_> {
             None => rules.find_in_key(key, self.rows, self.budget)?,
         };
         self.charge(Work::visited(name.len() + self.command.owner_rules.len()))?;
-        // Commands that keep or move a value have left its owner in the draft.
+
+        // A command that edits, renames or copies a value carries the previous owner along with it.
         let carried = key.owner.take();
         let is_hash = matches!(key.value, KeyValue::Hash(_));
         let may_be_owned = match finding {
@@ -116,25 +127,32 @@ impl OwnerAssignment<'_> {
             }
             _ => false,
         };
-        // The hash may have exceeded the limit before owner rules were configured.
+
+        // A session's hash must stay small enough to be searched. A hash that was already too large
+        // before owner rules were configured may keep its size, but must not grow.
         let before = key.origin().filter(|origin| origin.name == name);
         let bytes_max = before.map_or(0, |origin| origin.bytes).max(limits::KEY_VALUE_BYTES_MAX);
         if is_hash && may_be_owned && key.bytes() > bytes_max {
             return Err(RedisError::ValueTooLarge { bytes: key.bytes() as u64 }.into());
         }
+
         let content = match finding {
             OwnerFinding::Read(content) if is_hash || content != PathContent::Nothing => content,
-            // A request that logs its user out everywhere saves the rest of its session next. The
-            // browser would then keep a name under which that user can't log in.
+            // The value has no user. A request that logs its user out everywhere saves such a
+            // session afterwards. Drop that write: otherwise the browser would keep a session id
+            // under which the user can't log in again.
             OwnerFinding::Read(_) if rules.has_unique_name(None) => {
                 return Ok(!self.has_just_ended(name)?);
             }
             _ => return Ok(true),
         };
+
+        // If the field with the user id has expired, the session has ended and must not return.
         let closes_name = rules.closes_name();
         if closes_name && content != PathContent::Nothing && self.has_lost_user(name, &rules)? {
             return Ok(false);
         }
+
         // Fast path: most writes save an active session again, and need no further reads.
         if let (PathContent::Subject(subject), Some(former)) = (&content, self.former.get(name))
             && former.subject == *subject
@@ -143,6 +161,7 @@ impl OwnerAssignment<'_> {
             key.owner = Some(KeyOwner { has_unique_name, closes_name, ..former.clone() });
             return Ok(true);
         }
+
         // Charge for reading the old row, the tombstone, a cutoff and a suspension.
         self.charge(Work::rows(4))?;
         let head = self.rows.head(name)?;
@@ -150,21 +169,27 @@ impl OwnerAssignment<'_> {
         let stored = head.as_ref().and_then(|head| head.owner.clone());
         let stored =
             stored.filter(|_| matches!(state, Some(KeyState::Exists | KeyState::Suspended)));
+
         let subject = match content {
             PathContent::Subject(subject) => Some(subject),
             PathContent::Nothing => None,
             unparsed => {
+                // The value can't be parsed, so the key keeps its previous owner.
                 let previous_subject =
                     carried.or_else(|| stored.clone()).map(|owner| owner.subject);
-                // Without a prefix, most values of other formats are counters and the like.
+                // Rules without a prefix also match counters and the like. So a value of unknown
+                // format only counts as unreadable if the key is known to be a session.
                 let is_session = previous_subject.is_some() || rules.has_prefix();
                 *unreadable += u32::from(is_session || unparsed != PathContent::OtherFormat);
                 previous_subject
             }
         };
+
         let has_unique_name = rules.has_unique_name(subject.as_ref());
         let stored = stored.filter(|owner| Some(&owner.subject) == subject.as_ref());
-        // A new key without a user may be a late request's partial update of a session.
+
+        // Check a new key against the tombstone even if it has no user: a request that outlived its
+        // session may have written only some of the session's fields.
         let is_new =
             if subject.is_some() { stored.is_none() } else { state != Some(KeyState::Exists) };
         let DatabaseRows { rows, db, .. } = self.rows;
@@ -183,6 +208,8 @@ impl OwnerAssignment<'_> {
                 return Ok(false);
             }
         }
+
+        // An unchanged owner keeps its position, which cutoffs are compared with.
         let Some(subject) = subject else { return Ok(true) };
         let since = stored.map_or(self.position, |owner| owner.since);
         let owner = key.owner.insert(KeyOwner { subject, since, has_unique_name, closes_name });
@@ -192,16 +219,19 @@ impl OwnerAssignment<'_> {
         Ok(true)
     }
 
-    /// Compares an adopted session with the revocations of its new owner. If one has ended it, a
-    /// key that was stored without an owner must be deleted, and any other write is refused.
+    /// Returns `true` unless the key is a newly adopted session whose owner was revoked after the
+    /// session began. For such a session, returns `false` if it is already stored without an owner,
+    /// so that the caller deletes it. Otherwise refuses the write.
     fn survives_adoption(&self, name: &[u8], owner: &KeyOwner) -> Result<bool, CommandAbort> {
         let Some(since) = self.adopted.get(name).filter(|_| owner.since == self.position) else {
             return Ok(true);
         };
+
         self.charge(Work::rows(4))?;
         if find_cutoff_since(self.rows.rows, &owner.roots(), *since)?.is_none() {
             return Ok(true);
         }
+
         let head = self.rows.head(name)?.filter(|head| head.owner.is_none());
         let state = head.map(|head| self.rows.head_state(&head)).transpose()?;
         match state {
@@ -218,15 +248,18 @@ impl OwnerAssignment<'_> {
         {
             return Ok(false);
         }
+
         self.charge(Work::rows(3))?;
         let Some(found) = self.rows.find(name)? else { return Ok(false) };
         let mut stored = Key::from_row(name, found.key);
         let finding = rules.find_in_key(&mut stored, self.rows, self.budget)?;
+        // The search result is only valid if the search didn't exhaust the budget.
         self.charge(Work::NONE)?;
         Ok(finding == OwnerFinding::Read(PathContent::Nothing))
     }
 
-    /// Returns whether a session of this name has just ended, and no key has replaced it.
+    /// Returns whether the session under `name` was revoked a short time ago, and no new key has
+    /// been stored under that name since.
     fn has_just_ended(&self, name: &[u8]) -> Result<bool, CommandAbort> {
         self.charge(Work::rows(4))?;
         let head = self.rows.head(name)?;

@@ -1,18 +1,21 @@
-//! Tombstones of revoked sessions, which keep a late save from recreating the session.
+//! Tombstones of revoked web sessions. They prevent a *late save*, in which a request that was
+//! still running at the revocation writes the session back.
 //!
-//! While the row of a revoked key exists, the row and the revocation are enough. The command that
-//! replaces or removes the row writes the tombstone, so a crash never loses it. The tombstone needs
-//! neither the row nor the revocation. It contains digests and a time, but no name, subject or
-//! value.
+//! As long as a revoked key still has its row, the row and the revocation show that the session has
+//! ended. The tombstone is written by the same command that replaces or removes the row, so a crash
+//! can't lose it. From then on, the tombstone alone blocks late saves. It contains digests and a
+//! time, but no key name, subject or value.
 //!
 //! An app may log a session out just before its user is revoked, so that the revocation finds no
-//! key. For that case a short-lived tombstone keeps the session's position, which revocations are
-//! compared with. Under `names=unique`, that tombstone alone blocks writes to the key name, and an
-//! expiry also leaves one.
+//! key. A logout therefore leaves a short-lived tombstone with the session's position, and a late
+//! save is dropped if a revocation covers that position. If the owner rule has `names=unique`, this
+//! tombstone blocks writes to the key name even without a revocation, and an expired session leaves
+//! a tombstone, too.
 //!
-//! A session can also switch to another user and back, as in an impersonation. A revocation of the
-//! first user finds no key meanwhile. So under `names=unique`, the tombstone keeps that user's
-//! position for as long as it would keep a revocation.
+//! A session can also switch to another user and back, as in an impersonation. If the first user is
+//! revoked in between, the revocation finds no key of that user. Under `names=unique`, the
+//! tombstone therefore stores the first user's position, for as long as it would store a revoked
+//! session.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -46,14 +49,16 @@ pub(crate) struct EndedKey {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename = "EndedSession")]
 pub(crate) struct EndedSession {
-    /// Digest of the key's name and its user. Without the name, it can't confirm a guessed user.
+    /// A digest of the key's name and its user. The name is included so that a reader of the files
+    /// who doesn't know it can't confirm a guessed user id.
     owner: [u8; 16],
     pub(crate) at: UnixMs,
     has_unique_name: bool,
-    /// The session's start position, if a logout by the app or an expiry ended it before any
-    /// revocation.
+    /// The position at which the session began, if the app logged it out or it expired. `None` if a
+    /// revocation ended the session.
     logged_out: Option<Position>,
-    /// Whether the key switched to another user. It may switch back, unless this user is revoked.
+    /// Whether the session switched to another user, as in an impersonation. It may switch back,
+    /// unless the original user has been revoked.
     was_switched: bool,
 }
 
@@ -74,9 +79,9 @@ impl EndedKey {
         Ok(ended)
     }
 
-    /// Returns whether a save would recreate a revoked session of `subject`, or of any user if
-    /// `None`. `has_unique_name` comes from the current rules, so that an operator can correct
-    /// them.
+    /// Returns whether writing the key would recreate a revoked session of `subject`, or of any
+    /// user if `subject` is `None`. `has_unique_name` comes from the current owner rules, so that
+    /// correcting a rule also affects existing tombstones.
     pub(super) fn is_late_save(
         &self,
         rows: TenantRows<'_>,
@@ -107,8 +112,8 @@ impl EndedKey {
         Ok(sessions.any(|session| session.has_unique_name))
     }
 
-    /// Returns the sessions that still block the key name. An unconfirmed clock jump lifts no
-    /// block.
+    /// Returns the ended sessions that still block writes to the key name. A forward jump of the
+    /// clock doesn't make a block expire until the jump is confirmed.
     fn blocking_sessions(
         &self,
         rows: TenantRows<'_>,
@@ -120,7 +125,9 @@ impl EndedKey {
             clock::certain_time(rows.tables, rows.now)?
         };
         let now = rows.now;
-        // A session that ended after the jump has a post-jump timestamp.
+
+        // A session that ended after the jump has a timestamp from the jumped clock, so it must be
+        // compared with that clock.
         let now_for = move |session: &EndedSession| {
             if session.at <= confirmed_now { confirmed_now } else { now }
         };
@@ -130,8 +137,9 @@ impl EndedKey {
             .filter(move |session| now_for(session) < session.blocked_until(has_unique_name)))
     }
 
-    /// Returns whether the app has just logged this user's session out, or has switched it to
-    /// another user, and the user was revoked since. `closes_name` comes from the current rules.
+    /// Returns whether `subject` was revoked after the app logged the subject's session out, or
+    /// switched it to another user. A switch only counts if `closes_name` is set, which means that
+    /// the current owner rule has `names=unique`.
     pub(super) fn is_revoked_after_logout(
         &self,
         rows: TenantRows<'_>,
@@ -146,12 +154,14 @@ impl EndedKey {
         let Some(since) = own_sessions.filter_map(|session| session.logged_out).min() else {
             return Ok(false);
         };
+
         let owner = KeyOwner::new(subject.clone(), since);
         Ok(revoked_by(rows, &owner)?.is_some())
     }
 
-    /// Adds a session. If the list is full, revocations displace logouts, and both displace
-    /// switches. The earliest switch stays longest, because it is that of the impersonating user.
+    /// Adds an ended session to the tombstone. If the list is full, switches of user are evicted
+    /// first, then logouts, then revocations. Among switches the earliest is evicted last, because
+    /// it records the user who began the impersonation.
     fn add(&mut self, session: EndedSession) {
         let is_same_switch =
             |older: &EndedSession| older.was_switched && older.owner == session.owner;
@@ -162,6 +172,8 @@ impl EndedKey {
         } else {
             self.sessions.push(session);
         }
+
+        // Sort by priority: revocations, then logouts, then switches. The sort is stable.
         self.sessions.sort_by_key(|session| (session.logged_out.is_some(), session.was_switched));
         self.sessions.truncate(ENDED_SESSIONS_MAX);
     }
@@ -173,7 +185,8 @@ impl EndedKey {
 }
 
 impl EndedSession {
-    /// Returns the row's session if a revocation or a restore ended it before it expired.
+    /// Builds the tombstone entry for a stored session that was revoked, also by the restore of a
+    /// backup. Returns `None` if the session was not revoked, or had expired before.
     fn from_revoked_row(
         rows: TenantRows<'_>,
         name: &[u8],
@@ -190,7 +203,8 @@ impl EndedSession {
         }))
     }
 
-    /// Returns the session in a row that the app is removing, unless it has expired.
+    /// Builds the tombstone entry for a stored session that the app is logging out. Returns `None`
+    /// if the key has no owner or has already expired.
     fn logged_out(rows: TenantRows<'_>, name: &[u8], head: &KeyHead) -> RowsResult<Option<Self>> {
         let Some(owner) = &head.owner else { return Ok(None) };
         Ok(had_not_expired(rows, head, rows.now)?.then(|| Self {
@@ -203,7 +217,8 @@ impl EndedSession {
         }))
     }
 
-    /// Returns the row's session if it has expired. The key name must be unique.
+    /// Builds the tombstone entry for a stored session that has expired, or returns `None` if it
+    /// hasn't. Only call it for keys whose owner rule has `names=unique`.
     fn expired(name: &[u8], head: &KeyHead, now: UnixMs) -> Option<Self> {
         let owner = head.owner.as_ref()?;
         Some(Self {
@@ -215,6 +230,8 @@ impl EndedSession {
         })
     }
 
+    /// Returns when this entry stops blocking writes. `is_still_unique` is whether the current
+    /// owner rules treat the key name as unique; `true` gives the latest possible time.
     fn blocked_until(&self, is_still_unique: bool) -> UnixMs {
         self.at.plus(if self.was_switched {
             limits::KEY_ENDED_UNIQUE
@@ -240,13 +257,14 @@ fn revoked_by(rows: TenantRows<'_>, owner: &KeyOwner) -> RowsResult<Option<Revok
 }
 
 fn digest(name: &[u8], subject: &SubjectId) -> [u8; 16] {
-    // No subject contains a zero byte.
+    // A zero byte separates the two parts unambiguously, because no subject contains one.
     let digest = Sha256::new().chain_update(subject.as_str()).chain_update([0]).chain_update(name);
-    *digest.finalize().first_chunk().expect("it has 32 bytes")
+    *digest.finalize().first_chunk().expect("a SHA-256 digest is longer than 16 bytes")
 }
 
-/// Writes the tombstone for the row under `key`, which is about to lose its owner. If
-/// `switches_user`, the key stays and gets another user.
+/// Records in a tombstone that the session under the row key `key` has ended, if late saves must
+/// still be blocked. Call it before the row is removed or its owner changes. `switches_user` means
+/// that the key remains and gets another user.
 pub(in crate::redis) fn mark_if_ended(
     ctx: &mut Context<'_>,
     key: &[u8],
@@ -256,12 +274,16 @@ pub(in crate::redis) fn mark_if_ended(
     if ctx.level < Level::OF_OWNER_RULES || head.owner.is_none() {
         return Ok(());
     }
-    let RedisKey { tenant: id, db, name, .. } = RedisKey::parse(key).expect("it is of its kind");
+
+    let RedisKey { tenant: id, db, name, .. } = RedisKey::parse(key).expect("a valid row key");
     let Some(tenant) = ctx.tenant(&id)? else { return Ok(()) };
     let name = head.name(name);
-    // After a flush, the same sessions may be imported again.
+
+    // A flush must not block the key name, because the same sessions may be imported again.
     let closes_name = head.owner.as_ref().is_some_and(|owner| owner.closes_name)
         && !flush::is_flushed(ctx.tables, key, head)?;
+
+    // Determine how the session ended. A revocation takes precedence over the other causes.
     let session = match EndedSession::from_revoked_row(ctx.tenant_rows(&tenant), name, head)? {
         None if closes_name && switches_user => {
             EndedSession::logged_out(ctx.tenant_rows(&tenant), name, head)?
@@ -273,11 +295,14 @@ pub(in crate::redis) fn mark_if_ended(
         None => EndedSession::logged_out(ctx.tenant_rows(&tenant), name, head)?,
         revoked => revoked,
     };
+
+    // A block that has already expired needs no tombstone.
     let confirmed_now = clock::certain_time(ctx.tables, ctx.now)?;
     let Some(session) = session.filter(|session| confirmed_now < session.blocked_until(true))
     else {
         return Ok(());
     };
+
     let key = keys::redis::ended(&id, db, name);
     let old = ctx.tables.get(&key)?;
     let mut tombstone: EndedKey = old.as_deref().map(decode_row).transpose()?.unwrap_or_default();

@@ -18,7 +18,8 @@ use crate::redis::key::Key;
 use crate::redis::read::DatabaseRows;
 use crate::redis::row::{Hash, KeyValue};
 
-/// Words in the names of deny-lists. Removing an entry would make a denied token valid.
+/// Words that identify a key name as a deny-list. A logout must never remove such a key, because
+/// that would make a denied token valid again.
 const DENY_LIST_WORDS: [&str; 10] = [
     "banned",
     "blacklist",
@@ -31,9 +32,10 @@ const DENY_LIST_WORDS: [&str; 10] = [
     "revocation",
     "revoked",
 ];
-/// Words in the names of locks.
+/// Words that identify a key name as a lock, which a logout must not remove.
 const LOCK_WORDS: [&str; 5] = ["lock", "locks", "mutex", "redlock", "semaphore"];
-/// The fields in which libraries store a session in a hash. Its other fields may contain anything.
+/// The hash fields in which common libraries store the serialized session. The other fields of such
+/// a hash may contain anything.
 const SESSION_FIELDS: [&str; 3] = ["data", "session", "sessionAttr:SPRING_SECURITY_CONTEXT"];
 /// Values by which apps clear a session, in JSON, PHP's format and msgpack.
 const CLEARED_VALUES: [&[u8]; 6] = [b"null", b"false", b"[]", b"\"\"", b"N;", b"\xc0"];
@@ -68,6 +70,7 @@ impl<'a> KeyRules<'a> {
         let matching = all.iter().filter(|rule| name.starts_with(rule.prefix.as_bytes()));
         let (unprefixed, mut rules): (Vec<_>, Vec<_>) =
             matching.partition(|rule| rule.prefix.is_empty());
+
         let is_excluded = !unprefixed.is_empty() && is_deny_list_or_lock(name);
         if !is_excluded {
             rules.extend(unprefixed);
@@ -86,7 +89,7 @@ impl<'a> KeyRules<'a> {
     }
 
     /// Returns whether each login gets a new key name, so that this name is never reused. A name
-    /// that contains the subject is only unique if the rule declares it.
+    /// that contains the user id is assumed to be reused, unless the rule has `names=unique`.
     pub(super) fn has_unique_name(&self, subject: Option<&SubjectId>) -> bool {
         let Some(rule) = self.rules.first().filter(|_| self.has_prefix()) else { return false };
         let mut parts = self.name[rule.prefix.len()..].split(|byte| *byte == b':');
@@ -94,6 +97,7 @@ impl<'a> KeyRules<'a> {
             let subject = subject.as_str().as_bytes();
             self.name[rule.prefix.len()..] == *subject || parts.any(|part| part == subject)
         };
+
         rule.closes_names || !rule.reuses_names && !subject.is_some_and(is_subject)
     }
 
@@ -108,6 +112,7 @@ impl<'a> KeyRules<'a> {
                 OwnerFinding::NoRule
             };
         }
+
         match value {
             KeyValue::Text(text) => {
                 let contents =
@@ -134,14 +139,19 @@ impl<'a> KeyRules<'a> {
         database: DatabaseRows<'_>,
         budget: &Budget,
     ) -> Result<OwnerFinding, CommandAbort> {
+        // Only a paged or unpacked hash with at least one matching rule needs special handling.
         let (KeyValue::Hash(_), Some(hash), [_, ..]) =
             (&key.value, &mut key.collection, &self.rules[..])
         else {
             return Ok(self.find(&key.value, budget));
         };
-        // A field that expired only because of a clock jump may reappear.
+
+        // Use the last confirmed time, because a field that expired through a clock jump reappears
+        // if the jump is undone.
         let confirmed_now = clock::certain_time(database.rows.tables, database.rows.now)?;
         let hash = hash.open(&database, budget, confirmed_now);
+
+        // Load only the fields that the rules name, and those that session libraries use.
         let pair = |field: &Member| (field.name.clone(), field.value.clone());
         let paths = self.rules.iter().map(|rule| &*rule.place);
         let first_segments = paths.clone().filter_map(|path| Some(path.split_once('.')?.0));
@@ -149,6 +159,7 @@ impl<'a> KeyRules<'a> {
         for field in paths.chain(first_segments).chain(SESSION_FIELDS) {
             known.extend(hash.get(field.as_bytes())?.map(pair));
         }
+
         Ok(match self.find_in_known_fields(&known, budget) {
             Some(found) => found,
             None if hash.bytes() > limits::KEY_VALUE_BYTES_MAX => OwnerFinding::Collection,
@@ -164,7 +175,8 @@ impl<'a> KeyRules<'a> {
         (found != PathContent::Nothing || self.has_prefix()).then_some(OwnerFinding::Read(found))
     }
 
-    /// Searches all fields: any field may hold the session, or each may hold a separate session.
+    /// Searches the values of all hash fields for a user id. Returns [`OwnerFinding::Shared`] if
+    /// they name different users, as in a hash that stores one session per field.
     fn find_in_any_field<'v>(
         &self,
         values: impl Iterator<Item = &'v Bytes>,
@@ -182,6 +194,7 @@ impl<'a> KeyRules<'a> {
                 (PathContent::OtherFormat, _) => {}
                 (content, _) => found = best_match([found, content]),
             }
+
             if budget.is_spent() {
                 break;
             }
@@ -200,11 +213,13 @@ fn is_deny_list_or_lock(name: &[u8]) -> bool {
     let has = |list: &[&str]| {
         words().any(|word| list.iter().any(|listed| word.eq_ignore_ascii_case(listed.as_bytes())))
     };
-    // An app or a user may be called "lock".
+
+    // A name that also mentions a session is not a lock: an app or a user may be called "lock".
     has(&DENY_LIST_WORDS) || has(&LOCK_WORDS) && !has(&["sess", "session", "sessions"])
 }
 
-/// Returns the first user found. Without a user, an unreadable value outranks an empty one.
+/// Returns the first of `contents` that is a user. If there is none, returns the first that reports
+/// an unreadable value, or else [`PathContent::Nothing`].
 fn best_match(contents: impl IntoIterator<Item = PathContent>) -> PathContent {
     let mut best = PathContent::Nothing;
     for content in contents {
@@ -223,20 +238,23 @@ fn find_in_text(text: &[u8], path: &str, budget: &Budget) -> PathContent {
     if budget.is_spent() {
         return PathContent::Malformed;
     }
+
     match path {
         OwnerRule::WHOLE_VALUE => PathContent::from_text(text),
         _ => read_path(text, &path.split('.').collect::<Vec<_>>()),
     }
 }
 
-/// Reads the field named by `path` or its first segment, falling back to the fields in which
-/// libraries store sessions. Returns `None` if the hash has none of them.
+/// Looks for the user id in the first of these hash fields that exists: the field named `path`, the
+/// field named like the first segment of `path`, and the [`SESSION_FIELDS`]. Returns `None` if the
+/// hash has none of them.
 fn find_in_known_field(hash: &Hash, path: &str, budget: &Budget) -> Option<PathContent> {
     if let Some(value) = hash.get(path.as_bytes()) {
-        // Some libraries store each field as JSON.
+        // Strip the quotes, because some libraries store each field as JSON.
         let unquoted = value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
         return Some(PathContent::from_text(unquoted.unwrap_or(value)));
     }
+
     let named = path.split_once('.').into_iter();
     let mut fields = named.chain(SESSION_FIELDS.map(|field| (field, path)));
     fields.find_map(|(field, path)| Some(find_in_text(hash.get(field.as_bytes())?, path, budget)))

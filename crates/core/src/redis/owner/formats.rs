@@ -6,7 +6,8 @@
 //! an object, or trusts a length. If a field occurs twice, the last occurrence wins, as in the
 //! parsers of apps.
 //!
-//! Apply uses the results, so they can only change with a level.
+//! The state machine stores the results, and all nodes must agree on them. Any change to a parser's
+//! behaviour therefore needs a new level.
 
 mod json;
 mod msgpack;
@@ -18,11 +19,11 @@ use crate::ids::SubjectId;
 /// The content of a serialized value at a field path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PathContent {
-    /// A user.
+    /// The field contains this user id.
     Subject(SubjectId),
     /// The field is missing or null: no user is logged in.
     Nothing,
-    /// Something that can't be a subject, such as an object.
+    /// The field contains a value that can't be a user id, such as an object.
     NoId,
     /// The value starts like a known format, but fails to parse.
     Malformed,
@@ -60,8 +61,10 @@ const FORMATS: [Format; 5] = [
 /// Returns the content of a serialized value at `path`, a list of nested field names.
 #[must_use]
 pub fn read_path(value: &[u8], path: &[&str]) -> PathContent {
-    // Laravel's cache serializes the session a second time.
+    // Laravel's cache wraps the serialized session in a serialized PHP string. Unwrap it.
     let value = php::string(value).unwrap_or(value);
+
+    // Several detectors may match. The first format that parses wins.
     let mut content =
         if value.is_empty() { PathContent::Nothing } else { PathContent::OtherFormat };
     for (_, read) in FORMATS.iter().filter(|(detect, _)| detect(value)) {

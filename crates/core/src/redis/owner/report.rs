@@ -19,7 +19,7 @@ use crate::tenant::Tenant;
 pub enum OwnerReport {
     /// There is no such key.
     Absent,
-    /// The session has ended, and saving it again has no effect yet.
+    /// The session has ended, and its tombstone still causes attempts to save it to be dropped.
     Ended,
     /// The key exists.
     Stored {
@@ -27,7 +27,8 @@ pub enum OwnerReport {
         subject: Option<SubjectId>,
         /// Whether the key is hidden because its user or tenant is suspended.
         is_suspended: bool,
-        /// The result of the current rules, which may have changed since the key was written.
+        /// The owner that the current rules find in the value. It can differ from `subject` if the
+        /// rules have changed since the key was written.
         finding: OwnerFinding,
     },
 }
@@ -48,6 +49,7 @@ pub fn report(
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let database = DatabaseRows::open(loaded_tenant.rows(tables, now), db)?;
     let rules = KeyRules::new(rules, name);
+
     if let Some(FoundKey { key, state: state @ (KeyState::Exists | KeyState::Suspended) }) =
         database.find(name)?
     {
@@ -58,10 +60,13 @@ pub fn report(
         if budget.is_spent() {
             return Err(Refusal::too_costly().into());
         }
+
         let subject = key.owner.map(|owner| owner.subject);
         let is_suspended = state == KeyState::Suspended;
         return Ok(OwnerReport::Stored { subject, is_suspended, finding });
     }
+
+    // The key doesn't exist. Check whether an ended session still blocks its name.
     let head = database.head(name)?;
     let ended = EndedKey::load(database.rows, db, name, head.as_ref())?;
     let is_ended = ended.is_late_save(database.rows, name, None, rules.has_unique_name(None))?

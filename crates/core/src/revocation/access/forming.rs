@@ -1,8 +1,10 @@
-//! Denies the access tokens of a lost cluster that an empty cluster has replaced.
+//! Denies access tokens that were issued before this cluster was formed. Such tokens exist if an
+//! earlier cluster lost all its data, and was replaced by an empty one.
 //!
-//! The new cluster knows none of their revocations, and their `jpos` is unrelated to its own
-//! positions. Only their `iat` shows that they are older. Clocks may have been wrong when the
-//! cluster formed, so the earliest plausible formation time is used.
+//! The new cluster doesn't know which of these tokens were revoked, and their `jpos` claims are
+//! unrelated to its own positions. Only the `iat` claim shows that a token is older than the
+//! cluster. Clocks may have been wrong when the cluster formed, so the earliest plausible formation
+//! time is used.
 
 use super::{Access, Basis, Claims, Mark};
 use crate::context::level::{self, Level};
@@ -13,8 +15,9 @@ use crate::rows::meta::Meta;
 use crate::tables::{ReadTables, TablesError};
 use crate::tenant::Tenant;
 
-/// Returns the earliest `iat` that a token with a position of this cluster can have. Zero means no
-/// limit, as in a restored or recovered cluster, which continues the positions of another one.
+/// Returns the earliest `iat` that an access token can have if its `jpos` comes from this cluster.
+/// Returns zero, meaning no limit, for a restored or recovered cluster: such a cluster continues
+/// its predecessor's positions, so older tokens can still be checked.
 ///
 /// `formed_at` is the time in the cluster's id, and `host_now` is the time on this host.
 ///
@@ -30,22 +33,26 @@ pub fn horizon(
     if meta.base != 0 || level::in_force(tables)? < Level::OF_FORMING_TIME {
         return Ok(UnixMs(0));
     }
-    // A wrong time in the cluster id is permanent, but a clock correction fixes the tenant's time.
+
+    // Take the earliest of three estimates, because `formed_at` can't be corrected if the clock was
+    // wrong. The tenant's creation time is adjusted by a clock correction.
     let created_at = Tenant::load(tables, tenant)?.map_or(formed_at, |loaded| loaded.created_at);
-    // Lease time is how long the cluster has run, so this is right as soon as the host's clock is.
+
+    // The lease clock counts how long the cluster has run, so this estimate is correct as soon as
+    // the host's clock is correct.
     let running_since = host_now.minus(DurationMs(meta.lease_clock.0));
     Ok(formed_at.min(created_at).min(running_since).minus(limits::ACCESS_SKEW))
 }
 
-/// Returns whether a token has a position, and was issued before `time`. An `iat` of 0 counts as
-/// missing.
+/// Returns whether an access token has a `jpos` claim, and its `iat` is before `time`. An `iat` of
+/// 0 counts as missing.
 #[must_use]
 pub fn predates(claims: &Claims<'_>, time: UnixMs) -> bool {
     claims.position.is_some() && claims.issued_at.is_some_and(|at| UnixMs(0) < at && at < time)
 }
 
-/// Returns the denial of a token that [`predates`] the [`horizon`]. The cluster's formation counts
-/// as a cutoff before the first position.
+/// Returns the denial for an access token that was issued before the cluster formed. The formation
+/// is reported as a cutoff at position 0, with the time that [`horizon`] returned.
 #[must_use]
 pub fn denial(horizon: UnixMs) -> Access {
     let forming = Mark { cause: RevocationCause::Cutoff, position: Position(0), at: horizon };

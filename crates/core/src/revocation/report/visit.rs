@@ -17,7 +17,8 @@ use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
-/// Visits the login that has this key, or to which the index entry with this key leads.
+/// Adds one login to the feed if the report covers it. `key` is the row key of the login, or of an
+/// index entry that refers to it.
 pub(super) fn visit_login(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -32,17 +33,19 @@ pub(super) fn visit_login(
                 .and_then(|name| SessionId::new(name).ok())
         }
         _ => {
-            let family = FamilyId(*key.last_chunk().expect("these keys end with a family"));
+            let family = FamilyId(*key.last_chunk().expect("the key ends with a family id"));
             let visit =
                 if is_for_views { report_family_to_views } else { report_family_to_receivers };
             return visit(ctx, tenant, report, family);
         }
     };
+
     let visit = if is_for_views { report_session_to_views } else { report_session_to_receivers };
     session.map_or(Ok(()), |session| visit(ctx, tenant, report, session))
 }
 
-/// Returns whether a cutoff has ended a login by a name that all its access tokens contain.
+/// Returns whether a login is revoked by a cutoff that views can match against a token's claims.
+/// The claims contain neither the device nor the grant, so those roots are ignored.
 fn is_cut_by_claims(rows: TenantRows<'_>, roots: Roots<'_>) -> RowsResult<bool> {
     Ok(revocation::find_cutoff(rows, &Roots { device: None, grant: None, ..roots })?.is_some())
 }
@@ -58,7 +61,8 @@ fn is_outdated(
     Ok(report.purpose == Purpose::Backfill && tokens_end <= clock::earliest_time(ctx)?)
 }
 
-/// Adds a change to the feed. Receivers get no event for it if they already have one.
+/// Adds a change to the feed. If `already_notified` is set, the change is flagged so that it
+/// reaches views but causes no duplicate event for stream receivers.
 fn push_change(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -72,6 +76,7 @@ fn push_change(
     Ok(())
 }
 
+/// Adds a session to the feed if a cutoff of its device revoked it, which views can't detect.
 fn report_session_to_views(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -81,12 +86,16 @@ fn report_session_to_views(
     let key = keys::session(&tenant.id, &session);
     let Some(bytes) = ctx.tables.get(&key)? else { return Ok(()) };
     let mut row = session::read(tenant, &session, &bytes)?;
+
+    // A revocation in the session's own row already has its own feed entry.
     if row.dead.is_some() || row.device.is_none() {
         return Ok(());
     }
+
     if report.purpose == Purpose::Backfill {
         session::devices::insert(ctx, &tenant.id, &session, &row)?;
     }
+
     let rows = ctx.tenant_rows(tenant);
     let Some(by) = revocation::find_cutoff(rows, &row.roots(&session))? else { return Ok(()) };
     if !report.covers(by.position)
@@ -95,14 +104,20 @@ fn report_session_to_views(
     {
         return Ok(());
     }
-    // The mark keeps the id of an expired session reserved while views deny it.
+
+    // If the session had already expired, store the revocation in its row. That keeps its id from
+    // being reused while views still deny the id.
     if row.idle_expires_at < by.at {
         row.dead = Some(by);
         ctx.write(key, &row)?;
     }
+
+    // Receivers learn of the session from their own report, so they count as notified.
     push_change(ctx, &tenant.id, Change::SessionEnded { session }, true)
 }
 
+/// Adds a family to the feed if it was revoked through its device or an ancestor, or suspended or
+/// resumed through an ancestor. Views can't detect these cases from a token's claims.
 fn report_family_to_views(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -113,20 +128,26 @@ fn report_family_to_views(
     let key = keys::family(id, family);
     let Some(bytes) = ctx.tables.get(&key)? else { return Ok(()) };
     let mut row = family::read(tenant, family, &bytes)?;
+
     if row.dead.is_some() || (row.device.is_none() && row.links.parent.is_none()) {
         return exchange::remove(ctx, id, family, &row);
     }
+
     if report.purpose == Purpose::Backfill {
         exchange::insert(ctx, id, family, &row)?;
     }
+
     let exchange: Option<Exchange> = read_row(ctx.tables, &exchange::key(id, family))?;
     let Some(by) = family::find_revocation(ctx.tenant_rows(tenant), family)? else {
         return exchange
             .map_or(Ok(()), |found| report_suspension(ctx, tenant, family, &row, found));
     };
+
+    // An exchanged family is removed from the index when its revocation is reported.
     let is_exchanged = row.links.parent.is_some();
     let is_new = if is_exchanged { exchange.is_some() } else { report.covers(by.position) };
     exchange::remove(ctx, id, family, &row)?;
+
     let rows = ctx.tenant_rows(tenant);
     if !is_new
         || is_cut_by_claims(rows, row.roots(family))?
@@ -134,15 +155,20 @@ fn report_family_to_views(
     {
         return Ok(());
     }
-    // The feed already reports the end of the family's session, which its tokens name.
+
+    // If the family's session is revoked, the feed reports the session. That is enough for views,
+    // because the family's access tokens contain the session id.
     if let Some(session) = &row.session
         && session::permanent_revocation(rows, session, row.created)?.is_some()
     {
         return Ok(());
     }
+
     let already_notified = revocation::find_cutoff(rows, &row.roots(family))?.is_some();
     let change = Change::FamilyRevoked { family, cause: by.cause };
-    // The mark keeps the id of an expired family reserved while views deny it.
+
+    // If the family had already expired, store the revocation in its row. That keeps its id from
+    // being reused while views still deny the id.
     if row.idle_expires_at < by.at {
         row.mark_revoked(by);
         ctx.put(key, Some(&bytes), row.encode());
@@ -164,9 +190,11 @@ fn report_suspension(
     if exchange.is_suspended != was_suspended {
         ctx.write(exchange::key(id, family), &exchange)?;
     }
+
     let what = Suspendable::Family(family);
     if exchange.is_suspended {
-        // This may repeat an event: the family can have issued tokens between two suspensions.
+        // Report the suspension even if it was reported before. The family may have been resumed in
+        // between, and have issued new tokens.
         push_change(ctx, id, Change::Suspended { what }, was_suspended)?;
     } else if was_suspended && row.suspended.is_none() {
         push_change(ctx, id, Change::Resumed { what }, false)?;
@@ -174,8 +202,8 @@ fn report_suspension(
     Ok(())
 }
 
-/// Returns whether a report includes a login's first revocation. A revocation that is marked in the
-/// login's own row has a separate event.
+/// Returns whether `report` must list a login whose earliest revocation is `end`. `row_revocation`
+/// is the revocation stored in the login's own row, which is skipped because it has its own event.
 fn is_reported(report: &PendingReport, end: Option<RevokedBy>, mark: Option<&RevokedBy>) -> bool {
     end.is_some_and(|by| {
         by.is_permanent()
@@ -204,6 +232,7 @@ fn report_family_to_receivers(
     family: FamilyId,
 ) -> RowsResult<()> {
     let Some(loaded) = family::load(ctx.tenant_rows(tenant), family)? else { return Ok(()) };
+    // Ignore a revocation that came after the family had expired.
     let end = loaded.revoked.filter(|by| by.at < loaded.row.idle_expires_at);
     if is_reported(report, end, loaded.row.dead.as_ref()) {
         append_to_listing(ctx, &tenant.id, report, |ended| ended.families.push(family));
@@ -211,7 +240,8 @@ fn report_family_to_receivers(
     Ok(())
 }
 
-/// Adds a login to the command's last list for receivers, or to a new list.
+/// Calls `add` to put a login on a list of ended logins for stream receivers. Extends the command's
+/// last list if it has the same type and isn't full, and otherwise starts a new list.
 fn append_to_listing(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -225,6 +255,7 @@ fn append_to_listing(
     {
         return add(last);
     }
+
     let mut ended = Ended { but_for_some, ..Ended::default() };
     add(&mut ended);
     ctx.changes.push((id.clone(), Change::Ended(Box::new(ended))));

@@ -29,7 +29,7 @@ fn append_digest(mut key: Vec<u8>, digest: &KeyDigest) -> Vec<u8> {
     key
 }
 
-/// Returns the prefix of the entries of an index key.
+/// Returns the common prefix of the index entries of all records that have the index key `index`.
 pub(crate) fn index_prefix(tenant: &TenantId, kind: &RecordKind, index: &KeyDigest) -> Vec<u8> {
     let mut key = kind_prefix(row::RECORD_INDEX, tenant, kind);
     key.push(BY_INDEX_KEY);
@@ -45,7 +45,8 @@ pub(crate) fn index_entry(
     append_digest(index_prefix(tenant, kind, index), key)
 }
 
-/// Returns the start of the entries for kept records that expire at `at` or later.
+/// Returns the lower bound for the expiry time `at`, in the index of the records that are kept for
+/// collection after they expire.
 pub(crate) fn collectable_from(tenant: &TenantId, kind: &RecordKind, at: UnixMs) -> Vec<u8> {
     let mut key = kind_prefix(row::RECORD_INDEX, tenant, kind);
     key.push(BY_EXPIRY);
@@ -62,7 +63,8 @@ pub(crate) fn collectable_entry(
     append_digest(collectable_from(tenant, kind, at), key)
 }
 
-/// Returns the key of the record that an entry of either index leads to: its last 16 bytes.
+/// Parses a record's key from its index entry. Both the entries by index key and the entries by
+/// expiry end with that key.
 pub(crate) fn indexed_key(entry: &[u8]) -> Option<KeyDigest> {
     entry.last_chunk::<16>().map(|key| KeyDigest(*key))
 }
@@ -85,7 +87,8 @@ pub(crate) fn attempts(
     }
 }
 
-/// Returns the tenant, the kind and the key of a record from its row's key. Also works for cuts.
+/// Parses the tenant, the record kind and the record's key from a row key. For the row of a bulk
+/// deletion (`RECORD_CUT`), the last value is the deleted index key.
 pub(crate) fn parse_record(key: &[u8]) -> Option<(TenantId, RecordKind, KeyDigest)> {
     let (tenant, rest) = split_tenant(key)?;
     let (kind, digest) = take_text(rest)?;

@@ -6,8 +6,9 @@
 //!  REDIS_ENDED │ tenant │ database (1) │ digest of the name (16)
 //! ```
 //!
-//! Rows sort by a hash of the name. `SCAN` follows this order, and its cursor is the next hash: a
-//! number that all clients can represent, and that every node understands.
+//! Rows sort by a hash of the key's name. `SCAN` follows this order, and uses the next hash as its
+//! cursor. The hash has 48 bits, so every client can represent it as a number. The cursor needs no
+//! state on the server, so a scan can continue at any node.
 
 use sha2::{Digest as _, Sha256};
 
@@ -40,14 +41,16 @@ pub(crate) fn key(tenant: &TenantId, db: u8, name: &[u8]) -> Vec<u8> {
     let digest = (name.len() > limits::KEY_SHORT_NAME_BYTES).then(|| Sha256::digest(name));
     let name = digest.as_ref().map_or(name, |digest| &digest[..]);
     let hash = (bytes_digest(name) >> (u128::BITS - HASH_BITS)) as u64;
+
     // Flip a bit, so that a long name never collides with a short name that equals its digest.
     let hash = hash ^ u64::from(digest.is_some());
+
     let mut key = hash_prefix(tenant, db, hash).expect("the hash fits in HASH_BITS");
     key.extend_from_slice(name);
     key
 }
 
-/// A key of kind [`kind::REDIS_KEY`].
+/// The parts of a row key of kind [`kind::REDIS_KEY`].
 pub(crate) struct RedisKey<'a> {
     pub(crate) tenant: TenantId,
     pub(crate) db: u8,
@@ -65,8 +68,8 @@ impl<'a> RedisKey<'a> {
     }
 }
 
-/// Returns the key of a session name's tombstone. It survives an erasure, so it must not contain
-/// the name.
+/// Returns the row key of the tombstone for the Redis key `name`. The tombstone survives the user's
+/// erasure, so the row key contains only a digest of the name.
 pub(crate) fn ended(tenant: &TenantId, db: u8, name: &[u8]) -> Vec<u8> {
     let mut key = start(kind::REDIS_ENDED, tenant, 17);
     key.push(db);

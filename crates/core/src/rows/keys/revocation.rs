@@ -4,7 +4,8 @@ use crate::ids::{Position, TenantId};
 
 use super::{split_tenant, take_number, tenant_range};
 
-/// Returns the range of the rows of a kind, in all tenants after this one.
+/// Returns the key range of the rows of `kind` in all tenants that sort after `tenant`, or in all
+/// tenants if it is `None`.
 pub(crate) fn range_after_tenant(kind: u8, tenant: Option<&TenantId>) -> (Vec<u8>, Vec<u8>) {
     let range_end = |tenant| tenant_range(kind, tenant).1;
     (tenant.map_or(vec![kind], range_end), vec![kind + 1])

@@ -5,8 +5,8 @@
 //!  SUBJECT_BACKFILL │ no tenant
 //! ```
 //!
-//! If that row is an entry of the expiry index, the subject in its key is left empty. So the index
-//! never repeats a subject.
+//! If the target row is an entry of the expiry index, its key contains a subject. That subject is
+//! replaced by an empty string here, so that the subject index stores no further copy of it.
 
 use sha2::{Digest as _, Sha256};
 
@@ -18,7 +18,9 @@ use crate::ids::{FamilyId, SessionId, SubjectId, TenantId};
 
 const NAME_DIGEST_BYTES: usize = 16;
 
-/// The digest under which the index lists rows. Callers choose names, so it is cryptographic.
+/// The digest of a subject, session id or family id, under which the subject index lists rows. The
+/// hash is cryptographic, because callers choose these names and must not be able to cause
+/// collisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct NameDigest([u8; NAME_DIGEST_BYTES]);
 
@@ -35,31 +37,32 @@ impl NameDigest {
         Self::new(3, &family.0)
     }
 
-    /// Returns the digest of the subject in an expiry index entry, if an erasure may remove its
-    /// row.
+    /// Returns the digest of the subject that an entry of the expiry index contains in its key.
+    /// Returns `None` unless the entry refers to a kind of row that an erasure may remove.
     pub(crate) fn from_expiry_entry(entry: &[u8]) -> Option<Self> {
         split_at_subject(entry).map(|(_, subject, _)| Self::from_subject(subject))
     }
 
     fn new(tag: u8, name: &[u8]) -> Self {
         let digest = Sha256::new().chain_update([tag]).chain_update(name).finalize();
-        Self(*digest.first_chunk().expect("it has 32 bytes"))
+        Self(*digest.first_chunk().expect("a SHA-256 digest is longer than 16 bytes"))
     }
 }
 
-/// Returns the prefix of the entries that lead from a name to the rows of one kind.
+/// Returns the key prefix of the subject index's entries for `name` that refer to rows of `kind`.
 pub(crate) fn entries(tenant: &TenantId, name: NameDigest, kind: u8) -> Vec<u8> {
     build_key(tenant, name, &[kind])
 }
 
-/// Returns the key of the entry that leads from a name to the row `target`.
+/// Returns the key of the subject index's entry that lists the row `target` under `name`.
 pub(crate) fn entry(name: NameDigest, target: &[u8]) -> Vec<u8> {
     let row = if target[0] == kind::EXPIRY { expiry_target(target) } else { Some(target) };
-    let tenant = row.and_then(parse_tenant).expect("only rows of tenants have names");
+    let tenant = row.and_then(parse_tenant).expect("every indexed row belongs to a tenant");
     build_key(&tenant, name, &with_subject(target, ""))
 }
 
-/// Returns the key of the row that an entry of this subject leads to.
+/// Returns the key of the row that an entry of the subject index refers to. Puts `subject` back
+/// into that key if the entry omits it.
 pub(crate) fn target(entry: &[u8], subject: &SubjectId) -> Option<Vec<u8>> {
     Some(with_subject(split_tenant(entry)?.1.get(NAME_DIGEST_BYTES..)?, subject.as_str()))
 }
@@ -90,14 +93,16 @@ fn split_at_subject(key: &[u8]) -> Option<(&[u8], &str, &[u8])> {
     let target = expiry_target(key).filter(|_| key[0] == kind::EXPIRY)?;
     let (_, rest) = take_text(&target[1..])?;
     let (tag, names) = rest.split_first()?;
+
     let names = match (target[0], *tag) {
-        // The subject is the lowest bit of a mask, and the first name.
+        // If a cutoff names a subject, its mask has the lowest bit set and the subject comes first.
         (kind::CUTOFF, mask) if mask & 1 != 0 => names,
         (kind::REAUTHENTICATION, _) => rest,
         (kind::FAMILY_INDEX, index::ROSTER | index::ROSTER_CLIENT) => names,
         (kind::SESSION_INDEX, tag) if tag == SessionIndex::BySubject as u8 => names,
         _ => return None,
     };
+
     let (subject, after) = take_text(names)?;
     Some((&key[..key.len() - names.len()], subject, after))
 }

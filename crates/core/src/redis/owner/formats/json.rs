@@ -15,6 +15,7 @@ pub(super) fn detect(value: &[u8]) -> bool {
     trimmed(value).starts_with(b"{")
 }
 
+/// Returns the content of a JSON object at `path`, or `None` if the JSON is malformed.
 pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PathContent> {
     let mut value = trimmed(value);
     for name in path {
@@ -22,6 +23,7 @@ pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PathContent> {
         let Some(found) = found else { return Some(PathContent::Nothing) };
         value = found;
     }
+
     Some(match value {
         b"null" | b"false" => PathContent::Nothing,
         [b'"', ..] => {
@@ -32,7 +34,8 @@ pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PathContent> {
     })
 }
 
-/// Returns the value of the last field called `name`. `object` must be exactly one object.
+/// Returns the value of the last field called `name`, or `Some(None)` if there is no such field.
+/// Returns `None` unless `object` is exactly one JSON object.
 fn find_field<'a>(object: &'a [u8], name: &str) -> Option<Option<&'a [u8]>> {
     let mut input = Input(object.strip_prefix(b"{")?.strip_suffix(b"}")?.trim_ascii());
     let mut found = None;
@@ -40,12 +43,15 @@ fn find_field<'a>(object: &'a [u8], name: &str) -> Option<Option<&'a [u8]>> {
         let key = skip_value(&mut input).filter(|key| key.starts_with(b"\""))?;
         input.expect(b":")?;
         let value = skip_value(&mut input)?;
-        // An escaped character has at most six bytes.
+
+        // Don't unescape keys that are too long to match: an escaped character has at most six
+        // bytes, and the quotes add two.
         if key.len() <= 6 * name.len() + 2
             && unquote(key).is_some_and(|key| *key == *name.as_bytes())
         {
             found = Some(value);
         }
+
         if !input.0.is_empty() {
             input.expect(b",")?;
         }
@@ -65,10 +71,12 @@ fn skip_value<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
             b'}' | b']' => depth = depth.checked_sub(1)?,
             _ if depth > 0 => {}
             _ => {
+                // Consume the rest of a number, or of a literal such as `true` or `NaN`.
                 let is_in_word = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
                 input.take(input.0.iter().take_while(is_in_word).count())?;
             }
         }
+
         if depth == 0 {
             let value = input.consumed_since(start);
             input.0 = input.0.trim_ascii_start();
@@ -77,7 +85,7 @@ fn skip_value<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
     }
 }
 
-/// Consumes the rest of a string.
+/// Consumes a string through its closing quote. The opening quote must already be consumed.
 fn skip_string(input: &mut Input<'_>) -> Option<()> {
     loop {
         match input.byte()? {

@@ -14,16 +14,19 @@ enum ValueHeader<'a> {
     Other,
 }
 
+/// Returns whether the value starts with the tag of a map: fixmap, map 16 or map 32.
 pub(super) fn detect(value: &[u8]) -> bool {
     matches!(value.first(), Some(0x80..=0x8f | 0xde | 0xdf))
 }
 
+/// Returns the content of a msgpack map at `path`, or `None` if the value is malformed.
 pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
     for name in path {
         let mut input = Input(value);
         let ValueHeader::Map(fields) = read_header(&mut input)? else {
             return Some(PathContent::Nothing);
         };
+
         let mut found = None;
         for _ in 0..fields {
             let key = skip_value(&mut input)?;
@@ -33,12 +36,15 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
                 found = Some(field);
             }
         }
+
+        // Bytes after the end of the map make the value malformed.
         if !input.0.is_empty() {
             return None;
         }
         let Some(found) = found else { return Some(PathContent::Nothing) };
         value = found;
     }
+
     Some(match read_header(&mut Input(value))? {
         ValueHeader::Nothing => PathContent::Nothing,
         ValueHeader::Text(text) => PathContent::from_text(text),
@@ -64,30 +70,38 @@ fn skip_value<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
 
 fn read_header<'a>(input: &mut Input<'a>) -> Option<ValueHeader<'a>> {
     let tag = input.byte()?;
-    // Neighbouring tags differ in the size of their number, which doubles from one to the next.
+    // A type has consecutive tags, such as uint 8 to uint 64. After its `smallest` tag follows an
+    // integer of `bytes` bytes, and the width doubles with each further tag.
     let mut number = |smallest: u8, bytes: usize, is_signed| {
         decode_integer(input.take(bytes << (tag - smallest))?.iter(), is_signed)
     };
     let mut length = |smallest, bytes| usize::try_from(number(smallest, bytes, false)?).ok();
+
     let (is_text, bytes) = match tag {
+        // Integers, maps and arrays whose value or length is part of the tag.
         0x00..=0x7f | 0xe0..=0xff => return Some(ValueHeader::Number(tag.cast_signed().into())),
         0x80..=0x8f => return Some(ValueHeader::Map(usize::from(tag - 0x80))),
         0x90..=0x9f => return Some(ValueHeader::Array(usize::from(tag - 0x90))),
+        // Arrays and maps with a separate length.
         0xdc | 0xdd => return length(0xdc, 2).map(ValueHeader::Array),
         0xde | 0xdf => return length(0xde, 2).map(ValueHeader::Map),
+        // Nil and false, and a tag that the format never uses.
         0xc0 | 0xc2 => return Some(ValueHeader::Nothing),
         0xc1 => return None,
+        // Unsigned and signed integers.
         0xcc..=0xcf => return number(0xcc, 1, false).map(ValueHeader::Number),
         0xd0..=0xd3 => return number(0xd0, 1, true).map(ValueHeader::Number),
+        // Strings and binary data.
         0xa0..=0xbf => (true, usize::from(tag - 0xa0)),
         0xc4..=0xc6 => (true, length(0xc4, 1)?),
         0xd9..=0xdb => (true, length(0xd9, 1)?),
-        // True, floats, and extensions with their type.
+        // Values that can't be a user id: true, floats, and extensions (which add one type byte).
         0xc3 => (false, 0),
         0xca | 0xcb => (false, 4 << (tag - 0xca)),
         0xc7..=0xc9 => (false, length(0xc7, 1)?.checked_add(1)?),
         0xd4..=0xd8 => (false, 1 + (1 << (tag - 0xd4))),
     };
+
     let content = input.take(bytes)?;
     Some(if is_text { ValueHeader::Text(content) } else { ValueHeader::Other })
 }

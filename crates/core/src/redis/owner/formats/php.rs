@@ -11,7 +11,7 @@ enum Token<'a> {
     Text(&'a [u8]),
     /// An integer, in digits.
     Number(&'a [u8]),
-    /// Keys and values follow.
+    /// The start of an array, which is followed by its keys and values.
     Array,
     Object,
     End,
@@ -34,13 +34,14 @@ pub(super) fn detect_session(value: &[u8]) -> bool {
     name.is_some_and(|name| name.chars().all(is_in_name)) && read_token(&mut input).is_some()
 }
 
-/// Returns the content of a value that is exactly one string.
+/// Returns the string's content if `value` consists of one serialized PHP string, or else `None`.
 pub(super) fn string(value: &[u8]) -> Option<&[u8]> {
     let mut input = Input(value);
     let Token::Text(text) = read_token(&mut input)? else { return None };
     input.0.is_empty().then_some(text)
 }
 
+/// Returns the content of a PHP session at `path`, or `None` if the session is malformed.
 pub(super) fn read_session(value: &[u8], path: &[&str]) -> Option<PathContent> {
     let (name, path) = path.split_first()?;
     let mut input = Input(value);
@@ -52,16 +53,20 @@ pub(super) fn read_session(value: &[u8], path: &[&str]) -> Option<PathContent> {
             found = Some(field);
         }
     }
+
     found.map_or(Some(PathContent::Nothing), |field| read(field, path))
 }
 
+/// Returns the content of a serialized PHP value at `path`, or `None` if the value is malformed.
 pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
     for name in path {
+        // Descend into a string or custom object that contains a serialized array or object.
         if let Token::Text(inner) | Token::Custom(inner) = read_token(&mut Input(value))?
             && detect(inner)
         {
             value = inner;
         }
+
         let mut input = Input(value);
         let found = match read_token(&mut input)? {
             Token::Array => field(input, name, |key| key)?,
@@ -72,6 +77,7 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
         let Some(found) = found else { return Some(PathContent::Nothing) };
         value = found;
     }
+
     Some(match read_token(&mut Input(value))? {
         Token::Nothing => PathContent::Nothing,
         Token::Text(text) | Token::Number(text) => PathContent::from_text(text),
@@ -85,7 +91,8 @@ fn without_class(property: &[u8]) -> &[u8] {
     input.expect(b"\0").and_then(|()| input.take_until(0)).map_or(property, |_| input.0)
 }
 
-/// Returns the value of the last field called `name`. `input` must be exactly a collection's body.
+/// Returns the value of the last field called `name`, or `Some(None)` if there is no such field.
+/// Returns `None` unless `input` is exactly the fields and closing brace of an array or object.
 fn field<'a>(
     mut input: Input<'a>,
     name: &str,
@@ -125,8 +132,10 @@ fn read_token<'a>(input: &mut Input<'a>) -> Option<Token<'a>> {
         b'N' => return input.expect(b";").map(|()| Token::Nothing),
         _ => input.expect(b":")?,
     }
+
     Some(match tag {
         b'i' => Token::Number(input.take_until(b';')?),
+        // `b:0;` is `false`, which means that no user is logged in.
         b'b' if input.expect(b"0;").is_some() => Token::Nothing,
         b'b' | b'd' | b'r' | b'R' => input.take_until(b';').map(|_| Token::Other)?,
         b's' => Token::Text(read_length_prefixed(input, b"\"", b"\";")?),
@@ -136,6 +145,7 @@ fn read_token<'a>(input: &mut Input<'a>) -> Option<Token<'a>> {
             .and_then(|_| open_collection(input))
             .map(|()| Token::Object)?,
         b'C' => {
+            // Skip the class name.
             read_length_prefixed(input, b"\"", b"\":")?;
             Token::Custom(read_length_prefixed(input, b"{", b"}")?)
         }

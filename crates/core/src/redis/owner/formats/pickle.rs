@@ -1,7 +1,8 @@
 //! Reads a field path in Python's pickle, protocols 2 to 5, as Django writes it.
 //!
-//! A pickle is a program for a stack machine. This reader only follows which item is where: it
-//! calls nothing, and keeps only those entries of dictionaries whose keys occur in the path.
+//! A pickle is a program for a stack machine. This reader only tracks the items on the stack and in
+//! the memo. It executes no Python code, and keeps only the dictionary entries whose keys occur in
+//! the path.
 
 use super::{Input, PathContent, decode_integer};
 
@@ -23,15 +24,16 @@ enum Item<'a> {
 struct PickleMachine<'a> {
     path: &'a [&'a str],
     stack: Vec<Item<'a>>,
-    /// The heights of the stack at its marks.
+    /// The height of the stack at each `MARK` opcode that has not been popped yet.
     marks: Vec<usize>,
     memo: Vec<Item<'a>>,
-    /// Dictionary, key and value, in the order in which they were set.
+    /// The dictionary entries as (dictionary id, key, value), in the order in which they were set.
     entries: Vec<(usize, &'a [u8], Item<'a>)>,
 }
 
 const STOP: u8 = b'.';
 
+/// Returns whether the value starts with the `PROTO` opcode and a supported protocol version.
 pub(super) fn detect(value: &[u8]) -> bool {
     matches!(value, [0x80, 2..=5, ..])
 }
@@ -52,6 +54,7 @@ impl<'a> PickleMachine<'a> {
     fn content(&self) -> Option<PathContent> {
         let mut item = *self.stack.last()?;
         for name in self.path {
+            // Search backwards, because the last assignment to a key wins.
             let entry = |dict| {
                 let mut entries = self.entries.iter().rev();
                 entries
@@ -65,6 +68,7 @@ impl<'a> PickleMachine<'a> {
                 Item::Nothing | Item::Text(_) | Item::Number(..) => Item::Nothing,
             };
         }
+
         Some(match item {
             Item::Nothing => PathContent::Nothing,
             Item::Text(text) => PathContent::from_text(text),
@@ -105,6 +109,7 @@ impl<'a> PickleMachine<'a> {
             b't' | b'l' | b'o' | 0x91 => self.pop_mark().map(|()| Item::Other)?, // TUPLE and others
             _ => constant(opcode, input)?,
         };
+
         self.stack.push(item);
         Some(())
     }
@@ -119,7 +124,8 @@ impl<'a> PickleMachine<'a> {
         Some(())
     }
 
-    /// Moves the keys and values above this height into the item below them.
+    /// Pops the key-value pairs above the stack height `height`, and adds them to the dictionary or
+    /// object directly below them.
     fn set_items(&mut self, height: usize) -> Option<()> {
         let (below, pairs) = self.stack.split_at_checked(height)?;
         if let Item::Dict(dict) | Item::Object(dict) = *below.last()? {
@@ -131,6 +137,7 @@ impl<'a> PickleMachine<'a> {
                 }
             }
         }
+
         self.stack.truncate(height);
         Some(())
     }
