@@ -1,18 +1,18 @@
 //! Offline backup operations: verifies a backup, and restores it into an empty directory.
 //!
-//! A restore makes the directory of node 1 of a new cluster. It contains the rows of the backup,
-//! then one change that marks them as restored ([`jeton_core::backup`]), and a log that begins
-//! behind it. It looks like the directory of a node that received its state from a peer and has
-//! purged its log:
+//! A restore creates the data directory of node 1 of a new cluster. The directory contains the rows
+//! of the backup, one change that marks them as restored ([`jeton_core::backup`]), and an empty log
+//! that starts after that change. It looks like the directory of a node that has received a
+//! snapshot from a peer and has purged its log:
 //!
 //! | step | a crash after it leaves |
 //! |---|---|
-//! | read the backup to its end | nothing |
-//! | write `RESTORE` | a directory in which no node starts |
-//! | stamp: a new cluster id, node 1; keys, if it shall be encrypted | the same |
-//! | rows, the mark, a base file of both | the same |
-//! | log, owner, incarnation, a vote | the same |
-//! | remove `RESTORE` | a single node that starts |
+//! | read and verify the whole backup | nothing |
+//! | write the `RESTORE` file | a directory in which no node starts |
+//! | write `STAMP` (new cluster id, node 1), and the keys if encrypted | as above |
+//! | write the rows, mark them as restored, build a base file | as above |
+//! | create the log, and store its owner, the incarnation and a vote | as above |
+//! | remove the `RESTORE` file | the complete directory of a single node |
 //!
 //! A node therefore never uses a partly restored directory, and no rollback is needed: empty the
 //! directory and retry. Nodes of the old cluster have a different cluster id, which peers compare
@@ -62,9 +62,9 @@ pub use recover::{RecoveryReport, recover};
 
 /// The first node of a restored cluster.
 const FIRST_NODE_ID: NodeId = 1;
-/// The term that represents the restore.
+/// The Raft term of the log ids and of the vote that a restore writes.
 const RESTORE_TERM: u64 = 1;
-/// The log index of the backup's rows.
+/// The log index at which the restored state receives the backup's rows.
 const BACKUP_ROWS_INDEX: u64 = 1;
 /// The log index of the change that marks the rows as restored. The log begins after it.
 const RESTORE_MARK_INDEX: u64 = 2;
@@ -108,16 +108,17 @@ pub enum OfflineError {
     /// A row can't be read. Rows are counted from 1.
     #[error("row {row} of the backup ({kind}) can't be read: {reason}")]
     Row { row: u64, kind: &'static str, reason: String },
-    /// Rows and header contradict each other.
+    /// The number or the digest of the rows differs from the value that the backup records.
     #[error("the backup is damaged: its rows don't match the checksum in its header")]
     Digest,
     /// The backup can't be restored.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The directory of a lost cluster can't be read.
+    /// The data directory from which a cluster is to be recovered can't be read.
     #[error(transparent)]
     Inspect(#[from] InspectError),
-    /// The directory of a lost cluster is damaged.
+    /// The data directory from which a cluster is to be recovered has damage that can't be
+    /// repaired.
     #[error(
         "{} is incomplete ({reason}): use the directory of another node, or restore a backup",
         dir.display()
@@ -163,7 +164,7 @@ impl OfflineError {
         }
     }
 
-    /// Whether the reader of a pipe has closed it.
+    /// Returns whether writing a backup to a pipe failed because the reader closed the pipe.
     #[must_use]
     pub fn is_closed_pipe(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::BrokenPipe)
@@ -192,7 +193,7 @@ impl OfflineError {
     }
 }
 
-/// The contents of a backup that was read completely.
+/// A summary of a backup that was read completely and passed all integrity checks.
 #[derive(Debug)]
 pub struct VerifiedBackup {
     /// The backup's header.
@@ -203,13 +204,15 @@ pub struct VerifiedBackup {
     pub bytes: u64,
     /// Whether the file is encrypted.
     pub encrypted: bool,
-    /// The id of the node's key that has encrypted it.
+    /// The id of the encryption key, if a node has encrypted the backup with its own key.
     pub key: Option<KeyId>,
 }
 
-/// Opens a backup with its passphrase. Without a passphrase, also tries the data directory's keys,
-/// because nodes encrypt backups with the current key. Rejects a plaintext backup if keys are
-/// required.
+/// Calls `open` with each secret that may decrypt a backup, until one of them fits.
+///
+/// If `passphrase` is given, only that is tried. Otherwise the backup is opened as plaintext, and
+/// then with each of the node's `keys`, because a node encrypts backups with its current key. If
+/// `keys` requires encryption, a plaintext backup is rejected.
 ///
 /// # Errors
 /// Propagates the errors of `open`.
@@ -218,6 +221,7 @@ pub fn with_keys<T>(
     keys: &OperatorKeys,
     open: impl Fn(Option<&Passphrase>) -> Result<T, OfflineError>,
 ) -> Result<T, OfflineError> {
+    // Encryption is required: try the current key, and then the earlier keys.
     if passphrase.is_none() && keys.required {
         let mut opened = open(keys.current.as_deref());
         for key in &keys.earlier {
@@ -230,6 +234,8 @@ pub fn with_keys<T>(
             other => other,
         });
     }
+
+    // Try the passphrase, or plaintext. The keys are tried only if no passphrase was given.
     let mut opened = open(passphrase);
     for key in keys.all().filter(|_| passphrase.is_none()) {
         opened = match opened {
@@ -252,9 +258,11 @@ pub fn verify(
     read_all(&BackupInput::open(&RealDisk, file, passphrase)?)
 }
 
+/// Reads all rows of a backup, and checks their number and their digest.
 fn read_all(source: &BackupInput) -> Result<VerifiedBackup, OfflineError> {
     let mut reader = source.read()?;
     let header = Header::decode(&reader.marker().opaque).map_err(OfflineError::Header)?;
+
     let mut survey = Survey::default();
     while let Some(page) = reader.next_rows().map_err(OfflineError::File)? {
         for (key, value) in &page {
@@ -265,9 +273,11 @@ fn read_all(source: &BackupInput) -> Result<VerifiedBackup, OfflineError> {
             })?;
         }
     }
+
     if survey.digest != reader.marker().rows || survey.rows != header.rows {
         return Err(OfflineError::Digest);
     }
+
     Ok(VerifiedBackup {
         header,
         survey,
@@ -279,17 +289,17 @@ fn read_all(source: &BackupInput) -> Result<VerifiedBackup, OfflineError> {
 
 /// Reads the records of one tenant that can be restored into a running cluster.
 pub struct TenantRecords {
-    /// The backup, which was read completely.
+    /// The summary of the backup, which was verified when it was opened.
     pub backup: VerifiedBackup,
     tenant: TenantId,
     reader: BackupReader,
 }
 
 impl TenantRecords {
-    /// Opens a backup, and reads all of it.
+    /// Opens and verifies a backup, and prepares to read the records of `tenant`.
     ///
     /// # Errors
-    /// [`OfflineError`], also if the backup has no such tenant.
+    /// Fails if the backup can't be read, is corrupt, or doesn't contain `tenant`.
     pub fn open(
         file: &Path,
         passphrase: Option<&Passphrase>,
@@ -306,11 +316,12 @@ impl TenantRecords {
     /// Returns the next page of records, which may be empty, or `None` at the end.
     ///
     /// # Errors
-    /// [`OfflineError`] if the file was changed meanwhile.
+    /// Fails if the file has changed since it was verified.
     pub fn next_records(&mut self) -> Result<Option<Vec<RestorableRecord>>, OfflineError> {
         let Some(page) = self.reader.next_rows().map_err(OfflineError::File)? else {
             return Ok(None);
         };
+
         let mut records = Vec::new();
         for (key, value) in &page {
             let record = self.backup.survey.restorable_record(&self.tenant, key, value);
@@ -329,11 +340,11 @@ pub struct Restore {
     pub peer_addr: String,
     /// The address at which clients will reach the node, `host:port`.
     pub client_addr: String,
-    /// Tenants that the operator exempts from the restore's cutoff.
+    /// Tenants whose logins stay valid. The restore applies a cutoff to all other tenants.
     pub keep: BTreeSet<TenantId>,
     /// Whether to revoke all credentials in the backup.
     pub ends_credentials: bool,
-    /// The longest lifetime of the proofs that `SeenOnce` checks.
+    /// The longest lifetime of the one-time proofs, such as DPoP proofs, that `SeenOnce` checks.
     pub proof_lifetime: DurationMs,
     /// Keys that encrypt the directory. Without keys, it is not encrypted.
     pub encryption_keys: OperatorKeys,
@@ -382,6 +393,7 @@ impl Default for Target {
     }
 }
 
+/// Restores a backup with the given disk and clock, which tests replace.
 fn restore_on(
     target: &Target,
     source: &BackupInput,
@@ -391,6 +403,7 @@ fn restore_on(
     let verified = read_all(source)?;
     let now = clock.wall();
     let plan = Plan {
+        // A base derived from the clock puts new positions above all that were ever issued.
         base: now.0.saturating_mul(1_000),
         index: LogIndex(RESTORE_MARK_INDEX),
         now,
@@ -399,6 +412,8 @@ fn restore_on(
         revokes_credentials: restore.ends_credentials,
     };
     backup::check_restorable(&verified.header, &verified.survey, &plan)?;
+
+    // Between `begin_restore` and `end_restore`, no node can start in the directory.
     let dir = DataDir::open(Arc::clone(&target.disk), &restore.data_dir, ExpectedOwner::default())?;
     let dir = Arc::new(dir);
     dir.begin_restore()?;
@@ -406,17 +421,20 @@ fn restore_on(
     dir.stamp(cluster, FIRST_NODE_ID)?;
     let disk = encryption::open(&dir, &restore.encryption_keys, &random::random)?;
     let target = &Target { disk, log: target.log.clone() };
+
     let log_dir = restore.data_dir.join("log");
     let state_dir = restore.data_dir.join("state");
     for subdir in [&log_dir, &state_dir] {
         target.disk.create_dir_all(subdir).map_err(io_error("create", subdir))?;
     }
+
     let position = write_state(target, source, &state_dir, restore, &verified, &plan)?;
     write_log(target, &NodeDirs { dir: &dir, log: &log_dir, state: &state_dir })?;
     dir.end_restore()?;
     Ok(RestoreReport { cluster, node: FIRST_NODE_ID, restored_at: now, position, backup: verified })
 }
 
+/// Writes the restored state into `dir`. Returns the position of the restore.
 fn write_state(
     target: &Target,
     source: &BackupInput,
@@ -429,13 +447,15 @@ fn write_state(
         Member { peer_addr: restore.peer_addr.clone(), client_addr: restore.client_addr.clone() };
     let members = BTreeMap::from([(FIRST_NODE_ID, member)]);
     let membership = RaftMembership::new(vec![BTreeSet::from([FIRST_NODE_ID])], members)
-        .unwrap_or_else(|_| unreachable!("its one voter is a member"));
+        .unwrap_or_else(|_| unreachable!("the only voter is in the list of members"));
+
     let disk = Arc::clone(&target.disk);
     let options = StateOptions::default();
     let opened = State::open(Arc::clone(&disk), dir, options);
     let (state, _) = opened.map_err(OfflineError::State)?;
     let mut meta = verified.header.meta.clone();
     meta.rows = verified.survey.digest;
+
     let marker = |meta, level, index| {
         let (rows, form) = MarkerForm::restored(
             meta,
@@ -445,34 +465,44 @@ fn write_state(
         );
         Marker { index, rows, opaque: form.encode() }
     };
+
+    // Install the backup's rows like a snapshot from a peer.
     let incoming = state.incoming_path(BACKUP_ROWS_INDEX);
     let rows_marker = marker(meta, verified.survey.level, BACKUP_ROWS_INDEX);
     convert_backup_to_base(disk.as_ref(), source.read()?, &incoming, &rows_marker)
         .map_err(OfflineError::State)?;
     state.install(&incoming).map_err(OfflineError::State)?;
+
+    // Mark the rows as restored.
     let mut changes = state.begin().map_err(OfflineError::State)?;
     let meta = backup::restore(&mut changes, &verified.header, &verified.survey, plan)?;
     let position = meta.position;
     let level = level::in_force(&changes).map_err(RestoreError::from)?;
     changes.commit(marker(meta, level, RESTORE_MARK_INDEX));
-    // Nothing to sync first: there is no log yet that the state could be ahead of.
+
+    // A checkpoint normally waits for the log's fsync, but there is no log yet.
     state.checkpoint(&|_| Ok(())).map_err(OfflineError::State)?;
     state.build_base().map_err(OfflineError::State)?;
     Ok(position)
 }
 
+/// Creates an empty log that starts after the restore, with a committed vote for node 1.
 fn write_log(target: &Target, parts: &NodeDirs<'_>) -> Result<(), OfflineError> {
     let (log, _) = RaftLog::open(Arc::clone(&target.disk), parts.log, target.log.clone())?;
     parts.claim(&log, Incarnation(random()?))?;
+
     let (done, completions) = mpsc::channel();
     let purged = done.clone();
     let last = encode_log_id(&log_id(RESTORE_TERM, FIRST_NODE_ID, RESTORE_MARK_INDEX));
     log.purge(RESTORE_MARK_INDEX, last, Box::new(move |saved| drop(purged.send(saved))));
     let vote = encode_vote(&Vote::new_committed(RESTORE_TERM, FIRST_NODE_ID));
     log.save_vote(vote, Box::new(move |saved| drop(done.send(saved))));
+
+    // Wait until both the purge and the vote are durable.
     for _ in 0..2 {
         completions.recv().unwrap_or(Err(LogError::Closed))?;
     }
+
     log.shutdown();
     Ok(())
 }

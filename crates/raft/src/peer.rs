@@ -6,7 +6,7 @@
 //!   client/          one file for each stream or policy of the calling side
 //!   server.rs        the other end; server/ has one file for each of its streams
 //!   handler.rs       the calls of the server to its node, and the messages as plain types
-//!   join_handler.rs  answers probes and offers, also before the node runs
+//!   join_handler.rs  handles identity queries (probes) and membership offers
 //!   convert.rs       plain types ↔ protobuf
 //!   addresses.rs, resolver.rs, member_names.rs   where each member is, and its certificate's name
 //! ```
@@ -15,9 +15,9 @@
 //! liveness (heartbeats, votes, reports, probes) and bulk (base files). So a large transfer never
 //! delays a heartbeat. HTTP/2 pings find a broken connection within two seconds.
 //!
-//! **Identity.** Every call names the cluster, its sender and the node that it is meant for. A
-//! server answers only calls meant for it. Members that move introduce themselves and prove their
-//! identity: [`crate::membership::introductions`].
+//! **Identity.** Every call carries the ids of the cluster, the sender and the intended receiver. A
+//! server refuses calls that are addressed to another node. A member whose address has changed
+//! announces the new address and proves its identity: [`crate::membership::introductions`].
 
 mod addresses;
 mod client;

@@ -1,14 +1,15 @@
 //! Decides when this node's state is fresh enough to serve a read.
 //!
-//! A linearizable read needs a read index that a quorum confirmed *after* the read began
-//! ([`read_index`]). Then the node waits until it has applied that index, and answers from its own
-//! rows.
+//! A linearizable read needs a read index that a quorum confirmed *after* the read began. One
+//! exchange that obtains such an index is called a *round* ([`read_index`]). The node then waits
+//! until it has applied that index, and serves the read from its own rows.
 //!
-//! Leases are not used: after a restart a vote carries none, so a lease read could be stale.
+//! Reads don't rely on leader leases: a voter forgets the lease when it restarts, so a lease-based
+//! read could be stale.
 //!
-//! A read's age is measured from when the latest confirmed and applied round was *sent*, on the
-//! monotonic clock. While clients make bounded-staleness reads, the node sends five rounds a
-//! second, so that those reads don't have to wait.
+//! The staleness (*age*) of the node's data is measured on the monotonic clock, from the time when
+//! the latest confirmed and applied round was *sent*. While clients make bounded-staleness reads,
+//! the node sends five rounds a second, so that those reads don't have to wait.
 
 pub(crate) mod confirm_leader;
 pub(crate) mod local_checks;
@@ -34,10 +35,11 @@ use read_index::VoteCounter;
 
 /// Interval of background read-index rounds while clients make bounded-staleness reads.
 const BOUNDED_REFRESH_INTERVAL: Duration = Duration::from_millis(200);
-/// Background rounds continue for this long after the last bounded-staleness read.
+/// Background read-index rounds stop once there was no bounded-staleness read for this long.
 const BOUNDED_REFRESH_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Interval at which a node proves its readiness with a read, unless a client's read just did.
+/// Interval at which a node checks its readiness with a linearizable read. The check is skipped if
+/// a client's read has just shown that the node is ready.
 const READINESS_PROOF_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How fresh a read must be.
@@ -67,20 +69,24 @@ pub struct ReadPoint {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConfirmedRound {
     pub(crate) index: ConfirmedIndex,
+    /// When the round was sent. The index covers all writes that were acknowledged before then.
     pub(crate) sent: Instant,
-    /// Whether the leader itself reached a quorum, which proves that it can commit.
+    /// Whether the leader itself, rather than a follower, contacted the quorum. Only that shows
+    /// that the leader can commit writes.
     pub(crate) is_proof: bool,
 }
 
-/// Provides read points. Tracks the reads that await a read-index round, and the latest rounds.
+/// Makes reads wait until this node's state is fresh enough for them. Tracks the reads that wait
+/// for a read index, and the latest confirmed read indexes.
 pub(crate) struct Reads {
     replica: Arc<Replica>,
-    /// The reads that await the next round, indexed by [`VoteCounter`].
+    /// The reads that wait for the next read-index round, with one queue for each [`VoteCounter`].
     pending: Mutex<[Vec<oneshot::Sender<ConfirmedRound>>; 2]>,
     read_queued: Notify,
-    /// The send time of the newest round in which the leader reached a quorum.
+    /// When the newest read-index round was sent in which the leader reached a quorum.
     confirmed_at: Mutex<Option<Instant>>,
-    /// The send time of the newest leader-confirmed round whose index this node has applied.
+    /// When this node was last known to be ready: the send time of the newest read-index round in
+    /// which the leader reached a quorum, and whose index this node has applied.
     proven_at: Mutex<Option<Instant>>,
     /// When this follower last failed to confirm the leader with a quorum by itself.
     count_failed_at: Mutex<Option<Instant>>,
@@ -89,9 +95,9 @@ pub(crate) struct Reads {
     /// The time of the last bounded-staleness read.
     last_bounded_read: Mutex<Option<Instant>>,
     refresh_wakeup: Notify,
-    /// This node can't keep up with its leader.
+    /// Whether this node reaches its leader, but can't apply the log fast enough.
     lags: AtomicBool,
-    /// Rounds that confirmed a read index since the start.
+    /// Number of successful read-index rounds since this node started.
     rounds: AtomicU64,
 }
 
@@ -138,14 +144,15 @@ impl Reads {
         Ok(self.point(index.stamp, Some(sent.elapsed())))
     }
 
-    /// Waits for a linearizable point that also proves that this node can serve.
+    /// Waits until this node can serve a linearizable read for which the leader itself has reached
+    /// a quorum. Success shows that this node is ready.
     pub(crate) async fn prove_readiness(&self, deadline: Instant) -> Result<ReadPoint, ReadError> {
         let round = self.applied_round(VoteCounter::Leader, deadline).await?;
         Ok(self.point(round.index.stamp, Some(round.sent.elapsed())))
     }
 
-    /// Waits for a round that was confirmed after this call, and until this node has applied its
-    /// index.
+    /// Obtains a read index that a quorum confirms after this call began, and waits until this node
+    /// has applied that index.
     pub(crate) async fn confirmed_round(
         &self,
         deadline: Instant,
@@ -164,6 +171,7 @@ impl Reads {
             let index = ConfirmedIndex { index, term: 0, stamp };
             return Ok(ConfirmedRound { index, sent: Instant::now(), is_proof: false });
         }
+
         let confirmed = self.new_round(counter, deadline).await?;
         self.wait_applied(confirmed.index, deadline).await?;
         self.record_applied_round(confirmed);
@@ -177,7 +185,8 @@ impl Reads {
             while self.has_recent_bounded_read(Instant::now()) {
                 let next = Instant::now() + BOUNDED_REFRESH_INTERVAL;
                 let deadline = next + self.replica.distances().call_latency() * 2;
-                // Without a quorum the data grows older, and readers receive its age.
+                // Ignore other errors: without a quorum the data becomes staler, and each read
+                // reports how stale it is.
                 if let Err(ReadError::Shutdown) = self.confirmed_round(deadline).await {
                     return;
                 }
@@ -186,7 +195,8 @@ impl Reads {
         }
     }
 
-    /// Waits for a point of the requested consistency.
+    /// Waits until this node's state satisfies `consistency`, and returns the position and time for
+    /// the read.
     pub(crate) async fn read_point(
         &self,
         consistency: Consistency,
@@ -195,6 +205,7 @@ impl Reads {
         if let Some(why) = self.replica.not_serving_reason() {
             return Err(ReadError::NotServing { why });
         }
+
         match consistency {
             Consistency::Linearizable => self.linearizable_point(deadline).await,
             Consistency::AtLeast(position) => self.point_at_least(position, deadline).await,
@@ -207,11 +218,14 @@ impl Reads {
         position: Position,
         deadline: Instant,
     ) -> Result<ReadPoint, ReadError> {
+        // Convert the position to its log index.
         let base = self.replica.progress().base.load(Ordering::Acquire);
         let index = (position.0 >> Position::PLACE_BITS).saturating_sub(base);
-        // An acknowledged position is never replaced.
+        // Term 0 makes the wait depend on the index alone. No later leader can replace the entry of
+        // an acknowledged position.
         let index = ConfirmedIndex { index, term: 0, stamp: UnixMs(0) };
         self.wait_applied(index, deadline).await?;
+
         let reached = *self.last_applied_round.lock();
         let estimate = self.replica.stamps().estimate().unwrap_or_default();
         Ok(self.point(estimate, reached.map(|last| last.sent.elapsed())))
@@ -223,42 +237,49 @@ impl Reads {
         deadline: Instant,
     ) -> Result<ReadPoint, ReadError> {
         self.record_bounded_read(Instant::now());
+
         let reached = *self.last_applied_round.lock();
         if let Some(reached) = reached
             && reached.sent.elapsed() <= age_max
         {
             return Ok(self.point(reached.index.stamp, Some(reached.sent.elapsed())));
         }
-        // A round sent after the read began is fresher than any bound requires.
+
+        // The data may be too stale, so make a linearizable read, which satisfies any bound.
         self.linearizable_point(deadline).await
     }
 
-    /// Whether this node could serve before, and can't any more.
+    /// Returns whether this node has been ready before, but has passed no readiness check within
+    /// the readiness timeout.
     pub(crate) fn has_lost_readiness(&self) -> bool {
         let (proven, _) = self.last_proof();
         proven.is_some_and(|at| at.elapsed() >= self.replica.config().timers.readiness_timeout())
     }
 
-    /// Periodically proves readiness with a linearizable read that the leader confirms. Proofs
-    /// overlap, so the age of the last proof measures the node's lag, not the retry interval.
+    /// Checks this node's readiness periodically, with a linearizable read that the leader
+    /// confirms. A check doesn't wait for earlier checks to finish, so the age of the last
+    /// successful check measures the node's lag, not the retry interval.
     pub(crate) async fn run_proofs(self: &Arc<Self>) {
         let mut in_flight = JoinSet::new();
         let mut ticks = tokio::time::interval(READINESS_PROOF_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
+            // Discard the checks that have finished.
             while in_flight.try_join_next().is_some() {}
+
             self.update_lag();
             let (proven, _) = self.last_proof();
             if proven.is_some_and(|at| at.elapsed() < READINESS_PROOF_INTERVAL) {
                 continue;
             }
+
             let reads = Arc::clone(self);
             in_flight.spawn(async move {
                 // A response after this deadline is too old to prove readiness.
                 let deadline = Instant::now() + reads.replica.config().timers.readiness_timeout();
                 if let Err(error) = reads.prove_readiness(deadline).await {
-                    tracing::debug!(%error, "this node can't answer now");
+                    tracing::debug!(%error, "a readiness check failed");
                 }
             });
         }
@@ -273,6 +294,7 @@ impl Reads {
         if self.replica.progress().has_reached(target, self.replica.applied_index()) {
             return Ok(());
         }
+
         let mut applied = self.replica.progress().applied.subscribe();
         let reached = applied.wait_for(|now| self.replica.progress().has_reached(target, *now));
         match tokio::time::timeout_at(deadline, reached).await {
@@ -314,13 +336,15 @@ impl Reads {
             let mut proven = self.proven_at.lock();
             *proven = (*proven).max(Some(confirmed.sent));
         }
+
         let mut reached = self.last_applied_round.lock();
         if reached.is_none_or(|old| old.sent < confirmed.sent) {
             *reached = Some(confirmed);
         }
     }
 
-    /// Returns the time of the last readiness proof, and of the last confirmation of a leader.
+    /// Returns when this node was last known to be ready, and when its leader was last known to
+    /// reach a quorum.
     pub(crate) fn last_proof(&self) -> (Option<Instant>, Option<Instant>) {
         let proven = *self.proven_at.lock();
         (proven, *self.confirmed_at.lock())
@@ -331,13 +355,13 @@ impl Reads {
         self.pending.lock().iter_mut().for_each(Vec::clear);
     }
 
-    /// Whether this node has contact to a leader, but can't keep up with it.
+    /// Returns whether this node reaches a leader, but can't apply the log fast enough.
     pub(crate) fn lags(&self) -> bool {
         self.lags.load(Ordering::Relaxed)
     }
 
-    /// Updates whether this node lags: it has contact to a leader, but for a long time has not
-    /// applied everything that the leader had.
+    /// Updates whether this node is lagging. It is if a leader has confirmed a read index within
+    /// the readiness timeout, but this node has not applied any such index.
     fn update_lag(&self) {
         let (reached, confirmed) = self.last_proof();
         let timeout = self.replica.config().timers.readiness_timeout();

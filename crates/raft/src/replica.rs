@@ -85,12 +85,14 @@ pub(crate) struct Replica {
     chosen_leader: ChosenLeader,
     yielded: YieldState,
     stages: StageLatencies,
-    /// Caches the last marker read, with its decoded counters.
+    /// The encoded metadata of the state that was read last, and the state machine's counters
+    /// decoded from it.
     meta_cache: Mutex<(Bytes, Arc<Meta>)>,
 }
 
 impl Replica {
-    /// Builds consensus on top of the stores, with all committed entries applied.
+    /// Starts the state machine and openraft on the opened log and state. Returns once all
+    /// committed entries are applied.
     pub(crate) async fn start(
         config: NodeConfig,
         seams: &Seams,
@@ -103,9 +105,12 @@ impl Replica {
             let log = log.clone();
             Arc::new(move |index| log.wait_synced(index).map_err(BoxError::from))
         };
-        // Needed for the replay, which may fill the overlay.
+
+        // Start checkpoints before the log replay, which may otherwise fill the in-memory overlay
+        // of changed rows.
         let checkpointer =
             Checkpointer::start(&state, sync_log.clone()).map_err(StartError::Thread)?;
+
         let levels = Levels::new(seams.level);
         let timeline = config.records_entry_times.then(Arc::default);
         let mut log_store = LogStore::new(log.clone()).map_err(boxed(StartError::Log))?;
@@ -114,6 +119,9 @@ impl Replica {
         let progress = Arc::new(Progress { levels, timeline, ..Progress::default() });
         let stages =
             StageLatencies { log: Arc::clone(&log_store.durations), ..StageLatencies::default() };
+
+        // Events of the entries that are already in the log count as reported, so the replay
+        // doesn't repeat them.
         let reported = log_store.last_log_id().map_err(boxed(StartError::Log))?;
         let machine =
             Applier::new(state.clone(), Arc::clone(&progress), seams.events.clone(), reported)
@@ -121,9 +129,11 @@ impl Replica {
                     StateMachine::start(state.clone(), sync_log, applier.with_watchdog(watch))
                 })
                 .map_err(boxed(StartError::State))?;
+
         let peers = Peers::new(seams.connector.clone(), identity, Arc::clone(&seams.disk))
             .with_log(log_store.clone(), Arc::clone(&progress.follower_waiters));
         names.set_addresses(Arc::clone(peers.addresses()));
+
         let raft_config = config.openraft(identity.cluster.to_string());
         let raft_config =
             raft_config.validate().map_err(|error| StartError::Config(error.to_string()))?;
@@ -136,6 +146,7 @@ impl Replica {
         )
         .await
         .map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
+
         let replica = Self {
             config,
             identity,
@@ -214,6 +225,8 @@ impl Replica {
         &self.peers
     }
 
+    /// Returns the source of the cluster's timestamps. If an applied entry has set the state
+    /// machine's clock back since the last call, adjusts the source first.
     pub(crate) fn stamps(&self) -> &Stamps {
         let from = &self.progress.clock_set_back_from;
         if from.load(Ordering::Acquire) != 0 {
@@ -278,13 +291,16 @@ impl Replica {
             (Arc::clone(&leadership.configs), leadership.term)
         };
         self.stamps().report(self.id(), self.clock.wall(), now);
-        // A new leader may have applied a jump, and not yet the entry that undoes it. If its stamps
-        // followed that state, the clock would jump again.
+
+        // A new leader may have applied an entry with a clock jump, but not yet the entry that
+        // reverts the jump. Timestamps based on that state would repeat the jump. So until the
+        // leader has applied an entry of its own term, it uses only the time that is not in doubt.
         let trusted_time = if self.progress.term.load(Ordering::Acquire) < term {
             self.with_view(|view, meta| clock::certain_time(view, meta.clock)).flatten().ok()
         } else {
             None
         };
+
         self.stamps.stamp(&configs, trusted_time.unwrap_or_else(|| self.machine_clock()), now)
     }
 
@@ -310,14 +326,17 @@ impl Replica {
         Ok(read(&view, &meta))
     }
 
-    /// Returns the state machine's counters for `view`. They are cached until the next entry.
+    /// Returns the state machine's counters for `view`. The decoded counters are cached until the
+    /// next entry is applied.
     fn cached_meta(&self, view: &View<'_>) -> Result<Arc<Meta>, TablesError> {
         let Some(marker) = view.marker() else { return Ok(Arc::default()) };
         let mut cache = self.meta_cache.lock();
         let (bytes, meta) = &*cache;
+        // Comparing addresses suffices, because the cache keeps the compared buffer alive.
         if std::ptr::eq::<[u8]>(&**bytes, &*marker.opaque) {
             return Ok(Arc::clone(meta));
         }
+
         let form = MarkerForm::decode(&marker.opaque).map_err(|e| TablesError(Box::new(e)))?;
         let meta = Arc::new(form.meta().clone());
         *cache = (marker.opaque.clone(), Arc::clone(&meta));

@@ -19,9 +19,9 @@ pub(crate) mod timeline;
 
 use crate::types::{LeaderId, Member, NodeId, TypeConfig};
 
-/// The consensus module.
+/// The openraft instance, with Jeton's types and state machine.
 pub type Raft = openraft::Raft<TypeConfig, state_machine::StateMachine>;
 
-/// A snapshot: a base file and its position.
+/// A Raft snapshot: a base file, with the last log id and the membership that it contains.
 pub type Snapshot = openraft::Snapshot<LeaderId, NodeId, Member, snapshot::SnapshotFile>;
 pub(crate) mod yielded;

@@ -1,4 +1,5 @@
-//! The clocks that a node reads, and the cluster's clock that the leader makes from them.
+//! The host clocks that a node reads, and the cluster's clock, which the leader derives from the
+//! voters' host clocks.
 
 pub(crate) mod clock;
 pub(crate) mod cluster_clock;

@@ -20,14 +20,15 @@ use crate::types::errors::StartError;
 
 /// Backoff after a failed accept (usually out of file descriptors), so that the loop doesn't spin.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-/// Maximum number of peer connections from unidentified callers. The same number may be closing in
-/// addition.
+/// Maximum number of open connections whose callers have not yet identified themselves as nodes. Up
+/// to the same number of further connections may be in the process of closing.
 const UNIDENTIFIED_MAX: u64 = 32;
 /// Maximum number of bytes that all unidentified connections may send in total.
 const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
 
 type ConnectionStream = BoxStream<'static, std::io::Result<IncomingConnection>>;
 
+/// Binds the peer port, unless `seams` provides a listener that is already bound.
 pub(super) async fn listen(
     config: &NodeConfig,
     seams: &mut Seams,
@@ -40,12 +41,15 @@ pub(super) async fn listen(
     }
 }
 
-/// Accepts connections. A connection is on probation until it presents a node's certificate or
-/// makes an accepted call, so unknown callers can't exhaust the file descriptors.
+/// Returns the stream of accepted connections. Each connection starts "on probation": it may be
+/// evicted until it presents a node's certificate or makes an accepted call. This keeps unknown
+/// callers from exhausting the file descriptors.
 pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> ConnectionStream {
+    // Unidentified callers get only a small share of the process's file descriptors.
     let file_limit = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
     let capacity = (file_limit / 32).clamp(4, UNIDENTIFIED_MAX) as usize;
     let connections = OpenConnections::new(capacity, capacity, UNIDENTIFIED_BYTES_MAX);
+
     let accepted = futures::stream::unfold((listener, names, connections), |port| async move {
         let (listener, names, connections) = &port;
         let socket = connections.acquire_socket().await;
@@ -53,15 +57,19 @@ pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> Connecti
             stream.set_nodelay(true)?;
             Ok(names.accept(stream).on_probation(connections.admit(Some(from.ip()), socket)))
         });
+
+        // The usual cause of a failure is a lack of file descriptors, so free one.
         if accepted.is_err() {
             connections.evict_oldest();
             tokio::time::sleep(ACCEPT_BACKOFF).await;
         }
+
         Some((accepted, port))
     });
     accepted.boxed()
 }
 
+/// Spawns a task that runs the peer server on `incoming` until the stop signal arrives.
 pub(super) fn serve(
     server: PeerServer<Parts>,
     incoming: ConnectionStream,

@@ -1,4 +1,5 @@
-//! Starts a node. [`crate::node`] lists the steps, and what a crash after each leaves.
+//! Starts a node. [`crate::node`] lists the steps, and the state on disk after a crash at each
+//! step.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -42,7 +43,8 @@ enum Port {
     Simulated(Incoming),
 }
 
-/// A node that has locked its directory and opened its port, and nothing else.
+/// A starting node that has locked its data directory and opened its peer port, but runs no tasks
+/// yet.
 pub(super) struct OpenedNode {
     config: NodeConfig,
     pub(super) seams: Seams,
@@ -51,19 +53,22 @@ pub(super) struct OpenedNode {
     pub(super) progress: Arc<StartProgress>,
 }
 
-/// Locks the directory and opens the port.
+/// Validates the configuration, locks the data directory and opens the peer port.
 pub(super) async fn open_node(
     config: NodeConfig,
     mut seams: Seams,
 ) -> Result<OpenedNode, StartError> {
     validate_config(&config)?;
+
     let flags = Flags { expect: config.bootstrap_expect, join: config.join.clone() };
     let (dir, disk) = open_dir(&config, &seams).await?;
     seams.disk = disk;
+
     // A node that is already a member ignores the bootstrap flags.
     if dir.stamped().is_none_or(|stamp| stamp.incarnation.is_none()) {
         bootstrap::check_flags(&flags, &config.peer_addr).map_err(boxed(StartError::Bootstrap))?;
     }
+
     let progress = StartProgress::new(config.peer_addr.clone(), flags);
     let port = match seams.peer_connections.take() {
         Some(connections) => Port::Simulated(connections),
@@ -73,16 +78,21 @@ pub(super) async fn open_node(
 }
 
 impl OpenedNode {
-    /// Starts everything. The caller's runtime becomes the node's.
+    /// Completes the start: forms or joins a cluster, replays the log, and spawns the background
+    /// tasks on the caller's Tokio runtime.
     pub(super) async fn finish(self) -> Result<(Arc<Parts>, NodeResources), StartError> {
         let Self { config, mut seams, dir, port, progress } = self;
-        // A stamped directory may hold a log. Whether it does decides which offers this node may
-        // accept.
+
+        // A directory that is already stamped with a cluster id and a node id may contain a log.
+        // Open it now, because a node with a log must refuse offers of membership.
         let opened_stores = match dir.stamped() {
             Some(_) => Some(stores::open(&config, &seams.disk, &dir).await?),
             None => None,
         };
+
         let formed = opened_stores.as_ref().is_some_and(|stores| stores.log.state().in_use());
+
+        // Start the peer server first: other nodes call it while the cluster is being formed.
         let local_member =
             Member { peer_addr: config.peer_addr.clone(), client_addr: config.client_addr.clone() };
         let names = MemberNames::new(seams.tls.take());
@@ -94,6 +104,7 @@ impl OpenedNode {
             JoinHandler::new(Arc::clone(&dir), local_member, formed, boot_id)
                 .with_level(seams.level),
         );
+
         let server = PeerServer::<Parts>::with_names(Arc::clone(&join_handler), Arc::clone(&names));
         let (stop_server, stopped) = oneshot::channel();
         let incoming = match port {
@@ -101,45 +112,56 @@ impl OpenedNode {
             Port::Simulated(connections) => ReceiverStream::new(connections).boxed(),
         };
         let server_task = peer_port::serve(server.clone(), incoming, stopped);
+
+        // Wait until this node belongs to a cluster.
         let formed = {
             let connector = seams.connector.clone();
             let resolver = seams.resolver.clone();
             bootstrap::form(&join_handler, connector, resolver, seams.clock.clone(), &progress)
                 .await
         };
+
         let BootstrapOutcome { identity, first_members } =
             formed.map_err(boxed(StartError::Bootstrap))?;
         progress.change(|state| {
             (state.phase, state.identity) = (Phase::Recovering, Some(identity));
         });
+
         let stores = match opened_stores {
             Some(stores) => stores,
             None => stores::open(&config, &seams.disk, &dir).await?,
         };
-        // From here on the node may vote.
+
+        // Mark the log and the state as belonging to this node. Only then may the node vote.
         let stores = stores.claim(&config, &dir, identity.cluster).await?;
         let boot_history = record_boot(&dir, boot_id).await?;
-        // The replay may already fill the disk.
+        // Watch for a full disk before the replica starts, because its log replay may fill the
+        // disk.
         let log_full = disk_space::watch_log(&stores.stores.log);
         let watch = stores.watch.clone();
+
         let (replica, checkpointer) =
             Replica::start(config, &seams, identity, stores, &names).await?;
         let parts = assemble(replica, log_full, &seams, &join_handler, boot_history, names);
         certificate_names::check_required_tls(&parts.replica, &parts.names, &dir).await?;
+
         server.run(RunningNode::new(Arc::clone(&parts)));
         if let Some(members) = first_members {
             initialise(parts.replica.raft(), members).await?;
         }
+
         let mut tasks = tasks::spawn(&parts, &join_handler);
         tasks.push(server_task);
         progress.change(|state| state.phase = Phase::Started(identity.cluster));
+
         let resources =
             NodeResources { tasks, server: stop_server, checkpointer, watch, data_dir: dir };
         Ok((parts, resources))
     }
 }
 
-/// Returns whether the directory belongs to a cluster member. Only startup validates it.
+/// Returns whether the directory belongs to a cluster member, which means that it has a `STAMP`
+/// file. The file's content is not validated until the node starts.
 #[must_use]
 pub fn is_member_dir(data_dir: &Path) -> bool {
     data_dir.join("STAMP").exists()
@@ -163,7 +185,8 @@ fn validate_config(config: &NodeConfig) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Opens the data directory. Also returns the disk for its log and its state.
+/// Opens and locks the data directory. Also returns the [`Disk`] through which the log and the
+/// state must be accessed, which encrypts them if the directory is encrypted.
 async fn open_dir(
     config: &NodeConfig,
     seams: &Seams,
@@ -171,6 +194,7 @@ async fn open_dir(
     let disk = Arc::clone(&seams.disk);
     let path = config.data_dir.clone();
     let keys = config.encryption_keys.clone();
+
     let open = move || {
         let dir =
             DataDir::open(disk, &path, ExpectedOwner::default()).map_err(|error| match error {
@@ -178,12 +202,14 @@ async fn open_dir(
                 _ => StartError::DataDir(error.into()),
             })?;
         let dir = Arc::new(dir);
+
         let disk = encryption::open(&dir, &keys, &random).map_err(|error| match error {
             error if error.is_key_error() => StartError::Key(error.into()),
             error => StartError::DataDir(error.into()),
         })?;
         Ok((dir, disk))
     };
+
     worker::run("jeton-open", open).await.map_err(StartError::Thread)?
 }
 
@@ -194,7 +220,7 @@ async fn record_boot(dir: &Arc<DataDir>, boot_id: u64) -> Result<BootHistory, St
     worker::run("jeton-life", begin).await.map_err(StartError::Thread)?
 }
 
-/// Builds the other parts on top of the replica.
+/// Builds the components of the node that depend on the replica, such as reads and writes.
 fn assemble(
     replica: Arc<Replica>,
     log_full: watch::Sender<bool>,
@@ -219,6 +245,7 @@ fn assemble(
         &names,
     );
     let transfer = LeaderTransfer::new(&replica, &reads, &space);
+
     let relay = OnceLock::new();
     Arc::new(Parts {
         replica,
@@ -234,7 +261,8 @@ fn assemble(
     })
 }
 
-/// Writes the first membership. Repeating it after a crash changes nothing.
+/// Writes the cluster's initial membership to the log. Does nothing if Raft is already initialized,
+/// so the call can be repeated after a crash.
 async fn initialise(raft: &Raft, members: BTreeMap<NodeId, Member>) -> Result<(), StartError> {
     match raft.initialize(members).await {
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),

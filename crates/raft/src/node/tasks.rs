@@ -44,11 +44,12 @@ const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 28] = [
     |parts| parts.writes.local_checks().run_member_queries().boxed(),
 ];
 
-/// Starts the task that follows consensus, and then all others.
+/// Spawns the task that tracks this node's Raft role, and then all of [`TASKS`].
 pub(super) fn spawn(parts: &Arc<Parts>, join_handler: &Arc<JoinHandler>) -> Vec<JoinHandle<()>> {
     let replica = Arc::clone(&parts.replica);
     let join_handler = Arc::clone(join_handler);
     let consensus_task = tokio::spawn(async move { replica.follow_consensus(&join_handler).await });
+
     let others = TASKS.into_iter().map(|task| {
         let parts = Arc::clone(parts);
         tokio::spawn(async move { task(&parts).await })

@@ -1,4 +1,4 @@
-//! Tests of a single node that need its inner parts.
+//! Tests of a single node that need access to its private components.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -62,7 +62,7 @@ fn create_family() -> Operation {
     }))
 }
 
-/// Presents the first token of the family.
+/// Returns a rotation that presents the first token of the family from [`create_family`].
 fn rotate() -> Operation {
     let token = PresentedToken {
         kid: Kid(1),
@@ -94,12 +94,14 @@ async fn node_with_rotated_token() -> (tempfile::TempDir, Node, Arc<ManualClock>
     let listen = "127.0.0.1:0".parse().unwrap();
     let mut config = NodeConfig::new(dir.path().join("data"), listen);
     config.sweep_interval = Duration::from_millis(10);
+
     let clock = Arc::new(ManualClock(AtomicU64::new(1_700_000_000_000)));
     // This level predates clock jump detection, so a jump doesn't delay sweeps.
     let level = Level::OF_LEVELS;
     let seams = Seams { clock: Arc::clone(&clock) as _, level, ..Seams::default() };
     let node = Node::start(config, seams).await.unwrap();
     node.wait_ready(Instant::now() + TEST_TIMEOUT).await.unwrap();
+
     let settings = TenantSettings::default();
     let tenant = CreateTenant { settings, key: KeyMaterial([7; 32]), reuse_name: false };
     propose_ok(&node, command(1, Operation::CreateTenant(tenant))).await;
@@ -111,10 +113,12 @@ async fn node_with_rotated_token() -> (tempfile::TempDir, Node, Arc<ManualClock>
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_for_read_index_does_not_extend_grace() {
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
-    // Presented half a second too late; then this node lagged for two seconds.
+    // The grace is one second. The token was presented half a second after the grace ended, and
+    // then waited for two seconds until this node had applied the read index.
     let confirmed = rotated_at.plus(DurationMs(1_500));
     let sent = Instant::now().checked_sub(Duration::from_secs(2)).unwrap();
     clock.0.store(confirmed.plus(DurationMs(2_000)).0, Ordering::Release);
+
     let (sender, mut replies) = mpsc::unbounded_channel();
     let deadline = Instant::now() + TEST_TIMEOUT;
     let rotation = Arc::new(command(4, rotate()));
@@ -126,6 +130,7 @@ async fn waiting_for_read_index_does_not_extend_grace() {
         .parts
         .writes
         .decide_rotation(pending, ConfirmedRound { index, sent, is_proof: false });
+
     let reply = replies.recv().await.unwrap().unwrap();
     assert!(matches!(reply.outcome, Err(Refusal::Reused(_))), "{reply:?}");
     node.shutdown().await;
@@ -134,12 +139,15 @@ async fn waiting_for_read_index_does_not_extend_grace() {
 #[tokio::test(flavor = "multi_thread")]
 async fn queueing_time_counts_towards_request_age() {
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
-    // Presented within grace, then held for two seconds before it arrived here.
+    // The token was presented within its grace of one second, but the request then waited in a
+    // queue for two seconds before it was submitted.
     clock.0.store(rotated_at.plus(DurationMs(2_500)).0, Ordering::Release);
     let received = Instant::now().checked_sub(Duration::from_secs(2)).unwrap();
+
     let (sender, mut replies) = mpsc::unbounded_channel();
     let deadline = Instant::now() + TEST_TIMEOUT;
     node.submit(command(4, rotate()), received, deadline, 0, Arc::new(ReplyChannel(sender)));
+
     let reply = replies.recv().await.unwrap().unwrap();
     assert!(matches!(reply.outcome, Ok(Done::Replayed(_))), "{reply:?}");
     node.shutdown().await;
@@ -149,12 +157,15 @@ async fn queueing_time_counts_towards_request_age() {
 async fn possibly_late_token_after_stall_is_deferred_until_retry() {
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
     let present = async || node.propose(command(4, rotate()), Instant::now() + TEST_TIMEOUT).await;
+
+    // The node treats this jump of its uptime as a stall that began within the token's grace.
     clock.0.store(rotated_at.plus(DurationMs(5_000)).0, Ordering::Release);
     let Err(ProposeError::NotProposed { retry_after }) = present().await else {
-        panic!("it may have waited in a socket since the grace");
+        panic!("a request that may have arrived within the grace must be deferred");
     };
+
     tokio::time::sleep(retry_after).await;
-    // The token's grace ended before this stall began.
+    // A second stall doesn't defer the request, because the grace ended before this stall began.
     clock.0.store(rotated_at.plus(DurationMs(10_000)).0, Ordering::Release);
     let reply = present().await.unwrap();
     assert!(matches!(&reply.outcome, Err(Refusal::Reused(reuse)) if reuse.revoked), "{reply:?}");
@@ -163,6 +174,7 @@ async fn possibly_late_token_after_stall_is_deferred_until_retry() {
 
 /// Counts the rows that store replies for deduplication.
 fn cached_reply_count(node: &Node) -> usize {
+    // The keys of these rows begin with the byte 0x41.
     let rows = node.view(|view, _| view.scan(&[0x41], &[0x42], 1_000));
     rows.unwrap().len()
 }
@@ -171,11 +183,14 @@ fn cached_reply_count(node: &Node) -> usize {
 async fn sweeps_reclaim_space_under_constant_load() {
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
     assert!(cached_reply_count(&node) > 0);
+
+    // Simulate constant load, and advance the clock until the cached replies have expired.
     node.inner.parts.writes.start_endless_batch();
     clock.0.store(rotated_at.plus(DurationMs::from_secs(3_600)).0, Ordering::Release);
+
     let deadline = Instant::now() + Duration::from_secs(5);
     while cached_reply_count(&node) > 0 {
-        assert!(Instant::now() < deadline, "nothing was swept in five hundred periods");
+        assert!(Instant::now() < deadline, "cached replies remain after 500 sweep intervals");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

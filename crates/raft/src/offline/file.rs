@@ -22,8 +22,8 @@ pub(super) struct BackupInput {
 }
 
 impl BackupInput {
-    /// Opens a backup. With a passphrase it must be encrypted: otherwise an attacker could have
-    /// written it.
+    /// Opens a backup. If a passphrase is given, a plaintext file is rejected, because an attacker
+    /// could have put it in place of the encrypted backup.
     pub(super) fn open(
         disk: &dyn Disk,
         path: &Path,
@@ -31,10 +31,12 @@ impl BackupInput {
     ) -> Result<Self, OfflineError> {
         let file = disk.open_to_read(path).map_err(io_error("open", path))?;
         let bytes = file.len().map_err(io_error("read", path))?;
+
         let mut prefix = vec![0; bytes.min(HEADER_BYTES as u64) as usize];
         file.read_exact_at(&mut prefix, 0).map_err(io_error("read", path))?;
         let encrypted = encrypted_backup::starts_sealed(&prefix);
         let key = KeyId::from_header(&prefix);
+
         let file = match (encrypted, passphrase) {
             (false, None) => file,
             (true, Some(passphrase)) => {
@@ -48,9 +50,11 @@ impl BackupInput {
             (true, None) => return Err(OfflineError::Encrypted { path: path.to_owned(), key }),
             (false, Some(_)) => return Err(OfflineError::NotEncrypted(path.to_owned())),
         };
+
         Ok(Self { path: path.to_owned(), file, bytes, encrypted, key })
     }
 
+    /// Returns a new reader that starts at the beginning of the backup.
     pub(super) fn read(&self) -> Result<BackupReader, OfflineError> {
         BackupReader::from_file(Arc::clone(&self.file), &self.path).map_err(OfflineError::File)
     }
@@ -91,6 +95,7 @@ impl Writer {
                 Some(KeyId::from_key(key).and_then(|id| begin(key, id.into_salt(salt), cost)))
             }
         };
+
         let sealed = sealed.transpose().map_err(io_error("write", &path))?;
         Ok(Self { path, file, sealed, bytes: 0 })
     }
@@ -127,7 +132,8 @@ impl BackupDownload {
     /// Creates the file. Replaces the unfinished file of an earlier attempt.
     ///
     /// # Errors
-    /// [`OfflineError::Exists`] and [`OfflineError::Io`].
+    /// Returns [`OfflineError::Exists`] if `path` exists, and [`OfflineError::Io`] if a file
+    /// operation fails.
     pub fn create(path: &Path, passphrase: Option<Passphrase>) -> Result<Self, OfflineError> {
         let mut name = path.as_os_str().to_owned();
         name.push(".partial");
@@ -135,10 +141,13 @@ impl BackupDownload {
         if RealDisk.exists(path).map_err(io_error("look for", path))? {
             return Err(OfflineError::Exists(path.to_owned()));
         }
-        // A new file is accessible only to its owner. An existing one may be open to others.
+
+        // Don't reuse a leftover file: other users may have access to it, whereas a new file is
+        // accessible only to its owner.
         if RealDisk.exists(&partial).map_err(io_error("look for", &partial))? {
             RealDisk.remove(&partial).map_err(io_error("remove", &partial))?;
         }
+
         let file = RealDisk.create_new(&partial).map_err(io_error("create", &partial))?;
         let secret = passphrase.as_ref().map(Secret::Passphrase);
         let writer = Writer::new(partial, Arc::clone(&file), secret)?;
@@ -163,17 +172,22 @@ impl BackupDownload {
     /// verifying if the node encrypted the backup with a key that is not in `keys`.
     ///
     /// # Errors
-    /// [`OfflineError`]; the unfinished file stays.
+    /// Fails if the backup is corrupt, the final name is taken, or a file operation fails. The
+    /// `.partial` file is not removed then.
     pub fn finish(self, keys: &OperatorKeys) -> Result<Option<VerifiedBackup>, OfflineError> {
         let Self { path, file, writer, passphrase } = self;
         let partial = writer.finish()?;
         file.sync().map_err(io_error("sync", &partial))?;
+
         let verified = match with_keys(passphrase.as_ref(), keys, |key| verify(&partial, key)) {
             Err(OfflineError::Encrypted { .. }) => None,
-            // These keys are another node's.
+            // None of `keys` fits, so they belong to a different node than the one that sent the
+            // backup.
             Err(error) if passphrase.is_none() && error.is_wrong_passphrase() => None,
             other => Some(other?),
         };
+
+        // Another process may have created the file during the download.
         if RealDisk.exists(&path).map_err(io_error("look for", &path))? {
             return Err(OfflineError::Exists(path));
         }

@@ -1,4 +1,4 @@
-//! The header of a backup, made from the marker of its base file.
+//! Builds the header of a backup from the metadata (the marker) of a base file.
 
 use std::path::Path;
 
@@ -9,7 +9,8 @@ use jeton_storage::state::{Marker, StateError};
 use crate::peer::handler::Identity;
 use crate::store::state_machine::MarkerForm;
 
-/// Makes the header for a backup of the base at `path` with this marker.
+/// Builds the header for a backup of a base file, from that file's `marker`. Fails if the marker
+/// can't be decoded. `path` is only used in the error.
 pub(crate) fn header(
     marker: &Marker,
     path: &Path,

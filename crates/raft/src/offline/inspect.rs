@@ -1,10 +1,11 @@
 //! Reads the data directory of a stopped node, as its next start would find it.
 //!
-//! Opening a log or a state completes and repairs what a crash interrupted. So this module copies
-//! both first and opens only the copies. It locks the directory while it copies, and never changes
-//! it. Copies of an encrypted directory are encrypted, too. [`Inspection::problems`] lists what a
-//! start would refuse or repair, and a damaged base file. [`Inspection::notes`] lists what is usual
-//! after a crash.
+//! Opening a log or a state runs crash recovery, which modifies files. This module therefore copies
+//! both, and opens only the copies. It locks the original directory while it copies, and never
+//! changes it. Copies of an encrypted directory are encrypted, too.
+//!
+//! [`Inspection::problems`] lists the damage that a starting node would refuse or repair, and also
+//! a corrupt base file. [`Inspection::notes`] lists the findings that are normal after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,11 +34,11 @@ pub use crate::types::command_id::{CommandId, CommandSummary};
 use crate::types::encoding::{FormError, decode_log_id, decode_record, decode_vote};
 use crate::types::{Member, NodeId, Payload};
 
-/// Rows read at a time.
+/// Number of rows that one scan of the state reads.
 const PAGE_ROWS: usize = 1_000;
-/// Bytes of entries read at a time.
+/// Size limit, in bytes, of one batch of entries that is read from the log.
 const READ_BYTES: usize = 4 << 20;
-/// Greater than every key.
+/// An upper bound for scans that sorts after the key of every row.
 const KEY_UPPER_BOUND: [u8; 1] = [0xff];
 
 /// Why a directory can't be inspected.
@@ -53,10 +54,10 @@ pub enum InspectError {
     /// The directory can't be decrypted.
     #[error(transparent)]
     Encryption(#[from] EncryptionError),
-    /// The log can't be read, for a reason that is not damage.
+    /// The log can't be read for a reason other than corruption, such as an I/O error.
     #[error("the log can't be read")]
     Log(#[source] LogError),
-    /// The state can't be read, for a reason that is not damage.
+    /// The state can't be read for a reason other than corruption, such as an I/O error.
     #[error("the state can't be read")]
     State(#[source] StateError),
     /// The ownership markers of the log and the state can't be read.
@@ -71,7 +72,7 @@ pub enum InspectError {
     /// The entries after the checkpoint can't be applied.
     #[error("the log can't be applied")]
     Replay(#[source] io::Error),
-    /// The copy can't be made.
+    /// A file can't be copied into the scratch directory.
     #[error("can't copy {}", path.display())]
     Copy { path: PathBuf, source: io::Error },
 }
@@ -108,13 +109,13 @@ pub struct LogInfo {
     pub last: Option<u64>,
     /// The last index that was purged.
     pub purged: Option<u64>,
-    /// The last index that the log knows to be committed. The cluster may have committed more.
+    /// The commit index that is stored in this log. The cluster may have committed later entries.
     pub committed: Option<u64>,
     /// The latest vote.
     pub vote: Option<VoteInfo>,
 }
 
-/// A vote.
+/// The Raft vote that a node has stored in its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VoteInfo {
     /// The term that the vote is for.
@@ -134,7 +135,7 @@ pub struct EntryInfo {
     pub term: u64,
     /// The leader of that term.
     pub leader: NodeId,
-    /// Bytes in the log.
+    /// The size of the entry in the log, in bytes.
     pub bytes: usize,
     /// The entry's content.
     pub content: EntryContent,
@@ -148,7 +149,7 @@ pub enum EntryContent {
     Blank,
     /// A change of members: the voters and learners from then on.
     Membership { voters: BTreeSet<NodeId>, learners: BTreeSet<NodeId> },
-    /// Commands: the leader's stamp, and the number of commands by operation.
+    /// A batch of commands: the leader's timestamp, and the number of commands per operation.
     Commands { stamp: UnixMs, operations: BTreeMap<&'static str, usize> },
     /// The entry can't be read. Contains the reason.
     Damaged(String),
@@ -192,7 +193,7 @@ pub struct RowStats {
     pub tenants: BTreeSet<TenantId>,
     /// Sum of the rows' digests, wrapping.
     pub digest: u128,
-    /// The number of unreadable rows, and the error of the first.
+    /// The number of rows that can't be decoded, and the error message for the first such row.
     pub damaged: Option<(u64, String)>,
 }
 
@@ -216,7 +217,7 @@ impl RowCount {
 pub struct Inspection {
     stamp: Option<Stamp>,
     format: u32,
-    /// A warning that a file is unencrypted although a key is set, and so may be forged.
+    /// A warning that a file may be forged, because it is unencrypted although a key is configured.
     pub(super) plaintext_warning: Option<String>,
     disk: Arc<dyn Disk>,
     log: Option<RaftLog>,
@@ -239,17 +240,20 @@ impl Inspection {
         if !["STAMP", "RESTORE", "log"].iter().any(|name| dir.join(name).exists()) {
             return Err(InspectError::NoNode(dir.to_owned()));
         }
+
         let locked_dir = DataDir::open(Arc::new(RealDisk), dir, ExpectedOwner::default())?;
         let disk = encryption::open_copies(&locked_dir, keys, &random)?;
         for part in ["log", "state"] {
             copy(&dir.join(part), &scratch.join(part))?;
         }
+
         let plaintext_file =
             encryption::find_plaintext_file(&locked_dir)?.filter(|_| keys.current.is_some());
         let plaintext_warning = plaintext_file.map(|file| {
             let file = file.display();
             format!("{file} is not encrypted: anyone who can write there could have made it")
         });
+
         let mut inspection = Self {
             stamp: locked_dir.stamped(),
             format: locked_dir.format(),
@@ -263,6 +267,7 @@ impl Inspection {
             notes: plaintext_warning.iter().cloned().collect(),
             plaintext_warning,
         };
+
         let log = dir.join("log");
         let state = dir.join("state");
         let parts = NodeDirs { dir: &locked_dir, log: &log, state: &state };
@@ -272,10 +277,13 @@ impl Inspection {
         }
         inspection.open_state(&disk, &scratch.join("state"))?;
         inspection.check_consistency(&parts)?;
+
         match SkippedCommands::read(&locked_dir) {
             Ok(skipped) => inspection.skipped = skipped,
             Err(error) => inspection.problems.push(error.to_string()),
         }
+
+        // The messages must name the original files, not their copies.
         for text in inspection.problems.iter_mut().chain(&mut inspection.notes) {
             *text = text.replace(&*scratch.to_string_lossy(), &dir.to_string_lossy());
         }
@@ -286,6 +294,7 @@ impl Inspection {
         if !RaftLog::exists(disk.as_ref(), dir).map_err(InspectError::Log)? {
             return Ok(());
         }
+
         match RaftLog::open(Arc::clone(disk), dir, LogOptions::default()) {
             Ok((log, LogReport { segments, torn, .. })) => {
                 let torn_write = torn.map(|torn| {
@@ -312,17 +321,21 @@ impl Inspection {
                 return Ok(());
             }
         };
+
         let log = self.log.as_ref().map(RaftLog::state);
         let last = log.and_then(|log| log.last.max(log.purged.map(|(index, _)| index)));
         for finding in &report.findings {
+            // Count the damage that was repaired without any loss of data.
             self.repaired += usize::from(match finding {
                 Finding::RowsDamaged { .. } => true,
-                // The log was fsynced up to `index` before the file was written.
+                // The log was fsynced up to `index` before the damaged file was written. If the log
+                // still reaches that index, nothing is lost.
                 Finding::RedoDamaged { index, .. } | Finding::BaseDamaged { index, .. } => {
                     last >= Some(*index)
                 }
                 _ => false,
             });
+
             match finding {
                 Finding::CheckpointFinished { index } => self.notes.push(format!(
                     "a checkpoint at index {index} was interrupted: the next start finishes it"
@@ -344,22 +357,26 @@ impl Inspection {
                 other => self.problems.push(format!("{other:?}")),
             }
         }
-        // While the rows are intact, opening a base file reads only its header.
+
+        // Verify the whole base file: if the rows are intact, opening the state has read only the
+        // file's header.
         if let Some(base) = state.base()
             && let Err(error) = BaseReader::verify(disk.as_ref(), &base.path)
         {
             self.problems.push(describe_state_error(error)?);
         }
+
         self.state = Some(state);
         Ok(())
     }
 
-    /// Checks that log, state and stamp belong to one node, and that no entries are missing between
-    /// log and state.
+    /// Checks that the log, the state and the `STAMP` file belong to the same node, and that no
+    /// entries are missing between the state and the log. Adds each violation to the problems.
     fn check_consistency(&mut self, parts: &NodeDirs<'_>) -> Result<(), InspectError> {
         let (Some(log), Some(state)) = (&self.log, &self.state) else { return Ok(()) };
         let base = state.base().map(|base| base.marker.index);
         let applied = state.marker().map(|marker| marker.index);
+
         if let Err(error) = parts.check(log, applied.is_some() || base.is_some()) {
             self.problems.push(describe_ownership_error(error)?);
         }
@@ -381,7 +398,8 @@ impl Inspection {
         self.format
     }
 
-    /// The disk of the copies.
+    /// Returns the [`Disk`] through which the copied files must be accessed, since they may be
+    /// encrypted.
     pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
@@ -392,12 +410,13 @@ impl Inspection {
         &self.problems
     }
 
-    /// Whether the copies contain everything: there is no problem, or each was repaired.
+    /// Returns whether no data was lost: either no problem was detected, or all were repaired.
     pub(crate) fn is_complete(&self) -> bool {
         self.problems.len() == self.repaired
     }
 
-    /// Leftovers of a crash that the next start cleans up.
+    /// Returns findings that are not damage, such as leftovers of a crash that the next start
+    /// cleans up.
     #[must_use]
     pub fn notes(&self) -> &[String] {
         &self.notes
@@ -406,12 +425,14 @@ impl Inspection {
     /// Describes the log; `None` if there is none, or it can't be opened.
     ///
     /// # Errors
-    /// [`InspectError::Form`].
+    /// Returns [`InspectError::Form`] if the log's vote or commit index can't be decoded.
     pub fn log(&self) -> Result<Option<LogInfo>, InspectError> {
         let Some(log) = &self.log else { return Ok(None) };
+
         let log_state = log.state();
         let committed = log_state.committed.as_deref().map(decode_log_id).transpose()?;
         let vote = log_state.vote.as_deref().map(decode_vote).transpose()?;
+
         Ok(Some(LogInfo {
             segments: self.segments,
             first: log_state.first,
@@ -429,7 +450,7 @@ impl Inspection {
     /// Passes the existing entries of `from..to` to `visit`, in order, until it returns `false`.
     ///
     /// # Errors
-    /// [`InspectError::Log`] if they can't be read.
+    /// Returns [`InspectError::Log`] if the log can't be read.
     pub fn entries(
         &self,
         from: u64,
@@ -451,9 +472,11 @@ impl Inspection {
     ) -> Result<(), InspectError> {
         let Some(stamp) = self.stamp else { return Ok(()) };
         self.records(from, to, &mut |index, record| {
+            // Returning `true` skips an entry that has no readable commands.
             let Ok(entry) = decode_record(index, record) else { return true };
             let Payload::Normal(proposal) = &entry.payload else { return true };
             let Ok(core) = codec::decode_entry(&proposal.bytes) else { return true };
+
             core.commands.iter().enumerate().all(|(offset, command)| {
                 let id = CommandId::new(stamp.cluster, entry.log_id, offset);
                 visit(CommandInfo {
@@ -465,6 +488,7 @@ impl Inspection {
         })
     }
 
+    /// Passes the encoded log entries in `from..to` to `visit`, until it returns `false`.
     fn records(
         &self,
         mut from: u64,
@@ -473,6 +497,7 @@ impl Inspection {
     ) -> Result<(), InspectError> {
         let Some(log) = &self.log else { return Ok(()) };
         from = from.max(log.state().first.unwrap_or(0));
+
         while from < to {
             let page = log.read(from, to, READ_BYTES).map_err(InspectError::Log)?;
             let Some((last, _)) = page.last() else { break };
@@ -484,8 +509,8 @@ impl Inspection {
         Ok(())
     }
 
-    /// Applies the entries after the checkpoint to the copy, as far as the log knows them to be
-    /// committed. Returns their number.
+    /// Applies the entries between the checkpoint and the log's commit index to the copy of the
+    /// state. Returns the number of entries applied.
     ///
     /// # Errors
     /// [`InspectError::Replay`] if an entry can't be read or applied.
@@ -509,19 +534,23 @@ impl Inspection {
     fn replay_upto(&self, end: impl Fn(LogInfo) -> Option<u64>) -> Result<u64, InspectError> {
         let Some(upto) = self.log()?.and_then(end) else { return Ok(0) };
         let (Some(log), Some(state)) = (&self.log, &self.state) else { return Ok(0) };
+
         let applied = state.marker().map(|marker| marker.index);
         let from = applied.map_or(0, |index| index + 1).max(log.state().first.unwrap_or(0));
         if !self.is_complete() || from > upto {
             return Ok(0);
         }
-        // Checkpoints make room in the overlay for the applied entries.
+
+        // Applied changes collect in a bounded in-memory overlay, which only checkpoints empty.
         let _checkpoints =
             Checkpointer::start(state, Arc::new(|_| Ok(()))).map_err(InspectError::Replay)?;
+
         let mut next = from;
         while next <= upto {
             let page = log.read(next, upto + 1, READ_BYTES).map_err(InspectError::Log)?;
             let Some((last, _)) = page.last() else { break };
             next = last + 1;
+
             let entry = |(index, record)| {
                 let mut entry = decode_record(index, record).map_err(io::Error::other)?;
                 self.skipped.remove_from(&mut entry).map(|()| entry)
@@ -529,18 +558,20 @@ impl Inspection {
             let entries = page.into_iter().map(entry);
             applier::replay(state, entries).map_err(InspectError::Replay)?;
         }
+
         Ok(next - from)
     }
 
     /// Describes the state; `None` if it can't be opened.
     ///
     /// # Errors
-    /// [`InspectError::Form`].
+    /// Returns [`InspectError::Form`] if the state's metadata can't be decoded.
     pub fn state(&self) -> Result<Option<StateInfo>, InspectError> {
         let Some(state) = &self.state else { return Ok(None) };
         let form = MarkerForm::from_marker(state.marker().as_ref())?;
         let membership = form.membership()?;
         let membership = membership.membership();
+
         Ok(Some(StateInfo {
             meta: form.meta().clone(),
             applied: form.applied().map(|id| id.index()),
@@ -564,6 +595,7 @@ impl Inspection {
             if kind == "tenant" {
                 stats.tenants.extend(inspect::tenant_of(key));
             }
+
             if let Err(error) = inspect::check(key, value) {
                 let first = || (0, format!("a row ({kind}) can't be read: {error}"));
                 stats.damaged.get_or_insert_with(first).0 += 1;
@@ -597,6 +629,7 @@ impl Inspection {
         loop {
             let page = state.view().scan(&from, to, PAGE_ROWS)?;
             let Some((last, _)) = page.last() else { return Ok(()) };
+            // Appending a zero byte gives the smallest key after `last`.
             from = [last, &[0][..]].concat();
             if !page.iter().all(|(key, value)| visit(key, value)) {
                 return Ok(());
@@ -614,6 +647,7 @@ fn describe_entry(index: u64, record: Bytes) -> EntryInfo {
             return EntryInfo { index, term: 0, leader: 0, bytes, content };
         }
     };
+
     let content = match entry.payload {
         Payload::Blank => EntryContent::Blank,
         Payload::Membership(membership) => EntryContent::Membership {
@@ -631,6 +665,7 @@ fn describe_entry(index: u64, record: Bytes) -> EntryInfo {
             Err(error) => EntryContent::Damaged(error_chain(&error)),
         },
     };
+
     let leader = entry.log_id.committed_leader_id();
     EntryInfo { index, term: leader.term, leader: leader.node_id, bytes, content }
 }
@@ -651,15 +686,18 @@ fn describe_ownership_error(error: OwnershipError) -> Result<String, InspectErro
     }
 }
 
+/// Copies a directory recursively. If `from` doesn't exist, creates an empty directory.
 fn copy(from: &Path, to: &Path) -> Result<(), InspectError> {
     let failed = |path: &Path| {
         let path = path.to_owned();
         move |source| InspectError::Copy { path, source }
     };
+
     std::fs::create_dir_all(to).map_err(failed(to))?;
     if !from.exists() {
         return Ok(());
     }
+
     for entry in std::fs::read_dir(from).map_err(failed(from))? {
         let entry = entry.map_err(failed(from))?;
         let path = entry.path();

@@ -30,13 +30,13 @@ pub struct BackupPipe {
     writer: Writer,
     chunks: SyncSender<Bytes>,
     verifier: JoinHandle<()>,
-    /// The node has encrypted the backup.
+    /// Whether the incoming bytes were already encrypted by the node, and so can't be verified.
     is_sealed: bool,
     result_receiver: Receiver<Result<VerifiedBackup, OfflineError>>,
 }
 
 impl BackupPipe {
-    /// Begins a backup of `total` bytes. `name` names `out` in errors.
+    /// Starts writing a backup of `total` bytes to `out`. Error messages refer to `out` as `name`.
     ///
     /// # Errors
     /// [`OfflineError::Io`].
@@ -50,28 +50,33 @@ impl BackupPipe {
         let out = Arc::new(PipeOutput(Mutex::new((out, 0))));
         let secret = passphrase.map(Secret::Passphrase);
         let writer = Writer::new(path.clone(), Arc::clone(&out) as _, secret)?;
+
+        // The verifier thread reads a copy of each chunk, as if the chunks were a file.
         let (chunks, receiver) = sync_channel(VERIFIER_QUEUE_CAPACITY);
         let file = Arc::new(ChunkReader { total, chunks: Mutex::new((receiver, Bytes::new())) });
         let encrypted = passphrase.is_some();
         let source = BackupInput { path: path.clone(), file, bytes: total, encrypted, key: None };
+
         let (result_sender, result_receiver) = sync_channel(1);
         let read = move || {
-            // The caller may have given up.
+            // Sending fails if the `BackupPipe` was dropped before it was finished.
             let _ = result_sender.send(read_all(&source));
         };
         let verifier =
             background::thread("jeton-verify", read).map_err(io_error("verify", &path))?;
+
         Ok(Self { out, writer, chunks, verifier, is_sealed: false, result_receiver })
     }
 
-    /// Writes more bytes.
+    /// Writes the next bytes of the backup to the pipe, and passes a copy to the verifier thread.
     ///
     /// # Errors
     /// [`OfflineError::Io`], of the kind `BrokenPipe` if the pipe's reader is gone.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), OfflineError> {
         self.is_sealed |= self.writer.bytes == 0 && starts_sealed(bytes);
         self.writer.write(bytes)?;
-        // A reader that has found damage stops reading. It reports the damage at the end.
+        // Sending fails if the verifier has detected corruption and stopped. `finish` reports that
+        // error.
         let _ = self.chunks.send(Bytes::copy_from_slice(bytes));
         Ok(())
     }
@@ -90,12 +95,15 @@ impl BackupPipe {
         let Self { out, writer, chunks, verifier, is_sealed, result_receiver } = self;
         let path = writer.finish()?;
         let written = out.flush().map_err(io_error("write", &path))?;
+
+        // Closing the channel signals the end of the file to the verifier.
         drop(chunks);
         let result =
             result_receiver.recv().map_err(|_| io::Error::other("the reader has panicked"));
         let verified = result.map_err(io_error("verify", &path))?;
         // The thread has sent its result, and is ending.
         let _ = verifier.join();
+
         if is_sealed {
             return Ok(None);
         }
@@ -135,6 +143,7 @@ impl DiskFile for PipeOutput {
         if offset != *written {
             return unsupported();
         }
+
         out.write_all(bytes)?;
         *written += bytes.len() as u64;
         Ok(())
@@ -152,6 +161,7 @@ impl DiskFile for PipeOutput {
 /// Presents the streamed chunks as a file that can be read once, sequentially.
 struct ChunkReader {
     total: u64,
+    /// The incoming chunks, and the unread remainder of the current chunk.
     chunks: Mutex<(Receiver<Bytes>, Bytes)>,
 }
 
@@ -171,6 +181,7 @@ impl DiskFile for ChunkReader {
                 Err(_) => return Ok(0),
             }
         }
+
         let data = remaining.split_to(remaining.len().min(buffer.len()));
         buffer[..data.len()].copy_from_slice(&data);
         Ok(data.len())

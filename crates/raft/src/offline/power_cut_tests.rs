@@ -23,10 +23,11 @@ use crate::store::stores::check_continuity;
 const FILE: &str = "/operator/backup";
 const DIR: &str = "/data";
 const NOW: UnixMs = UnixMs(1_800_000_000_000);
-/// Proofs in the backup: enough rows for several writes.
+/// Number of `SeenOnce` rows in the backup. There are enough that a restore needs several disk
+/// writes.
 const PROOFS: u8 = 20;
 
-/// The restore's clock: a minute after the backup.
+/// A clock that always reads one minute after the backup was made.
 struct RestoreClock;
 
 impl Clock for RestoreClock {
@@ -68,7 +69,7 @@ fn operations() -> Vec<Operation> {
     [Operation::CreateTenant(create)].into_iter().chain((0..PROOFS).map(seen)).collect()
 }
 
-/// A backup on the operator's disk.
+/// Creates a backup of a small state on an in-memory disk, and opens it.
 fn backup() -> BackupInput {
     let disk = MemDisk::new();
     for dir in ["/old", "/operator"] {
@@ -76,12 +77,15 @@ fn backup() -> BackupInput {
     }
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let (state, _) = State::open(shared, Path::new("/old"), StateOptions::default()).unwrap();
+
+    // Apply each operation as a log entry of its own.
     let mut machine = Machine::new();
     for (index, operation) in (1..).zip(operations()) {
         let request = RequestName { id: RequestId([index as u8; 16]), age: DurationMs(0) };
         let tenant = Some(TenantId::new("acme").unwrap());
         let commands = vec![Arc::new(Command { tenant, request: Some(request), operation })];
         let entry = Entry { stamp: NOW, lease_advance: DurationMs(1), commands };
+
         let mut changes = state.begin().unwrap();
         machine.apply(&mut changes, LogIndex(index), &entry, &mut AssertSuccess).unwrap();
         let meta = machine.meta().clone();
@@ -90,6 +94,8 @@ fn backup() -> BackupInput {
         let (rows, form) = MarkerForm::restored(meta, level, applied, &membership());
         changes.commit(Marker { index, rows, opaque: form.encode() });
     }
+
+    // Write a backup of the resulting state.
     state.checkpoint(&|_| Ok(())).unwrap();
     let base = state.build_base().unwrap().unwrap();
     let header = |marker: &Marker, rows: u64| {
@@ -98,6 +104,7 @@ fn backup() -> BackupInput {
         let release = "test".to_owned();
         Ok(Header { cluster, node: 7, meta, made_at: NOW, rows, release }.encode())
     };
+
     let path = Path::new("/operator/made");
     let (written, _) = write_backup(&disk, &base.path, path, &backup::strip, &header).unwrap();
     let file = disk.create_new(Path::new(FILE)).unwrap();
@@ -132,7 +139,7 @@ impl RestoreHost {
         self.disk.crash(loss);
     }
 
-    /// The stamp of the directory, as a node's start would read it.
+    /// Reads the directory's `STAMP` file in the same way as a starting node.
     fn read_stamp(&self) -> Result<Option<Stamp>, DataDirError> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         DataDir::open(disk, Path::new(DIR), ExpectedOwner::default()).map(|dir| dir.stamped())
@@ -147,18 +154,21 @@ impl RestoreHost {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let dir = Arc::new(DataDir::open(disk, Path::new(DIR), ExpectedOwner::default()).unwrap());
         let disk = encryption::open(&dir, &self.keys, &random::random).unwrap();
+
         let log_dir = Path::new(DIR).join("log");
         let state_dir = Path::new(DIR).join("state");
         let parts = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
         parts.check_log_exists().unwrap();
+
         let options = LogOptions { inline: true, segment_bytes: 4 << 10, ..LogOptions::default() };
         let (log, _) = RaftLog::open(Arc::clone(&disk), &log_dir, options).unwrap();
         let (state, report) = State::open(disk, &state_dir, StateOptions::default()).unwrap();
-        assert_eq!(report.findings, [], "nothing is left to do");
+        assert_eq!(report.findings, [], "the state must need no repair");
         parts.check(&log, true).unwrap();
         let base = state.base().map(|base| base.marker.index);
         check_continuity(&log.state(), state.marker().map(|marker| marker.index), base).unwrap();
-        assert!(log.state().vote.is_some(), "it leads");
+        assert!(log.state().vote.is_some(), "the log must contain a vote");
+
         let form = MarkerForm::from_marker(state.marker().as_ref()).unwrap();
         assert_eq!(form.meta().base, RestoreClock.wall().0 * 1_000);
         let rows = state.view().scan(&[], &[0xff], usize::MAX).unwrap();
@@ -177,7 +187,8 @@ enum RestoreState {
     Complete,
 }
 
-/// Checks what the power failure has left, and restores again.
+/// Returns the state in which a power failure has left the directory. If the restore is incomplete,
+/// also checks that a second attempt succeeds.
 fn restore_state(target: RestoreHost, source: &BackupInput) -> RestoreState {
     let outcome = match target.read_stamp() {
         Ok(None) => RestoreState::Nothing,
@@ -189,12 +200,13 @@ fn restore_state(target: RestoreHost, source: &BackupInput) -> RestoreState {
             RestoreState::Partial
         }
         Ok(Some(stamp)) => {
-            assert!(stamp.incarnation.is_some(), "only a whole one is a node's");
+            assert!(stamp.incarnation.is_some(), "a usable directory must have an incarnation");
             target.assert_complete();
             return RestoreState::Complete;
         }
-        Err(other) => panic!("unknown: {other}"),
+        Err(other) => panic!("unexpected error: {other}"),
     };
+
     target.restore(source).unwrap();
     target.assert_complete();
     outcome
@@ -211,6 +223,7 @@ fn power_cut_leaves_restore_absent_complete_or_marked_partial() {
     cut_at_every_call(&encrypted, &LOSSES[2..3]);
 }
 
+/// Cuts the power after 0, 1, 2, … disk operations, until a restore runs to completion.
 fn cut_at_every_call(keys: &OperatorKeys, losses: &[Loss]) {
     let source = backup();
     let mut seen = BTreeSet::new();
@@ -220,24 +233,29 @@ fn cut_at_every_call(keys: &OperatorKeys, losses: &[Loss]) {
             let target = RestoreHost { keys: keys.clone(), ..RestoreHost::default() };
             target.disk.stop_after(calls);
             let restored = target.restore(&source);
+
             if !target.disk.stopped() {
+                // The restore finished before the power was cut.
                 restored.unwrap();
                 target.crash(loss);
                 assert_eq!(
                     restore_state(target, &source),
                     RestoreState::Complete,
-                    "the second attempt restores all"
+                    "a finished restore must survive a power cut"
                 );
-                assert!(calls > 20, "only {calls} calls: what was cut?");
+                assert!(calls > 20, "the restore made only {calls} disk operations");
                 break;
             }
+
             restored.unwrap_err();
             target.crash(loss);
             let outcome = restore_state(target, &source);
+            // A later power cut must never leave less progress than an earlier one.
             assert!(outcome >= last, "{outcome:?} after {calls} calls, {last:?} before");
             last = outcome;
             seen.insert(format!("{last:?}"));
         }
     }
+
     assert_eq!(seen.len(), 3, "{seen:?}");
 }

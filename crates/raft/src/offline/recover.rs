@@ -1,10 +1,10 @@
 //! Makes a new cluster from one surviving directory, after a majority of the old cluster is lost
 //! for ever.
 //!
-//! That directory may be the last one, so it is never written to. Its log and state are copied, and
-//! the whole log is applied to the copy. That includes entries that this node did not know to be
-//! committed, since they may have been acknowledged. The rows are then restored like a backup
-//! ([`super`]), into another directory:
+//! The surviving directory may be the last copy of the data, so it is never modified. Its log and
+//! state are copied, and the whole log is applied to the copy. This includes entries that the node
+//! did not know to be committed, because the leader may have acknowledged them. The resulting rows
+//! are then restored like a backup ([`super`]), into a new directory:
 //!
 //! | step | a crash after it leaves |
 //! |---|---|
@@ -13,9 +13,11 @@
 //! | restore the file | as a restore: nothing, or a directory in which no node starts |
 //! | the caller removes `scratch` | the directory of a single node that starts |
 //!
-//! If the surviving directory is encrypted, so are the copies, that file and the new directory.
+//! If the surviving directory is encrypted, the copies, the file of rows and the new directory are
+//! encrypted, too.
 //!
-//! In each case the surviving directory is unchanged: empty the new one, and begin again.
+//! After a crash at any step, the surviving directory is unchanged: empty the new directory, and
+//! start again.
 //!
 //! The other nodes can't join the new cluster: it has another cluster id, which peers compare on
 //! each call. Clients that watch revocations notice the new id as well, and fetch a snapshot.
@@ -43,7 +45,7 @@ use crate::types::NodeId;
 /// The result of a recovery.
 #[derive(Debug)]
 pub struct RecoveryReport {
-    /// The restored directory.
+    /// The result of restoring the surviving node's rows into the new directory.
     pub restored: RestoreReport,
     /// The lost cluster.
     pub cluster: ClusterId,
@@ -55,7 +57,8 @@ pub struct RecoveryReport {
     pub position: Position,
     /// The cluster time of the last entry. Writes acknowledged later may be missing.
     pub clock: UnixMs,
-    /// Damage that was repaired with other files of the directory.
+    /// Descriptions of the damage that could be repaired from other files of the surviving
+    /// directory.
     pub repaired: Vec<String>,
     /// A warning, if a key was given but the directory contains unencrypted files.
     pub plaintext_warning: Option<String>,
@@ -80,15 +83,20 @@ pub fn recover(
     if !survivor.is_complete() {
         return Err(OfflineError::NotWhole { dir: from.to_owned(), reason: repaired.join("; ") });
     }
+
     let stamp = survivor.stamp().filter(|stamp| stamp.incarnation.is_some());
     let never_formed = || OfflineError::NeverFormed(from.to_owned());
     let stamp = stamp.ok_or_else(never_formed)?;
+
+    // Apply the whole log to the copy, and collect all rows in a base file.
     survivor.replay_all()?;
     let disk = Arc::clone(survivor.disk());
     let state = survivor.into_state().ok_or_else(never_formed)?;
     state.checkpoint(&|_| Ok(())).map_err(OfflineError::State)?;
     state.build_base().map_err(OfflineError::State)?;
     let base = state.base().ok_or_else(never_formed)?;
+
+    // Convert the base file into a temporary backup.
     let clock = SystemClock;
     let identity = Identity { cluster: stamp.cluster, node: stamp.node };
     let header = |marker: &Marker, rows: u64| {
@@ -99,12 +107,15 @@ pub fn recover(
         write_backup(disk.as_ref(), &base.path, &path, &strip_for_recovery, &header)
             .map_err(OfflineError::File)?;
     let source = BackupInput { path, file, bytes, encrypted: false, key: None };
+
+    // Restore that backup. The tenants in `keep` are exempt from the cutoff.
     let all_tenants = || super::read_all(&source).map(|verified| verified.survey.tenants);
     let restore = Restore {
         keep: if revoke_all { BTreeSet::new() } else { all_tenants()? },
         ..restore.clone()
     };
     let restored = restore_on(&Target::default(), &source, &restore, &clock)?;
+
     let meta = &restored.backup.header.meta;
     Ok(RecoveryReport {
         cluster: stamp.cluster,
@@ -118,8 +129,9 @@ pub fn recover(
     })
 }
 
-/// Strips a row as for a backup, but keeps sealed successors: a client that did not receive its new
-/// token before the cluster was lost may still retry. Only that client can decrypt it.
+/// Removes from a row what a backup omits, but keeps the sealed successor of a family. A client
+/// that did not receive its new token before the cluster was lost may still retry, and only that
+/// client can decrypt the successor.
 fn strip_for_recovery(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
     match inspect::kind_name(key) {
         "family" => Ok(Some(value.clone())),

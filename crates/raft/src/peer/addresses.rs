@@ -1,6 +1,6 @@
-//! The current address of each member. The log contains the address at its last change. A member
-//! that has moved since has reported its new address itself ([`crate::membership::introductions`]).
-//! The more recent address wins.
+//! Tracks the current address of each member. There are two sources: the membership in the Raft
+//! log, and the member itself, which announces a new address when it has moved
+//! ([`crate::membership::introductions`]). The more recent address wins.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,10 @@ impl Addresses {
     ) {
         let mut known = self.0.lock();
         let mut previous = std::mem::take(&mut *known);
+
         for (node, member) in members {
+            // Keep an address that the member has reported, unless its address in the log has
+            // changed.
             let current = match previous.remove(node) {
                 Some(KnownAddress { logged, current })
                     if logged.as_ref().is_none_or(|address| address == member) =>
@@ -55,8 +58,8 @@ impl Addresses {
         self.0.lock().get(&node).map(|known| known.current.clone())
     }
 
-    /// The addresses of a member in the log; `None` if the log, as far as it was read, has no such
-    /// member.
+    /// Returns a member's addresses as recorded in the Raft log, or `None` if the latest membership
+    /// read from the log doesn't contain the node.
     pub(crate) fn logged(&self, node: NodeId) -> Option<Member> {
         self.0.lock().get(&node)?.logged.clone()
     }
@@ -92,14 +95,16 @@ mod tests {
         update_from_log("a");
         assert_eq!(addresses.get(3), Some(member_at("a")));
         assert!(addresses.record_move(3, &member_at("b")));
-        assert!(!addresses.record_move(3, &member_at("b")), "no news");
+        assert!(!addresses.record_move(3, &member_at("b")), "the address is unchanged");
+
         update_from_log("a");
         assert_eq!(
             addresses.get(3),
             Some(member_at("b")),
-            "the log only repeats what it said before"
+            "an unchanged address in the log must not replace the reported address"
         );
         assert_eq!(addresses.uncommitted_moves(), BTreeMap::from([(3, member_at("b"))]));
+
         update_from_log("c");
         assert_eq!(addresses.get(3), Some(member_at("c")));
         assert!(addresses.uncommitted_moves().is_empty());
@@ -111,7 +116,8 @@ mod tests {
         assert!(addresses.record_move(3, &member_at("b")));
         addresses.update_from_log([(&3, &member_at("a"))].into_iter());
         assert_eq!(addresses.get(3), Some(member_at("b")));
+
         addresses.update_from_log(std::iter::empty());
-        assert_eq!(addresses.get(3), None, "it was removed");
+        assert_eq!(addresses.get(3), None, "a removed member has no address");
     }
 }

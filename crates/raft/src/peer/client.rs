@@ -1,5 +1,5 @@
-//! The calls from a node to its peers: openraft's network factory, the leader's services, and the
-//! calls that need no cluster.
+//! The client side of the peer protocol: openraft's network factory, the RPCs to the leader, and
+//! the RPCs for forming or joining a cluster.
 
 pub(crate) mod commit_notice;
 pub(crate) mod connect;
@@ -57,12 +57,12 @@ use vote_stream::{PersistedVote, VoteStreams};
 
 /// Timeout for a health report. A slower report is useless for comparing clocks.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for opening the leader's stream of commit promises.
+/// Timeout for subscribing to the leader's early commit notifications: see [`Peers::promises`].
 const PROMISES_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The result of a call to a member, whose error names the member.
+/// The result of an RPC to a known member. The error contains the member's node id.
 type CallResult<T> = Result<T, CallError>;
-/// The result of a call to an address.
+/// The result of an RPC to a peer address. The error contains the address, but no node id.
 type PeerResult<T> = Result<T, PeerCallError>;
 
 /// A node's connections to all of its peers. Cheap to clone: connections are shared.
@@ -84,7 +84,8 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Connects on behalf of the node `identity`. Reads the base files that it sends from `disk`.
+    /// Creates the peer client of the node `identity`. Connections are opened on first use.
+    /// Snapshots for other nodes are read from `disk`.
     #[must_use]
     pub fn new(connector: Arc<dyn Connector>, identity: Identity, disk: Arc<dyn Disk>) -> Self {
         Self {
@@ -111,8 +112,8 @@ impl Peers {
         self.connections.forget(address);
     }
 
-    /// Makes the next call to node `to` open a new connection, after a call got no response. Calls
-    /// in flight keep their connection.
+    /// Makes the next call to node `to` open a new connection. Use this after a call got no
+    /// response. Calls in flight keep the old connection.
     pub(super) fn reconnect(&self, to: NodeId, address: &str, lane: Lane) {
         self.connections.replace(address, to, lane);
     }
@@ -125,6 +126,7 @@ impl Peers {
             vote_errors.remove(&peer);
             return;
         };
+
         let why = error.to_string();
         if vote_errors.get(&peer) != Some(&why) {
             tracing::warn!(peer, why, "a node could not be asked for its vote");
@@ -142,12 +144,13 @@ impl Peers {
         &self.recipients
     }
 
-    /// Returns a member's current peer address. Falls back to `logged`, its address in the log.
+    /// Returns a member's current peer address, or `address_in_log` if none is known.
     pub(super) fn address(&self, node: NodeId, logged: &str) -> String {
         self.addresses.get(node).map_or_else(|| logged.to_owned(), |member| member.peer_addr)
     }
 
-    /// Adds the headers for node `to` to a message.
+    /// Wraps a message in a request whose headers identify the cluster, this node and the receiver
+    /// `to`.
     pub(super) fn request_to<T>(&self, message: T, to: NodeId) -> Request<T> {
         let Identity { cluster, node } = self.identity;
         request_with_headers(message, cluster, node, to)
@@ -186,11 +189,13 @@ impl Peers {
         rpc_timeout: Duration,
     ) -> PeerResult<StreamAppendResult<TypeConfig>> {
         self.recipients.wait(to, address, rpc_timeout).await?;
+
         let mut client = self.raft_client(to, address, Lane::Liveness)?;
         let message = pb::HeartbeatRequest { append: Some(append) };
         let call = client.heartbeat(self.request_to(message, to));
         let response = call_with_timeout(rpc_timeout, address, call).await?;
-        let append = required(response.append, "a heartbeat answer without one");
+
+        let append = required(response.append, "the heartbeat response has no result");
         append
             .and_then(append_result_from_pb)
             .map_err(|reason| PeerCallError::malformed(address, reason))
@@ -220,8 +225,11 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
 /// Peer RPCs other than openraft's. `to` is the peer's id, and `member` holds its addresses.
 /// Connections are opened lazily.
 impl Peers {
-    /// Requests a read index from the leader. The leader skips its quorum check if `counted`
-    /// matches its leadership, which the caller has then confirmed with a quorum itself.
+    /// Requests a read index from the leader.
+    ///
+    /// If the caller confirms the leader with a quorum itself, it passes the leadership that it
+    /// checks as `counted`. The leader skips its own quorum check if that leadership is still
+    /// current.
     pub async fn read_index(
         &self,
         to: NodeId,
@@ -233,11 +241,13 @@ impl Peers {
         let address = &self.address(to, &member.peer_addr);
         let remaining = deadline.saturating_duration_since(Instant::now());
         let mut client = self.leader_client(to, address, Lane::Log).map_err(attach_node_id(to))?;
+
         let counted = counted.map(leadership_to_pb);
         let message = pb::ReadIndexRequest { timeout_ms: millis(remaining), counted };
         let call = client.read_index(self.request_to(message, to));
         let response =
             call_with_timeout(remaining, address, call).await.map_err(attach_node_id(to))?;
+
         match response.result {
             Some(Case::Confirmed(confirmed)) => Ok(ConfirmedIndex {
                 index: confirmed.index,
@@ -245,13 +255,14 @@ impl Peers {
                 stamp: UnixMs(confirmed.stamp_unix_ms),
             }),
             Some(Case::NotLeader(not_leader)) => Err(not_leader_from_pb(not_leader).into()),
-            Some(Case::NoQuorum(_)) => Err(refused(to, "no quorum confirmed it in time")),
+            Some(Case::NoQuorum(_)) => Err(refused(to, "no quorum confirmed its leadership in time")),
             Some(Case::Stopping(_)) => Err(refused(to, "it is stopping")),
-            None => Err(refused(to, "a read index answer without a result")),
+            None => Err(refused(to, "the read index response has no result")),
         }
     }
 
-    /// Subscribes to the leader's commit promises. The stream ends at the first error.
+    /// Subscribes to the leader's commit promises: the ids of entries that are committed as soon as
+    /// this node has fsynced them. The stream ends at the first error.
     pub async fn promises(
         &self,
         to: NodeId,
@@ -262,6 +273,7 @@ impl Peers {
         let call = client.promises(self.request_to(pb::PromisesRequest {}, to));
         let promises =
             call_with_timeout(PROMISES_TIMEOUT, address, call).await.map_err(attach_node_id(to))?;
+
         let entry = |promise: Result<pb::PromisesResponse, _>| promise.ok()?.entry;
         Ok(promises
             .scan((), move |(), promise| std::future::ready(entry(promise).map(log_id_from_pb))))
@@ -291,6 +303,7 @@ impl Peers {
         let address = &self.address(to, &member.peer_addr);
         let remaining = deadline.saturating_duration_since(Instant::now());
         let mut client = self.leader_client(to, address, Lane::Log).map_err(attach_node_id(to))?;
+
         let message = pb::ReadRequest { operation, timeout_ms: millis(remaining) };
         let call = client.read(self.request_to(message, to));
         Ok(call_with_timeout(remaining, address, call).await.map_err(attach_node_id(to))?.result)
@@ -313,8 +326,9 @@ impl Peers {
         Ok(!matches!(response, Err(StreamAppendError::HigherVote(_))))
     }
 
-    /// Notifies a member that this node has lost the leadership of the vote `lost`. A member that
-    /// misses the notification waits until the lease expires.
+    /// Notifies a member that this node is no longer the leader that `lost_vote` elected, so that
+    /// the member can vote for another node at once. A member that misses the notification waits
+    /// until the leader lease expires.
     pub async fn release_lease(
         &self,
         to: NodeId,
@@ -323,15 +337,15 @@ impl Peers {
         rpc_timeout: Duration,
     ) {
         let mut network = self.network(to, member, Lane::Liveness);
-        // A leader that names itself as its successor transfers nothing, but ends its lease.
+        // A leadership transfer from the leader to itself has only one effect: it ends the lease.
         let request = TransferLeaderRequest::new(lost, lost.leader_id.node_id, None);
         if let Err(error) = network.transfer_leader(request, RPCOption::new(rpc_timeout)).await {
             tracing::debug!(peer = to, %error, "a member was not released from its lease");
         }
     }
 
-    /// Returns whether `vote` is at least as new as the member's persisted vote, or `None` if its
-    /// release lacks this RPC. The caller must apply a timeout.
+    /// Returns whether `vote` is at least as new as the member's persisted vote, or `None` if the
+    /// member runs an older release without this RPC. The caller must apply a timeout.
     pub async fn confirms_vote(
         &self,
         to: NodeId,
@@ -344,7 +358,7 @@ impl Peers {
         }
     }
 
-    /// Sends this member's report to the leader.
+    /// Sends this node's health report to the leader.
     pub async fn report(
         &self,
         to: NodeId,
@@ -355,6 +369,7 @@ impl Peers {
         let address = &self.address(to, &member.peer_addr);
         let mut client =
             self.leader_client(to, address, Lane::Liveness).map_err(attach_node_id(to))?;
+
         let message = pb::ReportRequest {
             wall_unix_ms: report.wall.0,
             applied_index: report.applied,
@@ -378,9 +393,11 @@ impl Peers {
             chosen_term: report.chosen_term,
             wants_base_turn: report.wants_base_turn,
         };
+
         let call = client.report(self.request_to(message, to));
         let response =
             call_with_timeout(REPORT_TIMEOUT, address, call).await.map_err(attach_node_id(to))?;
+
         match response.result {
             Some(Case::Accepted(accepted)) => Ok(ReportResponse {
                 median: accepted.median_unix_ms.map(UnixMs),
@@ -392,7 +409,7 @@ impl Peers {
                 base_turn_taken: accepted.base_turn_taken,
             }),
             Some(Case::NotLeader(not_leader)) => Err(not_leader_from_pb(not_leader).into()),
-            None => Err(refused(to, "a report answer without a result")),
+            None => Err(refused(to, "the response to the health report has no result")),
         }
     }
 
@@ -409,19 +426,21 @@ impl Peers {
         let remaining = deadline.saturating_duration_since(Instant::now());
         let mut client =
             self.leader_client(to, address, Lane::Liveness).map_err(attach_node_id(to))?;
+
         let message = pb::AppliedRequest { position: position.0, timeout_ms: millis(remaining) };
         let call = client.applied(self.request_to(message, to));
         Ok(call_with_timeout(remaining, address, call).await.map_err(attach_node_id(to))?.applied)
     }
 
-    /// Opens the ordered stream of forwarded commands to the leader. Returns at once. If no
-    /// connection can be made, it is reported through [`ForwardSink::broken`].
+    /// Opens the ordered stream that forwards commands to the leader. Returns without waiting for
+    /// the connection. A connection failure is reported through [`ForwardSink::on_closed`].
     pub fn forward(&self, to: NodeId, member: &Member, sink: Arc<dyn ForwardSink>) -> ForwardLink {
         forward::open(self.clone(), to, self.address(to, &member.peer_addr), sink)
     }
 }
 
-/// The calls that need no cluster: for bootstrap and for adding a node.
+/// A client for the RPCs that work before a node belongs to a cluster. They bootstrap a cluster and
+/// add nodes.
 #[derive(Clone)]
 pub(crate) struct JoinClient {
     connections: Arc<Connections>,
@@ -473,12 +492,13 @@ impl JoinClient {
         let mut client = self.client(address)?;
         let response =
             call_with_timeout(rpc_timeout, address, client.offer(offer_to_pb(offer))).await?;
+
         match response.result {
             Some(Case::Accepted(_)) => Ok(OfferResponse::Accepted),
             Some(Case::Refused(reason)) => Ok(OfferResponse::Refused(reason)),
             Some(Case::Later(reason)) => Ok(OfferResponse::RetryLater(reason)),
             None => {
-                Err(PeerCallError::malformed(address, "an offer was answered without a result"))
+                Err(PeerCallError::malformed(address, "the offer response has no result"))
             }
         }
     }

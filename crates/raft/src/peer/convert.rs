@@ -1,5 +1,5 @@
-//! Converts plain types to protobuf and back. Simple on purpose: each function converts one type,
-//! and its error names the missing field of a broken message.
+//! Converts the peer protocol's Rust types to protobuf and back. The code is deliberately simple:
+//! each function converts one type, and its error names the field that a malformed message lacks.
 
 pub(crate) mod health;
 
@@ -89,7 +89,7 @@ fn entry_to_pb(entry: &Entry) -> pb::LogEntry {
 fn entry_from_pb(entry: pb::LogEntry) -> Decoded<Entry> {
     let id = required(entry.log_id, "an entry has no log id")?;
     let kind =
-        u8::try_from(entry.kind).map_err(|_| MalformedMessage::new("an entry of no known kind"))?;
+        u8::try_from(entry.kind).map_err(|_| MalformedMessage::new("unknown kind of entry"))?;
     let payload = decode_payload(kind, entry.payload).map_err(MalformedMessage::new)?;
     Ok(Entry { log_id: log_id_from_pb(id), payload })
 }
@@ -107,6 +107,7 @@ pub(crate) fn append_to_pb(request: &AppendRequest) -> pb::AppendRequest {
 pub(crate) fn append_from_pb(request: pb::AppendRequest) -> Decoded<AppendRequest> {
     let previous = request.previous.map(log_id_from_pb);
     let first = previous.as_ref().map_or(0, |id| id.index.saturating_add(1));
+
     let mut entries = Vec::with_capacity(request.entries.len());
     for (next, entry) in (first..).zip(request.entries) {
         let entry = entry_from_pb(entry)?;
@@ -116,6 +117,7 @@ pub(crate) fn append_from_pb(request: pb::AppendRequest) -> Decoded<AppendReques
         }
         entries.push(entry);
     }
+
     Ok(AppendRequest {
         vote: vote_from_pb(request.vote)?,
         prev_log_id: previous,
@@ -136,7 +138,7 @@ pub(crate) fn append_result_to_pb(result: &AppendResult) -> pb::AppendResponse {
 
 pub(crate) fn append_result_from_pb(response: pb::AppendResponse) -> Decoded<AppendResult> {
     use pb::append_response::Result as Case;
-    Ok(match required(response.result, "an append answer without a result")? {
+    Ok(match required(response.result, "the append response has no result")? {
         Case::Matched(matched) => Ok(matched.last.map(log_id_from_pb)),
         Case::Conflict(id) => Err(StreamAppendError::Conflict(log_id_from_pb(id))),
         Case::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_from_pb(Some(vote))?)),
@@ -212,7 +214,7 @@ pub(crate) fn transfer_result_from_pb(
     response: pb::TransferLeaderResponse,
 ) -> Decoded<TransferResponse> {
     use pb::transfer_leader_response::Result as Case;
-    Ok(match required(response.result, "a transfer answer without a result")? {
+    Ok(match required(response.result, "the transfer response has no result")? {
         Case::Accepted(_) => Ok(()),
         Case::VoteChanged(changed) => Err(TransferLeaderError::VoteChanged {
             expected: vote_from_pb(changed.expected)?,
@@ -330,6 +332,7 @@ pub(crate) fn probe_response_from_pb(probe: pb::ProbeResponse) -> Decoded<ProbeR
     };
     let yielded_to =
         (!probe.yielded_to.is_empty()).then(|| ClusterId::from_slice(&probe.yielded_to));
+
     Ok(ProbeResponse {
         identity,
         formed: probe.formed,
@@ -354,6 +357,7 @@ pub(crate) fn offer_to_pb(offer: &Offer) -> pb::OfferRequest {
         }
         Purpose::Join { .. } => (pb::offer_request::Purpose::Join, Vec::new()),
     };
+
     pb::OfferRequest {
         purpose: purpose.into(),
         cluster_id: Bytes::copy_from_slice(&offer.identity.cluster.0),
@@ -377,6 +381,7 @@ pub(crate) fn offer_from_pb(offer: pb::OfferRequest) -> Decoded<Offer> {
     if offer.node_id == 0 {
         return Err(MalformedMessage::new("an offer without a node id"));
     }
+
     Ok(Offer {
         purpose,
         identity: identity_from_pb(&offer.cluster_id, offer.node_id)?,
@@ -400,7 +405,7 @@ pub(crate) fn introduction_to_pb(introduction: &Introduction) -> pb::Introductio
 pub(crate) fn introduction_from_pb(
     introduction: Option<pb::Introduction>,
 ) -> Decoded<Introduction> {
-    let introduction = required(introduction, "an introduction without a name")?;
+    let introduction = required(introduction, "the introduction is missing")?;
     let incarnation = <[u8; 16]>::try_from(introduction.incarnation.as_ref())
         .map_err(|_| MalformedMessage::new("an incarnation that isn't 16 bytes long"))?;
     Ok(Introduction {
@@ -438,7 +443,7 @@ pub(crate) fn introduction_response_from_pb(
         Some(Case::Removed(_)) => IntroductionResult::Removed,
         Some(Case::Impostor(reason)) => IntroductionResult::Impostor(reason),
         Some(Case::Later(reason)) => IntroductionResult::RetryLater(reason),
-        None => return Err(MalformedMessage::new("an introduction was answered without a result")),
+        None => return Err(MalformedMessage::new("the introduction response has no result")),
     };
     Ok(IntroductionResponse { result, members: response.members })
 }

@@ -13,11 +13,13 @@ use crate::types::{
     StoredMembership, log_id, vote,
 };
 
-/// Decodes a message from a peer. The first byte is its type. Returns whether it is accepted.
+/// Decodes a message from a peer. The first byte selects the message type. Returns whether the
+/// remaining bytes are a valid message of that type.
 pub fn peer_message(bytes: &[u8]) -> bool {
     fn decodes<M: Message + Default, T, E>(bytes: &[u8], read: impl Fn(M) -> Result<T, E>) -> bool {
         M::decode(bytes).is_ok_and(|message| read(message).is_ok())
     }
+
     let Some((kind, bytes)) = bytes.split_first() else { return false };
     match kind {
         0 => decodes(bytes, convert::append_from_pb),
@@ -50,10 +52,12 @@ pub fn peer_messages(entry: &[u8]) -> Vec<Vec<u8>> {
     let members = BTreeMap::from([1, 2, 3].map(member));
     let membership = RaftMembership::new(vec![BTreeSet::from([1, 2])], members).unwrap_or_default();
     let proposal = Proposal::from(Bytes::copy_from_slice(entry));
+
     let meta = SnapshotMeta {
         last_log_id: Some(id_at(6)),
         last_membership: StoredMembership::new(Some(id_at(2)), membership.clone()),
     };
+
     let payloads = [Payload::Blank, Payload::Normal(proposal), Payload::Membership(membership)];
     let append = AppendRequest {
         vote,
@@ -64,6 +68,8 @@ pub fn peer_messages(entry: &[u8]) -> Vec<Vec<u8>> {
             .collect(),
         leader_commit: Some(id_at(6)),
     };
+
+    // Each seed begins with the type byte that `peer_message` expects.
     let begin = convert::snapshot_begin_to_pb(&vote, &meta, "base".to_owned(), 4_096);
     let append = convert::append_to_pb(&append).encode_to_vec();
     vec![[vec![0], append].concat(), [vec![1], begin.encode_to_vec()].concat()]
@@ -74,7 +80,7 @@ pub fn record(index: u64, bytes: Bytes) {
     drop(decode_record(index, bytes));
 }
 
-/// Decodes a vote or a committed log id of the log.
+/// Decodes `bytes` both as a stored vote and as a stored log id, and discards the results.
 pub fn marks(bytes: &[u8]) {
     drop((decode_vote(bytes), decode_log_id(bytes)));
 }

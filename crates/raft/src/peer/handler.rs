@@ -31,30 +31,35 @@ use crate::types::reply_sink::{CommandLocation, ReplySink};
 use crate::types::trouble::Trouble;
 use crate::types::{LogId, Member, NodeId, Vote};
 
-/// The calls of the peer server. Implemented by the node.
+/// The operations that the peer server needs from its node in order to serve RPCs.
 #[tonic::async_trait]
 pub trait PeerHandler: Send + Sync + 'static {
     /// Returns this node's cluster id and node id. Every peer RPC is checked against them.
     fn identity(&self) -> (ClusterId, NodeId);
 
-    /// The consensus module: append, vote, pre-vote, snapshot, transfer of leadership.
+    /// Returns the openraft instance, which handles appends, votes, pre-votes, snapshots and
+    /// leadership transfers.
     fn raft(&self) -> &Raft;
 
     /// Returns this node's persisted vote. A newer vote is visible here before it counts in any
     /// election. Fails if the node is stopping.
     fn persisted_vote(&self) -> Result<Option<Vote>, ReadIndexError>;
 
-    /// The vote of a healthy leader that openraft no longer protects from pre-votes.
+    /// Returns the current leader's vote if this node must reject pre-votes on its behalf. This is
+    /// the case if the leader was considered down but is reachable again, because openraft itself
+    /// then no longer rejects them.
     fn protected_vote(&self) -> Option<Vote> {
         None
     }
 
-    /// Handles a follower's forwarded commands in order. Each gets exactly one reply through
-    /// `replies`, in any order: [`ProposeError::NotProposed`] if this node is not the leader.
+    /// Handles a follower's forwarded commands in order. Each command gets exactly one reply
+    /// through `replies`, and the replies may come in any order. If this node is not the leader,
+    /// the reply is [`ProposeError::NotProposed`].
     fn handle_forwarded(&self, from: NodeId, commands: Vec<Forwarded>, replies: Arc<dyn ReplySink>);
 
-    /// Waits for a read index that a quorum confirmed after this call began. Many calls share one
-    /// round. If the caller has `counted` the votes for this node's leadership, there is no round.
+    /// Waits for a read index that a quorum confirmed after this call began. Concurrent calls share
+    /// one quorum check. The check is skipped if `counted` identifies this node's current
+    /// leadership, which the caller then confirms with a quorum itself.
     async fn read_index(
         &self,
         counted: Option<LeadershipId>,
@@ -76,7 +81,8 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// they reach openraft, which would block all calls while it waits for the disk.
     fn has_log_space(&self, bytes: usize) -> bool;
 
-    /// Takes a member's clock and digests, and returns the leader's evaluation.
+    /// Handles a member's health report. Returns the cluster's time and the state digests that a
+    /// majority agrees on. Fails if this node is not the leader.
     fn health_report(&self, report: HealthReport) -> Result<ReportResponse, NotLeader>;
 
     /// The directory for snapshots that are being received. It is the state's directory, so that
@@ -91,8 +97,10 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// error contains the reason; the file is then deleted and sent again.
     async fn verify_snapshot(&self, received: &Snapshot) -> Result<(), String>;
 
-    /// Waits until the log is on disk up to an index. A base file that this node doesn't need is
-    /// acknowledged as if its log contained the same, so the log must be durable.
+    /// Waits until the log is fsynced up to `index`.
+    ///
+    /// openraft ignores a snapshot whose entries are already in the log, but still acknowledges it.
+    /// Those entries must be durable before the acknowledgement is sent.
     async fn wait_synced(&self, index: u64) -> Result<(), String>;
 
     /// Returns all members, including learners, and the leader if known, for a probe response.
@@ -107,7 +115,7 @@ pub trait PeerHandler: Send + Sync + 'static {
 pub struct Introduction {
     /// The node's id and its cluster.
     pub identity: Identity,
-    /// The incarnation of the member's data directory.
+    /// The random id that the member's data directory received when the node first used it.
     pub incarnation: Incarnation,
     /// The boot ids recorded in the data directory, with the current boot last.
     pub boot_ids: Vec<u64>,
@@ -131,9 +139,10 @@ pub enum IntroductionResult {
     Accepted(Introduction),
     /// The caller is no longer a member.
     Removed,
-    /// The caller's directory is not the member's. Contains the reason.
+    /// The caller uses a member's node id, but not that member's data directory. Contains the
+    /// reason.
     Impostor(String),
-    /// Undecided for now. Contains the reason.
+    /// The responding node can't decide yet, so the caller should retry. Contains the reason.
     RetryLater(String),
 }
 
@@ -153,18 +162,20 @@ pub struct ClusterView {
     pub members: Vec<(NodeId, Member)>,
     /// The leader.
     pub leader: Option<NodeId>,
-    /// Where the cluster's positions begin, see [`crate::health::other_clusters`]. `None` from an
-    /// older release, or a node that doesn't run yet.
+    /// The start of the cluster's positions, by which the ages of two clusters are compared: see
+    /// [`crate::health::other_clusters`]. `None` if the node runs an older release or is still
+    /// starting.
     pub begins_at: Option<u64>,
     /// Whether the node has tenants and is serving, which implies a quorum.
     pub serves: bool,
     /// Whether the cluster has a family, a session, a record or a Redis key.
     pub has_logins: bool,
-    /// The older cluster that this node has yielded to. If set, the node refuses all calls.
+    /// The older cluster of which this node's cluster has turned out to be a duplicate. If set, the
+    /// node refuses all calls.
     pub yielded_to: Option<ClusterId>,
 }
 
-/// Why there is no read index.
+/// The reason why a node can't provide a read index.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReadIndexError {
     /// This node does not lead.
@@ -178,18 +189,20 @@ pub enum ReadIndexError {
     Stopping,
 }
 
-/// Every member sends this to the leader once a second, and at once when the leader changes.
+/// A member's status, which it sends to the leader once a second, and immediately after a change of
+/// leader.
 #[derive(Debug, Clone, Default)]
 pub struct HealthReport {
     /// The member that reports.
     pub node: NodeId,
     /// The member's wall clock when it sent the report.
     pub wall: UnixMs,
-    /// The cluster time of the report, if the member has received it from a leader since startup.
+    /// The cluster's time when the report was sent. `None` if the member has not learned that time
+    /// from a leader since it started.
     pub clock: Option<UnixMs>,
     /// The member's applied index.
     pub applied: u64,
-    /// The member's newest digests, oldest first, at most 16.
+    /// The member's latest digests of its whole state, oldest first. There are at most 16.
     pub digests: Vec<(Position, StateDigest)>,
     /// The highest level that the member's release supports.
     pub level: Level,
@@ -197,9 +210,9 @@ pub struct HealthReport {
     pub disk_full: bool,
     /// Whether the member is a learner that should be promoted once it has caught up.
     pub wants_vote: bool,
-    /// The incarnation of the member's directory. `None` from an older release.
+    /// The random id of the member's data directory. `None` if the member runs an older release.
     pub incarnation: Option<Incarnation>,
-    /// The names in the certificate of the connection, if it had one.
+    /// The names in the TLS certificate that the member presented, if it presented one.
     pub certificate: Option<Names>,
     /// The member's release. Empty from older releases.
     pub release: String,
@@ -209,7 +222,7 @@ pub struct HealthReport {
     pub report: Bytes,
     /// How well the member is suited to lead. `None` from an older release.
     pub candidacy: Option<Candidacy>,
-    /// The term whose leader an operator has chosen, as far as the member knows. 0: none.
+    /// The term whose leader was chosen by an operator, or 0 if the member knows of no such choice.
     pub chosen_term: u64,
     /// Whether the member wants to write a large base file, or is writing one.
     pub wants_base_turn: bool,
@@ -220,7 +233,8 @@ pub struct HealthReport {
 pub struct ReportResponse {
     /// Median of the voters' clocks, if a majority has reported lately.
     pub median: Option<UnixMs>,
-    /// The cluster's clock, if it is certain. `None` from an older release.
+    /// The cluster's time. `None` if the leader may still correct its clock, or runs an older
+    /// release.
     pub clock: Option<UnixMs>,
     /// Digests that a majority of voters agree on, oldest first, at most 16.
     pub agreed: Vec<(Position, StateDigest)>,
@@ -243,18 +257,17 @@ pub struct ClusterHealth {
     pub troubles: Vec<(NodeId, Trouble)>,
 }
 
-/// Receives the replies of a forward stream. Must not block.
+/// Receives the replies to commands that were forwarded to the leader. Its methods must not block.
 ///
-/// [`super::ForwardLink`] has
-/// `async fn send(&self, commands: Vec<Forwarded>) -> Result<(), LinkBroken>`. It keeps the order,
-/// and waits while too many bytes are in flight. An error means that nothing of this call was sent.
-/// Dropping the link closes the stream.
+/// The commands are sent with [`super::ForwardLink::send`], which preserves their order and waits
+/// while too many bytes are in flight. If that call fails, none of its commands was sent. Dropping
+/// the link closes the stream.
 pub trait ForwardSink: Send + Sync {
     /// Delivers the reply to the command with `tag`. An error indicates whether the command may
     /// have been appended to a log.
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>);
 
-    /// Reports where the command under `tag` is in the leader's log.
+    /// Reports where in its log the leader has appended the command with `tag`.
     fn placed(self: Arc<Self>, _tag: u64, _place: CommandLocation) {}
 
     /// Reports that the stream has ended. Called exactly once, after the last reply. The outcome of

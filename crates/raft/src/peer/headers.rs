@@ -10,7 +10,7 @@ const CLUSTER_HEADER: &str = "jeton-cluster";
 const SENDER_HEADER: &str = "jeton-from";
 const RECEIVER_HEADER: &str = "jeton-to";
 
-/// Adds the headers for node `to` to a message.
+/// Wraps a message in a request whose headers identify the cluster, the sender and the receiver.
 pub(super) fn request_with_headers<T>(
     message: T,
     cluster: ClusterId,
@@ -32,7 +32,7 @@ pub(super) fn request_with_headers<T>(
     request
 }
 
-/// Checks that a call was meant for this node, and returns its sender.
+/// Checks that a call is addressed to this cluster and this node, and returns the sender's node id.
 ///
 /// # Errors
 /// `FAILED_PRECONDITION` with a message for the operator of the other node.
@@ -48,6 +48,7 @@ pub(super) fn sender(
              clusters are mixed up, so check the peer addresses"
         )));
     }
+
     let to = node_id_header(headers, RECEIVER_HEADER)?;
     if to != node {
         return Err(Status::failed_precondition(format!(
@@ -55,6 +56,7 @@ pub(super) fn sender(
              address now"
         )));
     }
+
     node_id_header(headers, SENDER_HEADER)
 }
 

@@ -1,4 +1,7 @@
-//! Handles probes and membership offers on the peer port, both before and after the node starts.
+//! Handles the RPCs that form and extend a cluster, both before and after the node has started. A
+//! *probe* asks a node for its identity and its view of the cluster. An *offer* assigns it a
+//! cluster id and a node id. The node accepts by *stamping* its data directory: it writes both ids
+//! to the `STAMP` file.
 //!
 //! Offers are processed one at a time. An accepted offer is durable before the response is sent.
 
@@ -17,12 +20,12 @@ use super::handler::{ClusterView, Identity};
 use crate::host::worker;
 use crate::types::{Member, NodeId};
 
-/// A node's response to a probe.
+/// A node's description of itself and its cluster, which it returns to the `Probe` RPC.
 #[derive(Debug, Clone)]
 pub struct ProbeResponse {
     /// The node's identity, or `None` if it belongs to no cluster yet.
     pub identity: Option<Identity>,
-    /// Whether the node has a log or a vote: then its cluster was formed.
+    /// Whether the node has a log or a vote, which shows that its cluster has been formed.
     pub formed: bool,
     /// The addresses that the node advertises.
     pub member: Member,
@@ -45,14 +48,14 @@ pub struct Offer {
     pub caller: String,
     /// The receiver's peer address.
     pub address: String,
-    /// The receiver's boot id.
+    /// The boot id that the receiver has reported. It refuses the offer if it has restarted since.
     pub boot_id: u64,
 }
 
 /// The purpose of a membership offer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Purpose {
-    /// A new cluster of exactly these first members: their peer addresses, sorted.
+    /// Forms a new cluster. `expected` holds the sorted peer addresses of all its initial members.
     Bootstrap { expected: Vec<String> },
     /// Adds a node to an existing cluster. If `voter` is set, it is promoted once it has caught up.
     Join { voter: bool },
@@ -61,21 +64,22 @@ pub enum Purpose {
 /// The response to an offer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OfferResponse {
-    /// The directory is stamped, durably.
+    /// The node has durably stored the offered identity in its data directory.
     Accepted,
-    /// Not decided yet. Contains the reason. Repeat the offer after a new probe.
+    /// The node can't accept yet. Contains the reason. The sender should query the node again, and
+    /// then repeat the offer.
     RetryLater(String),
     /// Refused permanently. Contains the reason.
     Refused(String),
 }
 
-/// Why an offer was refused. The operator of the other node reads this.
+/// The reason why an offer was refused. The message is shown to the operator of the offering node.
 #[derive(Debug, thiserror::Error)]
 pub enum OfferRefused {
     /// The offer was addressed to a different peer address.
     #[error("the offer was meant for {meant}, this node is {own}: check the advertised addresses")]
     OtherAddress { meant: String, own: String },
-    /// The node was restarted since the probe.
+    /// The node has restarted since the sender queried its boot id.
     #[error("this node was restarted meanwhile: repeat the offer")]
     Restarted,
     /// The node has only just started.
@@ -90,22 +94,22 @@ pub enum OfferRefused {
          empty the directory; nothing was stored in it yet", .0.node, .0.cluster
     )]
     Taken(Identity),
-    /// The node was started with other flags.
+    /// The node's bootstrap flags list different initial members than the offer.
     #[error("it was started to form a cluster of {own:?}, not of {offered:?}: use the same flags")]
     OtherFlags { own: Vec<String>, offered: Vec<String> },
-    /// Another node has to form the cluster.
+    /// The sender is not the first of the initial members, which alone may form the cluster.
     #[error("{0} can't form this cluster: only the first address of the list may")]
     NotInitiator(String),
-    /// The list is unsorted, or does not contain the initiator.
+    /// The offer's list of initial members is not sorted, or doesn't contain the sender.
     #[error("{0} is missing from its own list of first members, or the list is not sorted")]
     NotListed(String),
     /// The node id doesn't match this node's index in the address list.
-    #[error("node id {0} is not this node's place in the list of addresses")]
+    #[error("node id {0} doesn't match this node's position in the list of addresses")]
     WrongNodeId(NodeId),
     /// The node has found an existing cluster, at this peer address.
     #[error("it has found cluster {cluster} at {address}: forming a second one is not allowed")]
     ClusterExists { cluster: ClusterId, address: String },
-    /// The directory can't be stamped.
+    /// The node's identity can't be written to the `STAMP` file of its data directory.
     #[error("the STAMP of its data directory can't be written: {0}")]
     Stamp(DataDirError),
     /// No thread could be started.
@@ -122,7 +126,8 @@ impl OfferRefused {
 
 type ViewSource = Arc<dyn Fn() -> ClusterView + Send + Sync>;
 
-/// Decides offers for one node, and answers probes.
+/// Accepts or refuses offers of cluster membership, and responds to queries for this node's
+/// identity.
 pub struct JoinHandler {
     member: Member,
     /// A random id that changes at each process start.
@@ -131,11 +136,13 @@ pub struct JoinHandler {
     dir: Arc<DataDir>,
     formed: AtomicBool,
     wants_vote: Arc<AtomicBool>,
-    /// Locked while an offer is decided.
+    /// Ensures that only one offer is processed at a time.
     offer_lock: Mutex<()>,
-    /// The number and addresses of the initial members, or `None` until the flags are known. With a
-    /// count of 0, the node waits to be added or initialized by an operator, and accepts the offer
-    /// of a node that an operator has initialized.
+    /// The number and the addresses of the initial members, or `None` until the bootstrap flags are
+    /// known.
+    ///
+    /// A count of 0 means that the node waits for an operator to add or initialize it. It then also
+    /// accepts a bootstrap offer from any node that an operator has initialized.
     expected: Mutex<Option<(usize, Vec<String>)>>,
     foreign_cluster: Mutex<Option<(ClusterId, String)>>,
     view_source: Mutex<Option<ViewSource>>,
@@ -179,20 +186,20 @@ impl JoinHandler {
         &self.dir
     }
 
-    /// This node's id and cluster, once its directory is stamped.
+    /// Returns this node's cluster id and node id, or `None` if it has not been assigned any yet.
     pub fn identity(&self) -> Option<Identity> {
         *self.stamped.borrow()
     }
 
-    /// Waits until the directory is stamped.
+    /// Waits until an identity is stored in the data directory, and returns it.
     pub async fn stamped(&self) -> Identity {
         let mut stamped = self.stamped.subscribe();
         let found = stamped.wait_for(Option::is_some).await.ok().and_then(|found| *found);
         // The sender exists as long as `self`.
-        found.unwrap_or_else(|| unreachable!("only a stamp ends the wait"))
+        found.unwrap_or_else(|| unreachable!("the wait ends only once the identity is set"))
     }
 
-    /// Whether the node has a log: then its cluster was formed.
+    /// Returns whether this node has a log, which shows that its cluster has been formed.
     pub fn formed(&self) -> bool {
         self.formed.load(Ordering::Acquire)
     }
@@ -208,12 +215,13 @@ impl JoinHandler {
         *self.view_source.lock() = Some(view_source);
     }
 
-    /// Sets the number and addresses of the first members, from the flags.
+    /// Sets the number and the addresses of the initial members, as given by the bootstrap flags.
     pub(crate) fn set_expected_members(&self, count: usize, first_members: Vec<String>) {
         *self.expected.lock() = Some((count, first_members));
     }
 
-    /// Reads the plan of the cluster that this node was ordered to form, if it was stamped for it.
+    /// Reads the stored plan for a new cluster, if an operator has ordered this node to form one
+    /// and the node has its identity from that plan.
     pub(crate) async fn plan(self: Arc<Self>) -> io::Result<Option<InitPlan>> {
         worker::run("plan", move || InitPlan::read(&self.dir)).await?
     }
@@ -228,7 +236,8 @@ impl JoinHandler {
         self.expected.lock().as_ref().map(|(_, first_members)| first_members.clone())
     }
 
-    /// Remembers a cluster found at another node. Returns whether it is new.
+    /// Records that the node at `address` belongs to an existing cluster. Returns whether that
+    /// cluster differs from the one recorded before.
     pub(crate) fn record_foreign_cluster(&self, cluster: ClusterId, address: &str) -> bool {
         let mut foreign_cluster = self.foreign_cluster.lock();
         let is_new = foreign_cluster.as_ref().is_none_or(|(seen, _)| *seen != cluster);
@@ -236,13 +245,13 @@ impl JoinHandler {
         is_new
     }
 
-    /// The cluster found at another node.
+    /// Returns the existing cluster that was last discovered at another node, if any.
     pub(crate) fn foreign_cluster(&self) -> Option<ClusterId> {
         self.foreign_cluster.lock().as_ref().map(|(cluster, _)| *cluster)
     }
 
-    /// Answers a probe. A node that has received a list of members from a leader counts as formed,
-    /// even if it has just been stamped.
+    /// Builds the response to the `Probe` RPC. The cluster is reported as formed once a leader has
+    /// sent this node a list of members, even if the node has only just received its identity.
     pub(crate) fn probe_response(&self) -> ProbeResponse {
         let known = self.view_source.lock().clone();
         let view = known.map(|known| known()).unwrap_or_default();
@@ -256,7 +265,8 @@ impl JoinHandler {
         }
     }
 
-    /// Decides an offer. An accepted offer is durable.
+    /// Accepts or refuses an offer of membership. On success, the offered identity is durably
+    /// stored.
     pub(crate) async fn offer(self: Arc<Self>, offer: Offer) -> Result<(), OfferRefused> {
         let decided = worker::run("offer", move || self.decide(&offer)).await;
         decided.map_err(OfferRefused::Worker)?
@@ -265,6 +275,9 @@ impl JoinHandler {
     fn decide(&self, offer: &Offer) -> Result<(), OfferRefused> {
         let _guard = self.offer_lock.lock();
         self.check_receiver(offer)?;
+
+        // A node that already has an identity accepts only a retry of the same offer, and only
+        // until its cluster is formed.
         match self.identity() {
             Some(found) if found == offer.identity && !self.probe_response().formed => {
                 return self.record_voter_intent(offer).map_err(OfferRefused::Stamp);
@@ -273,10 +286,13 @@ impl JoinHandler {
             Some(found) => return Err(OfferRefused::Taken(found)),
             None => {}
         }
+
         if let Purpose::Bootstrap { expected } = &offer.purpose {
             self.check_bootstrap(offer, expected)?;
         }
-        // Record this first, because the node starts as soon as it is stamped.
+
+        // Record first whether the node should become a voter, because it starts running as soon as
+        // its identity is stored.
         self.record_voter_intent(offer)
             .and_then(|()| self.stamp(offer.identity))
             .map_err(OfferRefused::Stamp)
@@ -294,6 +310,7 @@ impl JoinHandler {
         Arc::clone(&self.wants_vote)
     }
 
+    /// Checks that the offer was made for this node's address and for its current process.
     fn check_receiver(&self, offer: &Offer) -> Result<(), OfferRefused> {
         let own = &self.member.peer_addr;
         if offer.address != *own {
@@ -307,6 +324,7 @@ impl JoinHandler {
         Ok(())
     }
 
+    /// Checks that an offer to form a new cluster is consistent, and matches this node's flags.
     fn check_bootstrap(&self, offer: &Offer, expected: &[String]) -> Result<(), OfferRefused> {
         let (count, own) = self.expected.lock().clone().ok_or(OfferRefused::Starting)?;
         if count > 0 {
@@ -317,22 +335,28 @@ impl JoinHandler {
                 return Err(OfferRefused::NotInitiator(offer.caller.clone()));
             }
         }
-        // Without flags, an operator has chosen the node that forms the cluster.
+
+        // Without bootstrap flags, any listed node may form the cluster, because an operator
+        // chooses it.
         if !expected.is_sorted_by(|a, b| a < b) || !expected.contains(&offer.caller) {
             return Err(OfferRefused::NotListed(offer.caller.clone()));
         }
+
+        // The initial members are numbered from 1, in the order of their addresses.
         let index = expected.iter().position(|address| *address == self.member.peer_addr);
         if index.map(|index| index as NodeId + 1) != Some(offer.identity.node) {
             return Err(OfferRefused::WrongNodeId(offer.identity.node));
         }
+
         if let Some((cluster, address)) = self.foreign_cluster.lock().clone() {
             return Err(OfferRefused::ClusterExists { cluster, address });
         }
         Ok(())
     }
 
-    /// Stamps the initiator's own directory, unless it has accepted an offer meanwhile. Returns the
-    /// node's resulting identity.
+    /// Stores `identity` in the data directory of this node, which initiates a new cluster. Does
+    /// nothing if the node has accepted another node's offer meanwhile. Returns the identity that
+    /// the node now has.
     pub(crate) async fn stamp_initiator(
         self: Arc<Self>,
         identity: Identity,

@@ -5,14 +5,15 @@
 //! certificate. This is the host of its address, if the certificate contains it. Else it is the
 //! first URI or DNS name that belongs to no other member.
 //!
-//! The leader stores the name when the member first reports over TLS and proves the incarnation of
-//! its directory. From then on, nodes accept calls under that member's number only with this name,
-//! and call the member only under it. A removed member keeps its name until another member presents
-//! the same certificate, so it can't act as a new member.
+//! The leader stores the name when the member first sends a health report over TLS that contains
+//! the correct incarnation (the random id of its data directory). From then on, nodes require this
+//! name in the certificate, both for calls from that node id and for calls to it. A removed
+//! member's name stays reserved until another member presents the same certificate, so the removed
+//! node can't pose as a new member.
 //!
-//! While TLS is only preferred, nodes accept every caller: a caller that may omit its certificate
-//! may as well present another one. Members then have not been restarted yet, or are getting new
-//! names, which the leader stores.
+//! While TLS is preferred but not required, nodes accept every caller: checking names is pointless
+//! if a caller may simply omit its certificate. This mode is for transitions, in which some members
+//! have not been restarted yet, or are getting new names, which the leader then stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -29,15 +30,16 @@ use crate::types::{Member, NodeId};
 
 type StoredNames = BTreeMap<NodeId, Arc<str>>;
 
-/// The members' names in their certificates, by which callers are checked.
+/// Maps each member to the name that its TLS certificate must contain, and authenticates peers by
+/// these names.
 #[derive(Default)]
 pub(crate) struct MemberNames {
     port: Option<Arc<Port>>,
-    /// The names that the cluster has stored.
+    /// The certificate name of each member, as stored in the replicated state.
     known: RwLock<StoredNames>,
-    /// Names in the certificates of members that have reported to this node as leader.
+    /// The names in the certificates that members have presented while this node was the leader.
     presented: Mutex<BTreeMap<NodeId, Names>>,
-    /// Members for which the lack of an unused name has already been logged.
+    /// The members for which a warning was logged because all names in their certificate are taken.
     warned_members: Mutex<BTreeSet<NodeId>>,
     addresses: OnceLock<Arc<Addresses>>,
 }
@@ -76,9 +78,9 @@ impl MemberNames {
         self.known.read().get(&node).cloned()
     }
 
-    /// Checks whether a caller with this certificate may act as a member.
+    /// Checks that the certificate in `handshake` allows the caller to act as member `node`.
     pub(crate) fn check(&self, node: NodeId, handshake: Option<&Handshake>) -> Result<(), String> {
-        // A caller that needs a certificate but has none was refused before.
+        // If certificates are required, a caller without one has already been refused.
         let certificate = handshake.and_then(Handshake::certificate);
         certificate.map_or(Ok(()), |certificate| self.check_names(node, &certificate.names))
     }
@@ -96,7 +98,8 @@ impl MemberNames {
         self.port.as_ref().is_some_and(|port| port.mode() == Mode::Require)
     }
 
-    /// Records the names in the certificate of a member that has proved its incarnation.
+    /// Records the names in a member's certificate. The member must already have proved its
+    /// identity with the id of its data directory.
     pub(crate) fn record_presented(&self, node: NodeId, names: Names) {
         self.presented.lock().insert(node, names);
     }
@@ -133,13 +136,17 @@ impl MemberNames {
         let is_member = |node: &NodeId| members.iter().any(|(member, _)| member == node);
         let (mut known, removed_names): (StoredNames, StoredNames) =
             all.into_iter().partition(|(node, _)| is_member(node));
+
         let mut commands = Vec::new();
         for (node, member) in members {
             let Some(names) = presented.get(node) else { continue };
+
+            // A stored name is replaced only if the certificate lacks it and TLS is not required.
             let fits = known.get(node).map(|name| names.covers(name));
             if fits == Some(true) || (fits == Some(false) && self.is_required()) {
                 continue;
             }
+
             let Some(name) = choose_name(&known, names, member) else {
                 if self.warned_members.lock().insert(*node) {
                     let names = names.to_list_text();
@@ -147,11 +154,14 @@ impl MemberNames {
                 }
                 continue;
             };
+
+            // If the name belonged to a removed member, release it first.
             let former = removed_names.iter().filter(|(_, taken)| **taken == name);
             commands.extend(former.map(|(member, _)| NameMember { member: *member, name: None }));
             commands.push(NameMember { member: *node, name: Some(Arc::clone(&name)) });
             known.insert(*node, name);
         }
+
         commands
     }
 }
@@ -178,7 +188,7 @@ fn choose_name(known: &StoredNames, names: &Names, member: &Member) -> Option<Ar
     reached_at.into_iter().chain(names.all()).find(|name| is_free(name)).map(Arc::from)
 }
 
-/// Checks whether a certificate with these names identifies a member.
+/// Checks that a certificate with `names` may act as `node`. The error describes the mismatch.
 fn check_identity(
     known: &StoredNames,
     find_member: impl Fn(NodeId) -> Option<Member>,
@@ -195,23 +205,27 @@ fn check_identity(
             ))
         };
     }
-    // A node that is not yet a member must not have a member's certificate: a new member has a name
-    // of its own. Neither may have the certificate of a removed member, unless the certificate also
-    // names the host of its address: then it has taken that member's place.
+
+    // The node has no stored name yet. If it is a member, its certificate needs a name that no
+    // other member has. The certificate may cover a removed member's name only if it also covers
+    // the node's host, which shows that the node replaces that member. If the node is not a known
+    // member, its certificate must not cover any stored name.
     let (members, removed): (Vec<_>, Vec<_>) =
         known.iter().partition(|(id, _)| find_member(**id).is_some());
     let covers = |taken: &[(&NodeId, &Arc<str>)]| taken.iter().any(|(_, name)| names.covers(name));
+
     let is_free = match find_member(node) {
         Some(member) => {
             let taken = |name: &str| members.iter().any(|(_, taken)| &***taken == name);
             names.all().any(|name| !taken(name))
                 && (!covers(&removed) || names.covers(host(&member)))
         }
-        // A node that catches up may not know its leader yet. If all members share a wildcard, its
-        // holder can act as any of them anyway.
+        // Wildcards are an exception: a node that is catching up may not know its leader yet. If
+        // all members share a wildcard certificate, its holder can act as any of them anyway.
         None if members.iter().any(|(_, name)| names.covers(name) && !names.has(name)) => true,
         None => !covers(&members) && !covers(&removed),
     };
+
     if is_free {
         Ok(())
     } else {
@@ -263,19 +277,23 @@ mod tests {
         for node in [1, 2, 3] {
             all.record_presented(node, names(&["a.example", "b.example", "c.example"]));
         }
+
         let name = |name: &str| Some(name.to_owned());
         let first = assignments(&all, &members);
         assert_eq!(first, [(1, name("a.example")), (2, name("b.example")), (3, name("c.example"))]);
+
+        // Node 9 was removed, and node 2 now presents its name.
         *all.known.write() = StoredNames::from([(1, "a.example".into()), (9, "b.example".into())]);
         let then = assignments(&all, &members);
-        assert_eq!(then[0], (9, None), "a former member loses its name to who has its certificate");
+        assert_eq!(then[0], (9, None), "the removed member's name must be released first");
         assert_eq!(then[1..], [(2, name("b.example")), (3, name("c.example"))]);
+
         all.record_presented(1, names(&["d.example"]));
         *all.known.write() = StoredNames::from([(1, "a.example".into()), (9, "x.example".into())]);
         assert_eq!(
             assignments(&all, &members[..1]),
             [(1, name("d.example"))],
-            "it has another name now"
+            "a member with a new certificate gets a new name"
         );
     }
 
@@ -288,15 +306,17 @@ mod tests {
             |host, node, names: &Names| check_identity(&known, find_member(host), node, names);
         let check_identity =
             |_: &StoredNames, node, names: &Names| check_at("10.0.0.3:7402", node, names);
+
         assert!(check_identity(&known, 1, &names(&["a.example"])).is_ok());
         assert!(check_identity(&known, 1, &names(&["*.example"])).is_ok());
         assert!(check_identity(&known, 1, &names(&["b.example"])).is_err());
         assert!(check_identity(&known, 1, &names(&[])).is_err());
-        assert!(check_identity(&known, 3, &names(&["c.example"])).is_ok(), "it is new");
+        assert!(check_identity(&known, 3, &names(&["c.example"])).is_ok(), "the name is unused");
         assert!(check_identity(&known, 3, &names(&["b.example"])).is_err());
+
         let removed_names = names(&["gone.example", "all.example"]);
         assert!(check_at("gone.example:7402", 3, &removed_names).is_ok(), "it replaces node 4");
-        assert!(check_at("c.example:7402", 3, &removed_names).is_err(), "node 4 is elsewhere");
+        assert!(check_at("c.example:7402", 3, &removed_names).is_err(), "not node 4's host");
         for removed in [&["gone.example"][..], &["gone.example", "all.example"]] {
             assert!(check_identity(&known, 5, &names(removed)).is_err(), "node 4 was removed");
         }

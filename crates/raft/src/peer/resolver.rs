@@ -1,6 +1,6 @@
-//! Resolves the entries of `--join`: addresses, host names, names that stand for all nodes, and
-//! services (`dns+srv://name`, RFC 2782), whose records name hosts and ports. Names are resolved
-//! again each time they are used, since the addresses behind them change.
+//! Resolves the entries of `--join`. An entry is an IP address, the host name of one node, a host
+//! name that resolves to all nodes, or an SRV name (`dns+srv://name`, RFC 2782), whose records list
+//! hosts and ports. Results are not cached, because the addresses change.
 
 mod services;
 
@@ -19,15 +19,15 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A DNS resolver, which tests can replace.
 pub trait Resolver: Send + Sync + 'static {
-    /// Returns all addresses of a host, with that port.
+    /// Resolves `host` to all its IP addresses, and combines each with `port`.
     fn host(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 
-    /// Returns hosts and ports of a service. `name` is the exact name of its records.
+    /// Returns the hosts and ports in the SRV records of `name`, which must be fully qualified.
     fn service(&self, name: String) -> BoxFuture<'static, io::Result<Vec<(String, u16)>>>;
 }
 
-/// The system's resolver: host names as every program on this machine sees them, services from the
-/// name servers in `/etc/resolv.conf`.
+/// The default resolver. It resolves host names through the operating system, and queries the name
+/// servers in `/etc/resolv.conf` for SRV records.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemResolver;
 
@@ -66,7 +66,8 @@ fn is_address(host: &str) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct ResolvedNames {
     pub(crate) addresses: BTreeSet<String>,
-    /// The largest number of nodes that one entry resolves to, including nodes without an address.
+    /// The largest number of nodes that any single entry resolves to. Hosts in SRV records count
+    /// even if they have no address yet.
     pub(crate) nodes: usize,
     /// Each name that can't be resolved now, with the reason. It is tried again next time.
     pub(crate) failures: BTreeSet<String>,
@@ -76,15 +77,17 @@ pub(crate) struct ResolvedNames {
 pub(crate) async fn resolve_all(resolver: &dyn Resolver, join: &[String]) -> ResolvedNames {
     let mut resolved = ResolvedNames::default();
     let found = join_all(join.iter().map(|entry| resolve_entry(resolver, entry))).await;
+
     let counts = join.iter().zip(&found).map(|(entry, hosts)| match hosts.as_slice() {
         [Ok(addresses)] if !entry.starts_with(SRV_PREFIX) => {
-            // A node may have an address of each family.
+            // A node may have both an IPv4 and an IPv6 address, and must not be counted twice.
             let ipv6 = addresses.iter().filter(|address| address.starts_with('[')).count();
             ipv6.max(addresses.len() - ipv6)
         }
         hosts => hosts.len(),
     });
     resolved.nodes = counts.max().unwrap_or_default();
+
     for found in found.into_iter().flatten() {
         match found {
             Ok(addresses) => resolved.addresses.extend(addresses),
@@ -109,6 +112,7 @@ async fn resolve_entry(resolver: &dyn Resolver, entry: &str) -> Vec<Result<Vec<S
         (None, Some((host, port))) if !is_address(host) => vec![(host.to_owned(), port)],
         _ => return vec![Ok(vec![entry.to_owned()])],
     };
+
     let found = hosts.into_iter().map(|(host, port)| async move {
         let found = with_timeout(&host, resolver.host(host.clone(), port)).await?;
         Ok(found.iter().map(SocketAddr::to_string).collect())
@@ -170,7 +174,7 @@ mod tests {
     fn only_srv_or_single_host_name_enables_dns_discovery() {
         assert!(discovers(3, &["jeton:7402"]));
         assert!(discovers(3, &["dns+srv://_peer._tcp.jeton"]));
-        assert!(!discovers(1, &["jeton:7402"]), "it is alone");
+        assert!(!discovers(1, &["jeton:7402"]), "a single node needs no discovery");
         assert!(!discovers(3, &["10.0.0.1:7402"]) && !discovers(3, &["[::1]:7402"]));
         assert!(!discovers(3, &["a:1", "b:1", "c:1"]) && !discovers(3, &["a:1", "b:1"]));
     }

@@ -1,8 +1,9 @@
 //! The server of the peer port: checks that a call is meant for this node, converts protobuf into
 //! plain types, and calls the node.
 //!
-//! The server starts before the node does. A node without a cluster answers probes and offers, and
-//! all other calls with "starting". When the server stops, it ends all streams, so that a shutdown
+//! The server starts before the rest of the node. Until the node belongs to a cluster and runs, the
+//! server handles only identity queries (probes) and membership offers, and fails all other calls
+//! with "the node is starting". When the server stops, it ends all streams, so that a shutdown
 //! doesn't wait for connections that would stay open for ever.
 
 pub(crate) mod forwarded;
@@ -58,16 +59,17 @@ const RPC_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The result of a peer RPC.
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// A running node behind the server.
+/// The started node to which the peer server passes its RPCs.
 pub struct RunningNode<H> {
     handler: Arc<H>,
     raft: Arc<dyn RaftRpc>,
-    /// Locked while a base file is received. Holds whether the last file was refused and logged.
+    /// Locked while a snapshot is being received. The value is `true` if the last snapshot was
+    /// refused, so that repeated refusals are logged only once.
     receiving: Arc<tokio::sync::Mutex<bool>>,
 }
 
 impl<H: PeerHandler> RunningNode<H> {
-    /// Serves peers with this node.
+    /// Wraps a started node, so that it can be passed to [`PeerServer::run`].
     pub fn new(handler: Arc<H>) -> Self {
         let raft = Arc::new(handler.raft().clone());
         Self::with_raft(handler, raft)
@@ -97,7 +99,8 @@ impl<H> Clone for PeerServer<H> {
 }
 
 impl<H: PeerHandler> PeerServer<H> {
-    /// A server that answers only probes and offers, until [`PeerServer::run`].
+    /// Creates a server that handles only identity queries and membership offers until
+    /// [`PeerServer::run`] is called.
     #[must_use]
     pub fn new(join_handler: Arc<JoinHandler>) -> Self {
         Self::with_names(join_handler, Arc::default())
@@ -136,6 +139,7 @@ impl<H: PeerHandler> PeerServer<H> {
             stop.await;
             shared.stopping.send_replace(true);
         };
+
         Server::builder()
             .http2_keepalive_interval(Some(PING_INTERVAL))
             .http2_keepalive_timeout(Some(PING_TIMEOUT))
@@ -149,13 +153,15 @@ impl<H: PeerHandler> PeerServer<H> {
         self.shared.running.get().ok_or_else(|| Status::unavailable("the node is starting"))
     }
 
-    /// Returns the node and the sender, if the call was meant for this node.
+    /// Checks that a request is addressed to this node, and that its sender's certificate is
+    /// accepted. Returns the running node and the sender's id.
     fn admit<T>(&self, request: &Request<T>) -> Result<(&RunningNode<H>, NodeId), Status> {
         let running = self.running()?;
         let (cluster, node) = running.handler.identity();
         let from = headers::sender(request.metadata(), cluster, node)?;
         let checked = self.shared.names.check(from, tls_handshake(request));
         checked.map_err(Status::permission_denied)?;
+
         end_probation(request);
         Ok((running, from))
     }
@@ -164,19 +170,20 @@ impl<H: PeerHandler> PeerServer<H> {
     fn stopped(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut stopping = self.shared.stopping.subscribe();
         async move {
-            // An error means that the server is gone, too.
+            // An error means that the server was dropped, which also counts as stopped.
             let _ = stopping.wait_for(|stopping| *stopping).await;
         }
     }
 }
 
-/// The result of the caller's TLS handshake, if the port may speak TLS.
+/// Returns the result of the caller's TLS handshake, if the connection has recorded one.
 fn tls_handshake<T>(request: &Request<T>) -> Option<&Handshake> {
     request.extensions().get::<ConnectionInfo>().map(|connection| &*connection.handshake)
 }
 
-/// Keeps the connection of an accepted call open. Without required certificates, any caller may act
-/// as a node, so no stronger check is possible.
+/// Exempts the connection of an accepted call from the limits for unidentified callers, so that it
+/// stays open. Unless certificates are required, any caller may act as a node, so no stronger check
+/// is possible.
 fn end_probation<T>(request: &Request<T>) {
     let connection = request.extensions().get::<ConnectionInfo>();
     if let Some(probation) = connection.and_then(|connection| connection.probation.as_ref()) {
@@ -188,7 +195,8 @@ fn unavailable(stopped: ConsensusStopped) -> Status {
     Status::unavailable(stopped.to_string())
 }
 
-/// Decodes a stream up to its first error. Also returns the slot that receives that error.
+/// Decodes the messages of a stream, and ends the stream at the first error. Also returns a shared
+/// cell in which that error is stored.
 fn decode_stream<M: Send + 'static, T: Send + 'static>(
     stream: Streaming<M>,
     convert: impl Fn(M) -> Result<T, Status> + Send + Sync + 'static,
@@ -223,14 +231,17 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         let (requests, fault) = decode_stream(request.into_inner(), move |request| {
             let bytes = request.entries.iter().map(|entry| entry.payload.len()).sum();
             if !request.entries.is_empty() && !handler.has_log_space(bytes) {
-                return Err(Status::resource_exhausted("the disk is full: no room for more log"));
+                return Err(Status::resource_exhausted("the disk is full: the log can't grow"));
             }
             Ok(append_from_pb(request)?)
         });
+
         let responses = node.raft.append(requests).map(|result| match result {
             Ok(result) => Ok(append_result_to_pb(&result)),
             Err(stopped) => Err(unavailable(stopped)),
         });
+
+        // If an error ended the request stream, send it after the last response.
         let end = stream::once(async move { fault.lock().take() })
             .filter_map(|status| async move { status.map(Err) });
         Ok(Response::new(responses.chain(end).take_until(self.stopped()).boxed()))
@@ -243,9 +254,10 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         let (node, _) = self.admit(&request)?;
         let append = required(request.into_inner().append, "a heartbeat without its append")?;
         let request = append_from_pb(append)?;
+
         let mut responses = node.raft.append(stream::iter([request]).boxed());
         let response = responses.next().await;
-        let response = response.ok_or_else(|| Status::unavailable("consensus gave no answer"))?;
+        let response = response.ok_or_else(|| Status::unavailable("consensus did not respond"))?;
         let append = Some(append_result_to_pb(&response.map_err(unavailable)?));
         Ok(Response::new(pb::HeartbeatResponse { append }))
     }
@@ -264,10 +276,13 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         let (node, _) = self.admit(&request)?;
         let vote = required(request.into_inner().vote, "a pre-vote without its vote")?;
         let request = vote_request_from_pb(vote)?;
+
+        // Reject the pre-vote if the current leader is known to be reachable.
         let response = match node.handler.protected_vote() {
             Some(vote) => VoteResponse::new(vote, None, false),
             None => node.raft.pre_vote(request).await.map_err(unavailable)?,
         };
+
         let vote = Some(vote_response_to_pb(&response));
         Ok(Response::new(pb::PreVoteResponse { vote }))
     }
@@ -304,6 +319,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         let (node, _) = self.admit(&request)?;
         let slot = node.receiving.clone().try_lock_owned();
         let mut slot = slot.map_err(|_| Status::unavailable("another base file is arriving"))?;
+
         let handler = node.handler.clone();
         let raft = node.raft.clone();
         let (responses, body) = mpsc::channel(PROGRESS_QUEUE_CAPACITY);
@@ -340,6 +356,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         let timeout = Duration::from_millis(request.get_ref().timeout_ms).min(RPC_TIMEOUT_MAX);
         let deadline = Instant::now() + timeout;
         let counted = request.into_inner().counted.map(leadership_from_pb).transpose()?;
+
         let result = match node.handler.read_index(counted, deadline).await {
             Ok(confirmed) => Case::Confirmed(pb::ReadIndexConfirmed {
                 index: confirmed.index,
@@ -352,6 +369,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
             Err(ReadIndexError::NoQuorum) => Case::NoQuorum(true),
             Err(ReadIndexError::Stopping) => Case::Stopping(true),
         };
+
         Ok(Response::new(pb::ReadIndexResponse { result: Some(result) }))
     }
 
@@ -391,6 +409,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         let certificate = tls_handshake(&request)
             .and_then(Handshake::certificate)
             .map(|presented| presented.names.clone());
+
         let report = request.into_inner();
         let report = HealthReport {
             node: from,
@@ -410,6 +429,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
             chosen_term: report.chosen_term,
             wants_base_turn: report.wants_base_turn,
         };
+
         let result = match node.handler.health_report(report) {
             Ok(response) => Case::Accepted(pb::ReportAccepted {
                 median_unix_ms: response.median.map(|median| median.0),
@@ -441,9 +461,11 @@ impl<H: PeerHandler> DoorService for PeerServer<H> {
             .extensions()
             .get::<ConnectionInfo>()
             .map(|connection| Arc::clone(&connection.handshake));
+
         let caller = introduction_from_pb(request.into_inner().caller)?;
         let checked = self.shared.names.check(caller.identity.node, handshake.as_deref());
         checked.map_err(Status::permission_denied)?;
+
         let running = self.running()?;
         let introduced = running.handler.handle_introduction(caller).await;
         Ok(Response::new(introduction_response_to_pb(&introduced)))
@@ -453,6 +475,7 @@ impl<H: PeerHandler> DoorService for PeerServer<H> {
         use pb::offer_response::Result as Case;
         end_probation(&request);
         let offer = offer_from_pb(request.into_inner())?;
+
         let result = match self.shared.join_handler.clone().offer(offer).await {
             Ok(()) => Case::Accepted(true),
             Err(undecided) if undecided.is_transient() => Case::Later(undecided.to_string()),

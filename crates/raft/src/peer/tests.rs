@@ -1,4 +1,4 @@
-//! The real server and clients on loopback sockets, with a fake node behind them.
+//! Tests the real peer server and its clients over loopback sockets. The server calls a fake node.
 
 mod append;
 mod forward;
@@ -83,10 +83,11 @@ const CLIENT: NodeId = 1;
 /// Timeout of every wait in these tests.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Commands that the fake node received, and the sink for its replies.
+/// A batch that the fake node received: the sender's id, the forwarded commands, and the sink for
+/// their replies.
 type Batch = (NodeId, Vec<Forwarded>, Arc<dyn ReplySink>);
 
-/// The fake node.
+/// A [`PeerHandler`] with canned responses, which tests can configure.
 struct FakeNode {
     disk: MemDisk,
     batches: mpsc::UnboundedSender<Batch>,
@@ -144,7 +145,7 @@ impl PeerHandler for FakeNode {
     }
 
     async fn serve_relayed_read(&self, operation: Bytes, _: Instant) -> Option<Bytes> {
-        (operation != "nobody knows").then_some(operation)
+        (operation != "unservable read").then_some(operation)
     }
 
     async fn wait_applied(&self, position: Position, deadline: Instant) -> bool {
@@ -156,10 +157,13 @@ impl PeerHandler for FakeNode {
     }
 
     fn health_report(&self, report: HealthReport) -> Result<ReportResponse, NotLeader> {
+        // A wall clock of 0 makes this fake respond as a follower.
         if report.wall == UnixMs(0) {
             let member = Member { peer_addr: "third:1".into(), client_addr: "third:2".into() };
             return Err(NotLeader { leader: Some((3, member)) });
         }
+
+        // Copy the report's values into the response, so that tests can check what arrived.
         let mut agreed = report.digests;
         agreed.push((Position(report.applied), StateDigest(u128::from(report.node))));
         let known_address = Some("first:1".to_owned());
@@ -204,13 +208,13 @@ impl PeerHandler for FakeNode {
 
     async fn handle_introduction(&self, _: Introduction) -> IntroductionResponse {
         IntroductionResponse {
-            result: IntroductionResult::RetryLater("it knows nobody".to_owned()),
+            result: IntroductionResult::RetryLater("no members are known".to_owned()),
             members: Vec::new(),
         }
     }
 }
 
-/// Records the calls to consensus.
+/// A stand-in for openraft that records the appends and snapshots that it receives.
 #[derive(Default)]
 struct FakeRaft {
     /// Last index of each append request, in order.
@@ -226,7 +230,8 @@ impl RaftRpc for FakeRaft {
     fn append(&self, requests: AppendRequests) -> AppendResults {
         let appended = self.appended.clone();
         let hold = self.hold_until;
-        // A separate task takes the requests, as in openraft.
+
+        // Consume the requests in a separate task, as openraft does.
         let (sender, responses) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             let mut requests = requests;
@@ -238,6 +243,7 @@ impl RaftRpc for FakeRaft {
                 }
             }
         });
+
         let seen = self.appended.subscribe();
         futures::stream::unfold((responses, seen), move |(mut responses, mut seen)| async move {
             let last = responses.recv().await?;
@@ -294,7 +300,8 @@ struct TestServer {
 }
 
 impl TestServer {
-    /// A server whose node is running.
+    /// Starts a server with a running fake node. It withholds its append responses until
+    /// `requests_before_response` requests have arrived.
     async fn running(hold_until: usize) -> Self {
         let fixture = Self::starting(hold_until).await;
         let running = RunningNode::with_raft(fixture.handler.clone(), fixture.raft.clone());
@@ -302,23 +309,26 @@ impl TestServer {
         fixture
     }
 
-    /// A server whose node isn't running yet.
+    /// Starts a server without attaching the node, as during a node's startup.
     async fn starting(hold_until: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let disk = MemDisk::new();
         disk.create_dir_all(&incoming()).unwrap();
+
         let dir =
             DataDir::open(Arc::new(MemDisk::new()), Path::new("/node"), ExpectedOwner::default());
         let member = Member { peer_addr: address.clone(), client_addr: String::new() };
         let join_handler = Arc::new(JoinHandler::new(Arc::new(dir.unwrap()), member, false, 1));
         let server = PeerServer::new(join_handler);
+
         let (stop, stopped) = oneshot::channel::<()>();
         let serving = server.clone();
         let task = tokio::spawn(async move {
             let stopped = async { drop(stopped.await) };
             serving.serve(TcpListenerStream::new(listener), stopped).await.unwrap();
         });
+
         let (sender, batches) = mpsc::unbounded_channel();
         let verify_result = Mutex::new(Ok(()));
         let log_space = AtomicUsize::new(usize::MAX);
@@ -341,7 +351,7 @@ impl TestServer {
         if let Some(stop) = self.stop.take() {
             let _ = stop.send(());
         }
-        timeout(TEST_TIMEOUT, &mut self.task).await.expect("streams keep the server up").unwrap();
+        timeout(TEST_TIMEOUT, &mut self.task).await.expect("the server must stop").unwrap();
     }
 
     async fn next_batch(&mut self) -> Batch {
@@ -371,7 +381,7 @@ fn entry(index: u64, bytes: usize) -> Entry {
     Entry { log_id: log_id(3, CLIENT, index), payload: Payload::Normal(payload) }
 }
 
-/// A request with one entry at `index`.
+/// Returns an append request with one entry at `index`, whose payload has `bytes` bytes.
 fn append(index: u64, bytes: usize) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest {
         vote: leader_vote(),

@@ -1,9 +1,10 @@
 //! Confirms that this node still leads, which it must know before each linearizable read.
 //!
-//! A leader can be replaced without noticing. So it asks a majority which vote each has on disk. A
-//! later leader needs the vote of one of these members, given after that member had answered. So
-//! everything acknowledged before the read began was acknowledged by this leader or an earlier one,
-//! and is in its log. This needs no promises and no clocks.
+//! A leader can be deposed without noticing, so it asks a majority for their persisted votes. If
+//! none of them has a newer vote, any later leader needs a vote that one of these members casts
+//! after its response. So every write that was acknowledged before the read began was acknowledged
+//! by this leader or an earlier one, and is in this leader's log. The argument relies neither on
+//! leases nor on clocks.
 //!
 //! Any node may query the votes, in any order. So a follower counts the votes itself while it
 //! requests the index from the leader. With three voters, its own vote and the leader's suffice.
@@ -25,7 +26,8 @@ use crate::types::{Member, NodeId, Vote};
 
 /// Backoff after a failed vote query.
 const VOTE_QUERY_BACKOFF: Duration = Duration::from_millis(10);
-/// Margin of the hedge delay, which is otherwise twice the slowest queried member's response time.
+/// Further voters are queried if the first voters have not responded within twice their longest
+/// expected response time, plus this margin.
 const HEDGE_DELAY_MARGIN: Duration = Duration::from_millis(1);
 
 /// A member that can be asked for its vote.
@@ -36,7 +38,7 @@ struct Voter<'a> {
 }
 
 impl Reads {
-    /// The state of this leadership; `None` if this node does not lead.
+    /// Returns this node's vote, membership and read index, or `None` if it is not the leader.
     pub(super) async fn leader_state(&self) -> Option<LeaderState> {
         match self.replica.idle_leader_state() {
             Some(leader_state) => Some(leader_state),
@@ -51,17 +53,21 @@ impl Reads {
         if self.confirm_by_votes(&leader_state).await? {
             return Some(leader_state);
         }
-        // Boxed, because it is large and rare.
+
+        // A voter doesn't support vote queries. The fallback's future is boxed, because it is large
+        // and rarely needed.
         Box::pin(self.confirm_by_heartbeats(deadline)).await
     }
 
-    /// Confirms leadership with heartbeats, for members whose release lacks vote queries. A
-    /// heartbeat renews the lease at its receiver, so a leader without a quorum must send none.
+    /// Confirms leadership with heartbeats, for members whose release lacks vote queries. A leader
+    /// that has lost its quorum sends none, because a heartbeat renews the leader lease at its
+    /// receiver and so would delay an election.
     async fn confirm_by_heartbeats(&self, deadline: Instant) -> Option<LeaderState> {
         let leader_state = self.replica.leader_state().await?;
         if !self.replica.has_lease(&leader_state) {
             return None;
         }
+
         let has_quorum = |responders: &BTreeSet<NodeId>| {
             leader_state.is_quorum(|node| responders.contains(node))
         };
@@ -74,10 +80,12 @@ impl Reads {
         has_quorum(&responders.await).then_some(leader_state)
     }
 
-    /// Checks that a quorum has no newer vote. Returns `None` if no quorum confirms this, and
-    /// `Some(false)` if a member's release lacks vote queries.
+    /// Checks that a quorum has no newer vote than the leader's. Returns `Some(true)` if a quorum
+    /// confirms this, `None` if no quorum does, and `Some(false)` if a member's release lacks vote
+    /// queries.
     ///
-    /// The caller checks the votes of this node and of the leader, and applies the timeout.
+    /// This node and the leader count as confirmed, so the caller must check their votes. It must
+    /// also apply a timeout.
     pub(super) async fn confirm_by_votes(&self, leader_state: &LeaderState) -> Option<bool> {
         let local_id = self.replica.id();
         let leader = leader_state.vote.leader_id().node_id;
@@ -87,12 +95,15 @@ impl Reads {
         {
             return Some(true);
         }
+
+        // Query the fastest voters that complete a quorum, and keep the others in reserve.
         let (others, needed) = self.voters_to_query(leader_state, is_known);
         let (first, mut reserves) = others.split_at(needed);
         let start = Instant::now();
         let slowest = first.last().map(|voter| voter.response_time);
         let hedge_timer = sleep_until(start + slowest.unwrap_or_default() * 2 + HEDGE_DELAY_MARGIN);
         tokio::pin!(hedge_timer);
+
         let mut confirmed_by = Vec::new();
         let query = |voter| self.query_vote(&leader_state.vote, voter);
         let mut responses: FuturesUnordered<_> = first.iter().map(query).collect();
@@ -101,6 +112,7 @@ impl Reads {
                 biased;
                 response = responses.next() => response,
                 () = &mut hedge_timer, if !reserves.is_empty() => {
+                    // The first responses are late, so query the reserves, too.
                     for voter in first.iter().filter(|voter| !confirmed_by.contains(&voter.node)) {
                         self.replica.response_times().record_timeout(voter.node, start.elapsed());
                     }
@@ -108,6 +120,7 @@ impl Reads {
                     continue;
                 }
             };
+
             match response {
                 Some((node, Some(true))) => {
                     if leader_state
@@ -118,13 +131,16 @@ impl Reads {
                     confirmed_by.push(node);
                     continue;
                 }
-                // Fall back to heartbeats: the others may be down, so the quorum may need this
-                // member.
+                // This voter doesn't support vote queries. Fall back to heartbeats, because the
+                // quorum may need it if other voters are down.
                 Some((_, None)) => return Some(false),
+                // This voter has a newer vote.
                 Some((_, Some(false))) => {}
                 None if reserves.is_empty() => return None,
                 None => {}
             }
+
+            // The voters queried so far can't form a quorum, so query the reserves.
             responses.extend(std::mem::take(&mut reserves).iter().map(query));
         }
     }
@@ -143,6 +159,7 @@ impl Reads {
             .map(|(&node, member)| Voter { node, member, response_time: times.get(node) })
             .collect();
         others.sort_by_key(|voter| voter.response_time);
+
         let are_enough = |count: &usize| {
             leader_state.is_quorum(|node| {
                 is_known(node) || others[..*count].iter().any(|voter| voter.node == *node)
@@ -152,8 +169,8 @@ impl Reads {
         (others, needed)
     }
 
-    /// Queries whether a voter has no newer vote, and retries until it responds. The result is
-    /// `None` if its release lacks vote queries.
+    /// Queries a voter until it responds. Returns its id, and whether `vote` is at least as new as
+    /// its persisted vote. The second value is `None` if the voter's release lacks vote queries.
     async fn query_vote(&self, vote: &Vote, voter: &Voter<'_>) -> (NodeId, Option<bool>) {
         loop {
             let sent = Instant::now();
@@ -163,7 +180,7 @@ impl Reads {
                     return (voter.node, confirms);
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "a voter was not asked to confirm the leader")
+                    tracing::debug!(%error, "a vote query to confirm the leader failed")
                 }
             }
             sleep(VOTE_QUERY_BACKOFF).await;

@@ -1,16 +1,18 @@
 //! Local checks: a node reports a token or session as active from its own rows, without a quorum.
 //!
 //! It may do so for [`LOCAL_CHECK_WINDOW`] after it has *sent* a read-index round whose index it
-//! has applied. The reply to an *end* (a write that ends a token, session or record) [waits](ends)
-//! until each member has applied it, or until that window has passed:
+//! has applied. In return, the reply to a revocation (here: any write that invalidates a token,
+//! session or record) [waits](ends) until each member has applied it, or until that window has
+//! passed:
 //!
 //! ```text
 //!  a member    round sent ├───────── answers locally, 1 s ─────────┤
-//!  the leader       end committed ├──────────── waits, at most 1.1 s ────────────┤ replies
+//!  the leader       commits write ├──────────── waits, at most 1.1 s ────────────┤ replies
 //! ```
 //!
-//! A round sent after the commit sees the end, and all earlier rounds have expired before the
-//! reply. So no node grants or stores a lease, and a new leader has nothing to wait for.
+//! A round that is sent after the commit includes the revocation, and the windows of all earlier
+//! rounds have expired before the reply. So no node has to grant or store a lease, and a new leader
+//! has nothing to wait for.
 
 mod ends;
 
@@ -33,14 +35,16 @@ use crate::types::NodeId;
 
 /// How long after sending a read-index round a node may serve checks locally.
 const LOCAL_CHECK_WINDOW: Duration = Duration::from_secs(1);
-/// Interval of read-index rounds. Several may be late or lost before local checks stop.
+/// Interval of the read-index rounds that renew [`LOCAL_CHECK_WINDOW`]. It is short enough that
+/// several rounds may be late or lost before the window expires.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Decides when this node may serve checks locally, and how long revocations wait for other nodes.
 pub struct LocalChecks {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
-    /// The uptime at which the newest applied round was sent, and the cluster's time in it.
+    /// The newest read-index round whose index this node has applied: the host's uptime when the
+    /// round was sent, and the cluster's time that it returned.
     round: Mutex<Option<(Duration, UnixMs)>>,
     /// The highest position that a revocation has waited for.
     awaited_position: watch::Sender<Position>,
@@ -58,14 +62,15 @@ pub struct LocalCheckStatus {
     pub setting: LocalCheckSetting,
     /// Checks that this node has answered from its own rows.
     pub answered_locally: u64,
-    /// Checks that needed a read-index round although the setting covers them.
+    /// Checks that the setting allows to be served locally, but that still needed a read index from
+    /// a quorum.
     pub answered_by_round: u64,
     /// The members that revocations have waited for.
     pub waits: MemberWaits,
 }
 
-/// Wait times of revocations, attributed to the slowest member. Concurrent revocations share a
-/// wait.
+/// Statistics on how long revocations have waited for the members to apply them. Each wait is
+/// attributed to the slowest member. Concurrent revocations share one wait.
 #[derive(Debug, Clone, Default)]
 pub struct MemberWaits {
     /// The number and the total time of the waits for each member.
@@ -75,8 +80,9 @@ pub struct MemberWaits {
 }
 
 impl LocalChecks {
-    /// Anything that expires within this margin needs a read-index round, because the cluster time
-    /// may be ahead of a local read point.
+    /// A token, session or record that expires within this margin is not checked locally. It needs
+    /// a read-index round, because the cluster's time may be ahead of the time that this node
+    /// knows.
     pub const EXPIRY_MARGIN: DurationMs = DurationMs::from_secs(2);
 
     pub(crate) fn new(replica: &Arc<Replica>, reads: &Arc<Reads>) -> Arc<Self> {
@@ -97,13 +103,16 @@ impl LocalChecks {
         read(&self.replica.progress().checks.borrow().setting)
     }
 
-    /// Returns a read point if this node may now report "active" locally: for a record of `kind`,
-    /// or for an access token or session if `kind` is `None`.
+    /// Returns a read point if this node may currently report something as active without
+    /// contacting a quorum. `kind` is the kind of the checked record, or `None` for an access token
+    /// or a session.
     #[must_use]
     pub fn point(&self, kind: Option<&RecordKind>) -> Option<ReadPoint> {
-        // Read the round first, so that the setting and the members are at least as new.
+        // Read the round first, so that the setting and the membership below are at least as new as
+        // the round.
         let (sent, stamp) = (*self.round.lock())?;
         let age = self.replica.uptime().saturating_sub(sent);
+
         let may_serve = age < LOCAL_CHECK_WINDOW
             && self.setting(|setting| setting.covers(kind))
             && self
@@ -117,7 +126,8 @@ impl LocalChecks {
         may_serve.then(|| self.reads.point(stamp, Some(age)))
     }
 
-    /// Counts a check that the setting covers.
+    /// Counts a check that was eligible to be served locally. `is_local` is whether it actually
+    /// was.
     pub fn count(&self, is_local: bool) {
         let count = if is_local { &self.answered_locally } else { &self.answered_by_round };
         count.fetch_add(1, Ordering::Relaxed);
@@ -132,7 +142,8 @@ impl LocalChecks {
         }
     }
 
-    /// Sends rounds while the setting is on, so that even the first check finds a fresh one.
+    /// Runs read-index rounds periodically while local checks are enabled, so that even the first
+    /// check after an idle period can be served locally.
     pub(crate) async fn run_rounds(&self) {
         let mut checks = self.replica.progress().checks.subscribe();
         while checks.wait_for(|checks| checks.setting.is_on).await.is_ok() {
@@ -151,6 +162,7 @@ impl LocalChecks {
         }
     }
 
+    /// Runs one read-index round. On success, this renews the window for local checks.
     async fn refresh(&self) {
         // Unlike `Instant`, the uptime includes a suspension of the machine.
         let sent = self.replica.uptime();

@@ -1,5 +1,5 @@
-//! Confirms reads in rounds. A round asks the leader for a read index, and the voters whether it
-//! still leads ([`super::confirm_leader`]).
+//! Obtains read indexes in *rounds*. A round requests the read index from the leader, and confirms
+//! with the voters that the leader has not been deposed ([`super::confirm_leader`]).
 //!
 //! One round serves all reads that arrived before it was sent. A round that fails is repeated as
 //! long as a reader waits for it.
@@ -19,29 +19,32 @@ use crate::types::leadership::{ConfirmedIndex, Leadership, LeadershipId, Role};
 use crate::types::node_health::Health;
 use crate::types::{Member, NodeId};
 
-/// Number of concurrent rounds within one data centre: the second is sent while the first is in
-/// flight.
+/// Number of read-index rounds that may always be in flight at once. Longer round trips than those
+/// within one data centre allow more.
 const CONCURRENT_ROUNDS_MIN: usize = 2;
-/// Timeout of a round before it is retried. `election_max` applies if it is longer.
+/// Timeout of a read-index round, after which it is retried. If `election_max` is longer, that is
+/// used instead.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
-/// Backoff after a failed round: leaders change in milliseconds, not microseconds.
+/// Backoff after a failed read-index round. Retrying sooner is useless, because a change of leader
+/// takes milliseconds.
 const ROUND_BACKOFF: Duration = Duration::from_millis(10);
 /// Backoff once rounds have failed for a second, which is longer than an election takes.
 const LONG_ROUND_BACKOFF: Duration = Duration::from_millis(100);
 /// After failing to reach a quorum, a follower lets the leader count the votes for this long.
 const VOTE_COUNT_BACKOFF: Duration = Duration::from_secs(5);
 
-/// The node that counts the votes for a follower's round.
+/// Selects which node confirms the leader with a quorum when a follower needs a read index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum VoteCounter {
-    /// The follower, which saves a round trip.
+    /// The node that serves the read queries the voters itself, which saves a round trip.
     Reader,
-    /// The leader, which also proves that it reaches a quorum and can commit.
+    /// The leader queries the voters, which also shows that it reaches a quorum and can commit.
     Leader,
 }
 
 impl Reads {
-    /// Waits for a round that was confirmed after this call.
+    /// Waits for a read index that a quorum confirms after this call began. Doesn't wait for the
+    /// index to be applied.
     pub(super) async fn new_round(
         &self,
         counter: VoteCounter,
@@ -53,8 +56,9 @@ impl Reads {
         }
     }
 
-    /// Returns a read index for a follower. Skips the quorum check if the follower has `counted`
-    /// the votes for the current leadership.
+    /// Returns a read index for a follower. `counted` is the leadership that the follower confirms
+    /// with a quorum itself, if any. If it is still current, this leader skips its own quorum
+    /// check.
     pub(crate) async fn index_for_follower(
         &self,
         counted: Option<LeadershipId>,
@@ -67,6 +71,7 @@ impl Reads {
         {
             return Ok(index);
         }
+
         Ok(self.wait_for_round(VoteCounter::Leader, deadline).await?.index)
     }
 
@@ -83,29 +88,33 @@ impl Reads {
         if self.replica.has_other_voters() {
             return None;
         }
+
         let sent = Instant::now();
         let local_id = self.replica.id();
         let leader_state = self
             .replica
             .idle_leader_state()
             .filter(|state| state.is_quorum(|node| *node == local_id))?;
+
         let index = self.leader_read_index(&leader_state)?;
         self.record_confirmation(sent);
         Some(ConfirmedRound { index, sent, is_proof: true })
     }
 
-    /// Waits for a read index confirmed after this call.
+    /// Queues a read for the next read-index round, and waits for that round's result.
     async fn wait_for_round(
         &self,
         counter: VoteCounter,
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
-        // A leader's readers all share their rounds.
+        // On the leader, both kinds of round are identical, so all reads share one queue.
         let is_shared = counter == VoteCounter::Reader || self.replica.leads();
         let counter = if is_shared { VoteCounter::Reader } else { counter };
+
         let (sender, receiver) = oneshot::channel();
         self.pending.lock()[counter as usize].push(sender);
         self.read_queued.notify_one();
+
         match tokio::time::timeout_at(deadline, receiver).await {
             Ok(Ok(confirmed)) => Ok(confirmed),
             Ok(Err(_)) => Err(ReadError::Shutdown),
@@ -113,7 +122,7 @@ impl Reads {
         }
     }
 
-    /// Issues rounds for as long as the node runs.
+    /// Starts read-index rounds for the queued reads, for as long as the node runs.
     pub(crate) async fn run_rounds(&self) {
         // Poll the rounds in this task: separate tasks might each have to wake another thread.
         let mut rounds = FuturesUnordered::new();
@@ -139,6 +148,8 @@ impl Reads {
         }
     }
 
+    /// Retries a round until it succeeds or no reader waits any more, and sends the result to
+    /// `readers`.
     async fn run_round(
         &self,
         mut counter: VoteCounter,
@@ -155,9 +166,10 @@ impl Reads {
             let result = tokio::select! {
                 biased;
                 result = attempt => result,
-                // The former leader may never answer.
+                // Start over when the leader changes, because the former leader may never respond.
                 Ok(_) = leadership.wait_for(|new| new.has_leader_changed(&current)) => continue,
             };
+
             if let Ok(Some(index)) = result {
                 let is_proof = current.is_leader() || counter == VoteCounter::Leader;
                 self.rounds.fetch_add(1, Ordering::Relaxed);
@@ -165,25 +177,31 @@ impl Reads {
                 if is_proof {
                     self.record_confirmation(sent);
                 }
+
                 for reader in readers {
                     // The reader's deadline may have passed meanwhile.
                     let _ = reader.send(ConfirmedRound { index, sent, is_proof });
                 }
                 return;
             }
-            // The leader may reach voters that this node doesn't.
+
+            // Let the leader query the voters in the next attempt: it may reach voters that this
+            // node can't.
             counter = VoteCounter::Leader;
             readers.retain(|reader| !reader.is_closed());
             if readers.is_empty() || self.replica.health() == Health::Stopping {
                 return;
             }
+
+            // Back off, but retry at once if the leadership changes.
             let may_be_election = start.elapsed() < Duration::from_secs(1);
             let backoff = if may_be_election { ROUND_BACKOFF } else { LONG_ROUND_BACKOFF };
             let _ = tokio::time::timeout(backoff, leadership.changed()).await;
         }
     }
 
-    /// Tries once to get a confirmed index: as leader from the voters, else from the leader.
+    /// Makes one attempt to obtain a confirmed read index. A leader queries the voters, and a
+    /// follower queries the leader.
     async fn try_read_index(
         &self,
         current: &Leadership,
@@ -192,7 +210,8 @@ impl Reads {
     ) -> Option<ConfirmedIndex> {
         match &current.role {
             Role::Leader => {
-                // No votes are needed before the time is known.
+                // Don't query the voters while the cluster's time is unknown, since the attempt
+                // would fail anyway.
                 self.replica.stamp(Instant::now())?;
                 self.leader_read_index(&self.confirm_leader(deadline).await?)
             }
@@ -209,7 +228,8 @@ impl Reads {
         }
     }
 
-    /// Requests the leader's read index, and concurrently counts the votes for `counted`, if set.
+    /// Requests the leader's read index. If `counted` is set, this node concurrently confirms that
+    /// leadership with a quorum, and both steps must succeed.
     async fn request_read_index(
         &self,
         leader: NodeId,
@@ -222,9 +242,11 @@ impl Reads {
             let result = self.replica.peers().read_index(leader, member, id, deadline).await;
             result.map_err(|error| tracing::debug!(%error, "no read index"))
         };
+
         let votes = async {
             let Some(leader_state) = &counted else { return Ok(()) };
-            // Give up early enough to retry with a round that the leader counts.
+            // Time out early enough that a retry is still possible in which the leader queries the
+            // voters.
             let deadline =
                 deadline.min(Instant::now() + self.replica.config().timers.heartbeat * 2);
             let confirmed =
@@ -235,6 +257,7 @@ impl Reads {
             }
             Ok(())
         };
+
         tokio::try_join!(index, votes).ok().map(|(index, ())| index)
     }
 
@@ -244,7 +267,7 @@ impl Reads {
         *confirmed = (*confirmed).max(Some(sent));
     }
 
-    /// Number of rounds that confirmed a read index since the start.
+    /// Returns the number of successful read-index rounds since this node started.
     pub(crate) fn rounds(&self) -> u64 {
         self.rounds.load(Ordering::Relaxed)
     }

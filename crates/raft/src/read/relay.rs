@@ -1,9 +1,9 @@
-//! Reads that the leader answers for a member that can't keep up, and reports that all members pass
-//! on to operators.
+//! Relays requests to other members: the reads of a lagging member to the leader, and operators'
+//! requests for reports to all members.
 //!
-//! Such a member still has its connections, but lacks rows: its disk may be full, or it was down.
-//! It knows the leader, so it forwards linearizable reads instead of letting them time out. This
-//! crate doesn't know their content: `jeton_server` encodes and decodes the bytes, and the
+//! A lagging member is still connected but lacks rows, because its disk is full or it was down. It
+//! knows the leader, so it forwards linearizable reads instead of letting them time out. The
+//! relayed requests are opaque to this crate: `jeton_server` encodes and decodes them, and the
 //! receiving node passes them to its [`RelayHandler`](crate::RelayHandler).
 
 use bytes::Bytes;
@@ -24,11 +24,12 @@ pub(crate) async fn query_leader(
 ) -> Option<Bytes> {
     let Role::Follower { leader, member } = replica.leadership().role else { return None };
     let response = replica.peers().read(leader, &member, read, deadline).await;
-    let response = response.inspect_err(|error| tracing::debug!(%error, "not read there"));
+    let response = response.inspect_err(|error| tracing::debug!(%error, "a relayed read failed"));
     response.ok().filter(|result| !result.is_empty())
 }
 
-/// Relays a call that may write to the leader. Returns `None` if it certainly did not run.
+/// Relays a call to the leader. Unlike a read, the call may change the state. Returns `None` if the
+/// call certainly did not run, and fails if its outcome is unknown.
 pub(crate) async fn run_at_leader(
     replica: &Replica,
     call: Bytes,

@@ -40,6 +40,7 @@ impl Reads {
         if node == self.replica.id() {
             return self.has_applied(position, deadline).await;
         }
+
         while Instant::now() < deadline {
             match self.replica.peers().applied(node, member, position, deadline).await {
                 Ok(applied) => return applied,

@@ -17,9 +17,9 @@ use crate::types::NodeId;
 /// Latency differences below this threshold are ignored.
 const LATENCY_GAIN_MIN: Duration = Duration::from_millis(5);
 
-/// The reachable voters and their reported candidacies.
+/// The reachable voters, with the priority, readiness and round-trip times that each has reported.
 pub(crate) struct Candidates {
-    /// Each voter's candidacy, or `None` if it runs an older release.
+    /// Each voter's report on its suitability as leader, or `None` if it runs an older release.
     reports: BTreeMap<NodeId, Option<Candidacy>>,
     /// The total number of voters, including unreachable voters.
     voters: usize,
@@ -32,8 +32,8 @@ impl Candidates {
         self
     }
 
-    /// Returns a sort key that puts the best leader first. Voters in one data centre have equal
-    /// latency.
+    /// Returns a sort key that puts the best leader first. Latencies are rounded, so that voters in
+    /// the same data centre rank equally.
     pub(crate) fn rank(&self, node: NodeId) -> impl Ord + use<> {
         let latency = self
             .mean_latency(node)
@@ -51,6 +51,7 @@ impl Candidates {
             let latencies = self.mean_latency(*node).zip(self.mean_latency(leader));
             let is_nearer = latencies
                 .is_some_and(|(candidate, current)| candidate + LATENCY_GAIN_MIN < current);
+            // A higher priority wins. With equal priorities, the candidate must be nearer.
             (self.priority(*node), is_nearer) > (self.priority(leader), false)
         })
     }
@@ -60,17 +61,22 @@ impl Candidates {
         report.map_or(LEADER_PRIORITY_DEFAULT, |report| report.priority)
     }
 
-    /// Returns the network latency of a call under `leader`, averaged over all voters.
+    /// Returns the network latency that a call would have if `leader` led, averaged over calls at
+    /// all reachable voters.
     fn mean_latency(&self, leader: NodeId) -> Option<Duration> {
         let trips = self.reports.keys().map(|node| self.round_trip_between(leader, *node));
         let mut trips = trips.collect::<Option<Vec<Duration>>>()?;
         trips.sort_unstable();
+
+        // A call takes the round trip to the leader, or the leader's round trip to a majority if
+        // that is longer.
         let majority = *trips.get(self.voters / 2)?;
         let sum: Duration = trips.iter().map(|trip| majority.max(*trip)).sum();
         Some(sum / trips.len() as u32)
     }
 
-    /// The round trip between two voters, as either of them has measured it.
+    /// Returns the round-trip time between two voters. If both have measured it, returns the
+    /// shorter time.
     fn round_trip_between(&self, a: NodeId, b: NodeId) -> Option<Duration> {
         let measured = |from: NodeId, to: NodeId| {
             let trips = &self.reports.get(&from)?.as_ref()?.round_trips;
@@ -82,8 +88,8 @@ impl Candidates {
 }
 
 impl Replica {
-    /// Returns the leader's view of the voters. Followers take it from the leader's last response,
-    /// so they agree on a successor.
+    /// Returns the voters that could become leader, as the leader sees them. Followers use the data
+    /// from the leader's last response, so that they all prefer the same successor.
     pub(crate) fn candidates(&self) -> Candidates {
         let leadership = self.leadership();
         let mut reports = if leadership.is_leader() {
@@ -94,6 +100,7 @@ impl Replica {
             let reachable = members.filter(|member| member.silent_ms.is_none());
             reachable.map(|member| (member.node_id, member.candidacy)).collect()
         };
+
         reports.retain(|node, _| leadership.is_voter(*node));
         Candidates { reports, voters: leadership.voters().len() }
     }
@@ -104,7 +111,8 @@ mod tests {
     use super::*;
     use crate::peer::handler::RoundTrip;
 
-    /// Voters in three regions with these round trips, in microseconds. Region 0 is the first.
+    /// Builds voters 1, 2, … in the given `regions`, which are numbered 0 to 2. `a`, `b` and `c`
+    /// are the round-trip times in microseconds between regions 0 and 1, 0 and 2, and 1 and 2.
     fn candidates(regions: &[usize], [a, b, c]: [u32; 3], priorities: &[u32]) -> Candidates {
         let between = [[300, a, b], [a, 300, c], [b, c, 300]];
         let report = |(region, priority): (&usize, &u32)| {
@@ -115,6 +123,7 @@ mod tests {
             let round_trips = (1..).zip(regions).map(trip).collect();
             Some(Candidacy { priority: *priority, ready: true, round_trips })
         };
+
         let reports = (1..).zip(regions.iter().zip(priorities).map(report)).collect();
         Candidates { reports, voters: regions.len() }
     }
@@ -129,6 +138,7 @@ mod tests {
     fn central_voter_is_preferred_except_over_its_own_region() {
         let three = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]);
         assert_eq!([1, 2, 3].map(|leader| better(&three, leader)), [vec![], vec![1], vec![1, 2]]);
+
         let five = candidates(&[0, 0, 1, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 5]);
         assert_eq!([1, 2, 3].map(|leader| better(&five, leader)), [vec![], vec![], vec![1, 2]]);
     }
@@ -137,6 +147,7 @@ mod tests {
     fn in_one_data_centre_only_priorities_count() {
         let equal = candidates(&[0, 1, 2], [200, 900, 3_000], &[1; 3]);
         assert!(better(&equal, 3).is_empty() && equal.rank(1) == equal.rank(3));
+
         let chosen = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[0, 1, 2]);
         assert_eq!([1, 2, 3].map(|leader| better(&chosen, leader)), [vec![2, 3], vec![3], vec![]]);
     }

@@ -1,4 +1,5 @@
-//! Remembers that an operator has chosen the leader, so that the cluster doesn't undo that.
+//! Remembers that an operator has chosen the leader, so that automatic leader placement doesn't
+//! move the leadership away again.
 //!
 //! The former leader records the choice, and passes it to the new leader in its health reports.
 
@@ -13,7 +14,8 @@ use crate::types::leadership::Leadership;
 /// How long an operator's choice is respected, unless the leader's term ends first.
 const LEADER_CHOICE_TTL: Duration = Duration::from_secs(3_600);
 
-/// The leader and the term of the latest choice, and when this node learned of it.
+/// The node that an operator last chose as leader, its term, and the time when this node learned of
+/// the choice.
 #[derive(Default)]
 pub(crate) struct ChosenLeader(Mutex<Option<(NodeId, u64, Instant)>>);
 
@@ -50,10 +52,15 @@ mod tests {
     async fn leader_choice_expires_after_an_hour_or_with_its_term() {
         let leads = |term| Leadership { role: Role::Leader, term, ..Leadership::default() };
         let chosen = ChosenLeader::default();
+
+        // A report about an earlier term is ignored.
         chosen.record_report(2, &leads(5), 4);
         assert_eq!(chosen.term(2, &leads(5)), None);
+
         chosen.record_report(2, &leads(5), 5);
         assert_eq!([5, 6].map(|term| chosen.term(2, &leads(term))), [Some(5), None]);
+
+        // Repeating the report doesn't renew an expired choice.
         tokio::time::sleep(LEADER_CHOICE_TTL).await;
         chosen.record_report(2, &leads(5), 5);
         assert_eq!(chosen.term(2, &leads(5)), None);

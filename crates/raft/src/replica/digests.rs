@@ -1,8 +1,9 @@
 //! On the leader, compares the replicas' digests of the whole state, position by position.
 //!
-//! A digest that a majority of voters share is agreed. A node with another digest at that position
-//! has a different state, and fences itself. If all voters have reported and no majority agrees, no
-//! node can know which state is right. That is a dispute, and the leader stops serving.
+//! A digest is *agreed* if a majority of the voters report it. A node with a different digest at
+//! that position has diverged, and stops serving (it *fences* itself). If all voters have reported
+//! and no majority agrees, no node can know which state is correct. That is a *dispute*, and the
+//! leader stops serving.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use crate::peer::handler::HealthReport;
 use crate::types::NodeId;
 use crate::types::leadership::is_majority;
 
-/// Number of positions remembered.
+/// Number of recent positions for which the reported digests are kept.
 const POSITIONS_MAX: usize = 16;
 
 /// The voters' reported digests.
@@ -33,7 +34,7 @@ impl ReportedDigests {
         }
     }
 
-    /// The digests that a majority of each config share, oldest first.
+    /// Returns the digests on which a majority of each voter set in `configs` agrees, oldest first.
     pub(crate) fn agreed(&self, configs: &[BTreeSet<NodeId>]) -> Vec<(Position, StateDigest)> {
         let agreed = |reported: &BTreeMap<NodeId, StateDigest>| {
             reported.values().copied().find(|digest| {
@@ -41,13 +42,15 @@ impl ReportedDigests {
                 !configs.is_empty() && configs.iter().all(|config| is_majority(config, matches))
             })
         };
+
         self.by_position
             .iter()
             .filter_map(|(position, reported)| Some((*position, agreed(reported)?)))
             .collect()
     }
 
-    /// A position for which every voter has reported and no majority agrees.
+    /// Returns the newest position for which all voters have reported a digest, but no digest has a
+    /// majority.
     pub(crate) fn dispute(&self, configs: &[BTreeSet<NodeId>]) -> Option<Position> {
         let agreed: BTreeSet<Position> =
             self.agreed(configs).into_iter().map(|(position, _)| position).collect();
@@ -63,8 +66,8 @@ impl ReportedDigests {
 }
 
 impl Replica {
-    /// Records a member's digests. Returns the digests that a majority shares, and any disputed
-    /// position.
+    /// Records a member's state digests. Returns the digests on which a majority agrees, and a
+    /// position at which all voters have reported without a majority, if there is one.
     pub(crate) fn record_digests(
         &self,
         report: &HealthReport,
@@ -81,7 +84,7 @@ impl Replica {
     }
 }
 
-/// The first position at which `ours` differs from the agreed digest.
+/// Returns the first position at which this node's digest differs from the majority's digest.
 pub(crate) fn first_mismatch(
     ours: impl IntoIterator<Item = (Position, StateDigest)>,
     agreed: &[(Position, StateDigest)],
@@ -110,6 +113,7 @@ mod tests {
         let mut digests = ReportedDigests::default();
         digests.record(1, &[(Position(10), A)]);
         assert!(digests.agreed(&three_voters()).is_empty(), "one voter is not a majority");
+
         digests.record(2, &[(Position(10), A)]);
         digests.record(3, &[(Position(10), B)]);
         let agreed = digests.agreed(&three_voters());
@@ -124,7 +128,7 @@ mod tests {
         let mut digests = ReportedDigests::default();
         digests.record(1, &[(Position(10), A)]);
         digests.record(2, &[(Position(10), B)]);
-        assert_eq!(digests.dispute(&three_voters()), None, "the third may still decide it");
+        assert_eq!(digests.dispute(&three_voters()), None, "node 3 may still form a majority");
         digests.record(3, &[(Position(10), C)]);
         assert_eq!(digests.dispute(&three_voters()), Some(Position(10)));
     }

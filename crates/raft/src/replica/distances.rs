@@ -1,8 +1,8 @@
 //! Measures round-trip times to the other members, and derives pipelining windows from them.
 //!
 //! A request that waits for the network should not also queue behind earlier requests. So the
-//! longer the round trip, the more batches, rounds and steps may be in flight. Safety never depends
-//! on these measurements.
+//! longer the round trip is, the more requests (such as write batches and read-index rounds) may be
+//! in flight. Safety never depends on these measurements.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -21,9 +21,11 @@ use crate::types::{Member, NodeId};
 pub(crate) const REMOTE_ROUND_TRIP_MIN: Duration = Duration::from_millis(6);
 /// Interval between round-trip measurements.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of samples kept. Their minimum is used, since the others include scheduling delays.
+/// Number of round-trip samples kept per member. The shortest sample is used, because longer
+/// samples include scheduling delays.
 const SAMPLES_MAX: usize = 30;
-/// Number of samples required, since the first samples include connection setup.
+/// Number of samples needed before a round-trip time counts as known. The first samples include the
+/// connection setup.
 const SAMPLES_MIN: usize = 3;
 /// Minimum interval between pipelined requests.
 pub(crate) const PACING_INTERVAL_MIN: Duration = Duration::from_millis(2);
@@ -43,7 +45,8 @@ pub(crate) struct Distances {
 pub(crate) struct Window {
     /// The number of requests that may be in flight without pacing.
     unpaced: usize,
-    /// The maximum number of requests in flight, which fills one round trip.
+    /// The maximum number of requests in flight. It is enough to keep sending for a whole round
+    /// trip.
     pub(crate) capacity: usize,
     /// The interval between paced requests.
     pub(crate) interval: Duration,
@@ -52,7 +55,7 @@ pub(crate) struct Window {
 impl Window {
     fn new(round_trip: Duration, unpaced: usize) -> Self {
         let interval = PACING_INTERVAL_MIN.max(round_trip / IN_FLIGHT_MAX);
-        // Add one for the processing time at both ends.
+        // Allow one extra request, to cover the processing time at both ends.
         let per_round_trip = (round_trip.as_micros() / interval.as_micros()) as usize + 1;
         Self {
             unpaced,
@@ -65,12 +68,13 @@ impl Window {
         }
     }
 
-    /// Waits until another request may start, given that the previous one started at `last`. Never
-    /// returns if the window is full.
+    /// Waits until another request may be sent. Never returns if the window is full, so the caller
+    /// must call it again when a request completes.
     pub(crate) async fn wait_for_capacity(self, in_flight: usize, last: Instant) {
         if in_flight >= self.capacity {
             std::future::pending::<()>().await;
         }
+
         let next = last + self.interval;
         if in_flight >= self.unpaced && next > Instant::now() {
             sleep_until(next).await;
@@ -126,12 +130,15 @@ impl Distances {
             .filter_map(|node| Some((node, self.round_trip_to(node)?)))
             .collect();
         trips.insert(local_id, Duration::ZERO);
+
+        // Find the shortest time within which a majority of the voters responds.
         let reaches_majority = |limit: &Duration| {
             let is_near = |node: &NodeId| trips.get(node).is_some_and(|trip| trip <= limit);
             leadership.configs.iter().all(|voters| is_majority(voters, is_near))
         };
         let majority = trips.values().copied().filter(reaches_majority).min();
         let leader = leadership.role.leader(local_id).and_then(|leader| self.round_trip_to(leader));
+
         if let Some(longer) = majority.max(leader) {
             self.call_latency_micros.store(micros(longer), Ordering::Relaxed);
         }
@@ -155,6 +162,7 @@ impl Replica {
             let others = members.iter().filter(|(node, _)| *node != self.id());
             let results =
                 join_all(others.map(|(node, member)| self.measure(*node, member, deadline))).await;
+
             let reachable = results.into_iter().flatten().collect();
             self.distances.update_call_latency(self.id(), &self.leadership(), reachable);
             sleep_until(deadline).await;
@@ -163,6 +171,7 @@ impl Replica {
 
     /// Measures the round trip to a member. Returns its id if it responds.
     async fn measure(&self, node: NodeId, member: &Member, deadline: Instant) -> Option<NodeId> {
+        // Repeat until there are enough samples for this member.
         loop {
             let elapsed = self.peers.round_trip(node, member, deadline).await?;
             if let Some(shortest) = self.distances.record(node, elapsed) {
@@ -201,6 +210,7 @@ mod tests {
                 distances.record(node, ms(elapsed));
             }
         }
+
         let call_latency = |role, reachable: &[NodeId]| {
             let members = Arc::new((1..=5).map(|node| (node, Member::default())).collect());
             let configs = Arc::new(vec![(1..=5).collect()]);
@@ -209,6 +219,7 @@ mod tests {
             distances.call_latency()
         };
         let follows = |leader| Role::Follower { leader, member: Member::default() };
+
         assert_eq!(call_latency(Role::Leader, &[2, 3, 4, 5]), ms(65));
         assert_eq!(call_latency(Role::Leader, &[2, 5]), ms(80));
         assert_eq!(call_latency(follows(2), &[2, 3, 4, 5]), ms(65));

@@ -1,7 +1,8 @@
 //! Which members are reachable, as far as this node knows.
 //!
-//! This is a table of what the members and the leader have reported, and when. [`crate::health`]
-//! fills it. A removed node finds out by introducing itself ([`crate::membership::introductions`]).
+//! This module stores what the members and the leader have reported, and when. [`crate::health`]
+//! records the reports. A removed node doesn't learn of its removal here, but when it contacts the
+//! members ([`crate::membership::introductions`]).
 //!
 //! Nothing here is durable, and safety never depends on it.
 
@@ -29,14 +30,14 @@ pub(crate) struct Liveness {
 struct Inner {
     /// Last contact with each member, seen by this node or reported by a leader.
     last_seen: BTreeMap<NodeId, Instant>,
-    /// Last report of each member to this node, and its time.
+    /// The last health report that each member sent to this node, and when it arrived.
     reports: BTreeMap<NodeId, (Instant, HealthReport)>,
     /// When this node first saw each member in the membership.
     member_since: BTreeMap<NodeId, Instant>,
-    /// When a leader last responded, even a leader of an older release that sends no cluster
-    /// health.
+    /// When a leader last responded to a health report. This includes leaders of older releases,
+    /// whose responses contain no cluster health.
     leader_responded_at: Option<Instant>,
-    /// The last information from a leader, and its time.
+    /// The cluster health that a leader last sent to this node, and when it arrived.
     leader_report: Option<(Instant, ClusterHealth)>,
     /// Whether the leader is reachable again after this node considered it down.
     leader_is_back: bool,
@@ -49,7 +50,7 @@ impl Default for Liveness {
 }
 
 impl Liveness {
-    /// How long this node has been running.
+    /// Returns the time since this node started.
     pub(crate) fn uptime(&self) -> Duration {
         self.started_at.elapsed()
     }
@@ -75,7 +76,8 @@ impl Liveness {
         self.inner.lock().reports.get(&node).map(|(_, report)| select(report))
     }
 
-    /// Applies `select` to all recent reports: older ones may be out of date.
+    /// Returns the result of `select` for each member whose last health report is younger than
+    /// [`LIVENESS_TIMEOUT`].
     pub(crate) fn recent_reports<T>(
         &self,
         now: Instant,
@@ -111,6 +113,8 @@ impl Liveness {
         let mut inner = self.inner.lock();
         inner.last_seen.insert(leader, now);
         inner.leader_responded_at = Some(now);
+
+        // Adopt the leader's view of when each member was last seen.
         let Some(cluster) = cluster else { return };
         for member in &cluster.members {
             let silent = Duration::from_millis(member.silent_ms.unwrap_or_default());
@@ -134,7 +138,8 @@ impl Liveness {
         self.inner.lock().leader_responded_at.map(|at| at.elapsed())
     }
 
-    /// The leader's recent information, and its age.
+    /// Returns the age and the content of the cluster health that the leader last sent, unless it
+    /// is outdated.
     pub(crate) fn leader_report(&self) -> Option<(Duration, ClusterHealth)> {
         let inner = self.inner.lock();
         let report = inner.leader_report.as_ref().map(|(at, cluster)| (at.elapsed(), cluster));
@@ -151,13 +156,14 @@ impl Liveness {
         last_seen.retain(|node, _| is_member(node));
         member_since.retain(|node, _| is_member(node));
         reports.retain(|node, _| is_member(node));
+
         for (node, _) in members {
             member_since.entry(*node).or_insert(now);
         }
     }
 
-    /// Returns whether a member is reachable, if known, and how long an unreachable member has been
-    /// silent.
+    /// Returns two values: whether the member is reachable (`None` if unknown), and, if it is
+    /// unreachable, the time since its last contact.
     pub(crate) fn reachability(
         &self,
         node: NodeId,
@@ -167,10 +173,13 @@ impl Liveness {
         let last_seen = inner.last_seen.get(&node);
         let since = last_seen.or_else(|| inner.member_since.get(&node));
         let silent = since.map(|since| now.saturating_duration_since(*since));
+
         let is_recent = |at: Instant| now.saturating_duration_since(at) < LIVENESS_TIMEOUT;
-        // A leader of an older release answers, but sends no information about the others.
+        // A leader of an older release responds, but sends no information about the other members.
+        // Their silence then doesn't mean that they are unreachable.
         let leader_is_old = inner.leader_responded_at.is_some_and(is_recent)
             && !inner.leader_report.as_ref().is_some_and(|(at, _)| is_recent(*at));
+
         match silent.filter(|silent| *silent >= LIVENESS_TIMEOUT) {
             Some(_) if leader_is_old => (None, None),
             Some(silent) => (Some(false), Some(silent)),
@@ -188,6 +197,7 @@ mod tests {
         let liveness = Liveness::default();
         let started_at = Instant::now();
         liveness.set_members(&[(1, Member::default()), (2, Member::default())], started_at);
+
         let later = started_at + LIVENESS_TIMEOUT * 9;
         liveness.record_leader_response(1, None, later);
         assert_eq!(liveness.reachability(1, later), (Some(true), None));
@@ -196,7 +206,8 @@ mod tests {
             (None, None),
             "the leader is of an older release"
         );
-        // Once that leader is silent, too, the member counts as unreachable.
+
+        // Once the leader stops responding, too, member 2 counts as unreachable.
         let end = later + LIVENESS_TIMEOUT;
         assert_eq!(liveness.reachability(2, end), (Some(false), Some(LIVENESS_TIMEOUT * 10)));
     }

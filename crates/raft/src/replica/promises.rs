@@ -4,17 +4,20 @@
 //!  follower ── command ──► leader ── entry, then promise ──► follower: syncs, applies, replies
 //! ```
 //!
-//! The leader *promises* an entry to a voter when that voter would complete a quorum with the
-//! voters that have fsynced the entry. Once the voter has fsynced it, too, the entry is committed
-//! by Raft's own rule. The follower then informs its local openraft with a synthetic append. Three
-//! rules keep this safe:
+//! A *promise* is a message from the leader to a voter that means: "this entry is committed as soon
+//! as you have fsynced it". The leader sends it when the voters that have already fsynced the entry
+//! lack only this voter for a quorum, so Raft's normal commit rule holds. After its fsync, the
+//! follower passes the new commit index to its local openraft in a synthetic append. Three rules
+//! keep this safe:
 //!
-//! 1. The leader promises only entries that it has made, and nothing while the members change.
-//! 2. It records a promise before it sends it, and reads wait for everything that was promised.
-//! 3. The follower counts only what it has synced under that leader's vote. openraft obeys the
-//!    commit index of any append, so it would not notice a mistake.
+//! 1. The leader promises only entries of its own term, and none during a membership change.
+//! 2. The leader records a promise before sending it, and its read index covers all promised
+//!    entries.
+//! 3. The follower counts only entries that it has fsynced under that leader's vote. openraft
+//!    trusts the commit index of any append, so it would not detect a mistake.
 //!
-//! Promises exist only in memory. A later leader has every entry that a follower has committed.
+//! Promises need not be persisted: an entry that a follower has committed is on a quorum, so every
+//! later leader has it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,27 +36,33 @@ use super::distances::REMOTE_ROUND_TRIP_MIN;
 use crate::types::leadership::{Role, is_majority};
 use crate::types::{AppendRequest, LogId, Member, NodeId, TypeConfig, Vote};
 
-/// A voter that lags by more entries gets no promise, since reads might have to wait for it.
+/// A voter that lags by more than this many entries may not commit entries ahead of the leader,
+/// because reads might then have to wait for that voter.
 const PROMISE_LAG_MAX: u64 = 256;
-/// Interval at which a follower resubscribes to promises, or rechecks whether it needs them.
+/// Interval at which a follower without a subscription to early commit notifications (promises)
+/// checks whether it needs one, and subscribes.
 const RESUBSCRIBE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The commit promises that this node has made as leader.
+/// Tracks this leader's commit promises. A promise allows a follower to treat an entry as committed
+/// as soon as it has fsynced the entry.
 #[derive(Default)]
 pub(crate) struct Promises {
     newest: Mutex<Option<LogId>>,
-    /// Counts the subscribed followers, each of which holds a clone.
+    /// Each subscribed follower's stream holds a clone, so the reference count shows whether there
+    /// are subscribers.
     listeners: Arc<()>,
 }
 
 impl Promises {
-    /// The index of the newest entry that the leader of this vote has promised.
+    /// Returns the index of the newest entry that the leader elected by `vote` has allowed a
+    /// follower to commit early.
     pub(super) fn index(&self, vote: &Vote) -> Option<u64> {
         let newest = self.newest.lock().filter(|_| !Fault::IgnoredPromise.is_planted());
         newest.filter(|id| is_proposed_by(id, vote)).map(|id| id.index())
     }
 
-    /// Whether a follower may apply entries before this node does.
+    /// Returns whether any follower is subscribed, and so may apply entries before this leader
+    /// does.
     pub(crate) fn have_listeners(&self) -> bool {
         Arc::strong_count(&self.listeners) > 1
     }
@@ -68,15 +77,18 @@ fn is_proposed_by(entry: &LogId, leader: &Vote) -> bool {
     entry.committed_leader_id() == leader.leader_id()
 }
 
-/// The newest entry that a leader with these metrics can promise to a node.
+/// Returns the newest uncommitted entry that would be committed once `node` has fsynced it. Returns
+/// `None` if there is none, or if the leader must not let `node` commit early.
 fn newest_promisable(metrics: &RaftMetrics<TypeConfig>, node: NodeId) -> Option<LogId> {
+    // Promise nothing during a membership change, and nothing to a learner.
     let [voters] = &metrics.membership_config.membership().get_joint_config()[..] else {
         return None;
     };
     if *metrics.membership_config.log_id() > metrics.local_committed || !voters.contains(&node) {
         return None;
     }
-    // For the leader itself, this map holds the last fsynced entry.
+
+    // This map holds each node's last fsynced entry, including that of the leader itself.
     let synced = metrics.replication.as_ref()?;
     let makes_quorum = |entry: &LogId| {
         let holders =
@@ -84,15 +96,18 @@ fn newest_promisable(metrics: &RaftMetrics<TypeConfig>, node: NodeId) -> Option<
         let holders: BTreeSet<NodeId> = holders.chain([node]).collect();
         is_majority(voters, |voter| holders.contains(voter))
     };
+
     let current_term_entries =
         synced.values().flatten().filter(|entry| is_proposed_by(entry, &metrics.vote));
     let newest = current_term_entries.copied().filter(makes_quorum).max()?;
+
     let keeps_up = newest.index() <= synced.get(&node)?.as_ref()?.index() + PROMISE_LAG_MAX;
     (keeps_up && Some(newest) > metrics.local_committed).then_some(newest)
 }
 
 impl Replica {
-    /// Streams commit promises to a follower for as long as this node leads.
+    /// Streams the ids of entries that are committed as soon as `node` has fsynced them. The stream
+    /// ends when this node loses its leadership.
     pub(crate) fn promises_to(self: &Arc<Self>, node: NodeId) -> BoxStream<'static, LogId> {
         let listening = Arc::clone(&self.promises.listeners);
         let initial = (Arc::clone(self), self.raft.metrics(), None, listening);
@@ -106,6 +121,7 @@ impl Replica {
                         }
                         newest_promisable(&current, node).filter(|next| Some(*next) > last)
                     };
+
                     // Promise nothing to a voter that is unresponsive or out of disk space: reads
                     // would wait for it.
                     if let Some(next) =
@@ -120,7 +136,8 @@ impl Replica {
         promises.boxed()
     }
 
-    /// While this node follows a distant leader, commits what that leader promises.
+    /// While this node follows a distant leader, subscribes to its early commit notifications
+    /// (promises), and commits those entries locally.
     pub(crate) async fn run_promise_subscriber(&self) {
         let mut leadership = self.watch_leadership();
         loop {
@@ -133,6 +150,7 @@ impl Replica {
                     Role::Leader | Role::Nobody => std::future::pending().await,
                 }
             };
+
             let replaced = leadership.wait_for(|new| new.has_leader_changed(&current));
             tokio::select! {
                 biased;
@@ -147,20 +165,22 @@ impl Replica {
             if self.distances.round_trip_to(leader) >= Some(REMOTE_ROUND_TRIP_MIN) {
                 match self.peers.promises(leader, member).await {
                     Ok(promises) => drop(self.commit_promised(promises).await),
-                    Err(error) => tracing::debug!(%error, "the leader promises nothing"),
+                    Err(error) => tracing::debug!(%error, "can't subscribe to commit promises"),
                 }
             }
             sleep(RESUBSCRIBE_INTERVAL).await;
         }
     }
 
-    /// Commits promised entries once they are fsynced, until the stream ends or Raft stops.
+    /// Commits each entry from `promises` as soon as this node has fsynced it. Runs until the
+    /// stream ends or Raft stops.
     async fn commit_promised(&self, mut promises: impl Stream<Item = LogId> + Unpin) -> Option<()> {
         let mut log = self.raft.watch_log_progress();
         let mut promised = promises.next().await?;
         let mut committed = None;
         // Don't wait for the appends: openraft responds only after its next fsync.
         let mut appends = FuturesUnordered::new();
+
         loop {
             let vote = Vote { leader_id: *promised.committed_leader_id(), committed: true };
             let synced = if Fault::UnsyncedPromise.is_planted() {
@@ -170,14 +190,18 @@ impl Replica {
                     .filter(|progress| progress.vote == vote)
                     .and_then(|progress| progress.last_log_id)
             };
+
+            // Commit up to the newest entry that is both promised and fsynced.
             let leader_commit = synced.min(Some(promised)).filter(|id| is_proposed_by(id, &vote));
             if leader_commit > committed {
                 committed = leader_commit;
-                // Without a previous entry, an append can't truncate the log.
+                // An append without `prev_log_id` can't conflict with the log, so it only advances
+                // the commit index.
                 let entries = Vec::new();
                 let append = AppendRequest { vote, prev_log_id: None, entries, leader_commit };
                 appends.push(self.raft.append_entries(append));
             }
+
             tokio::select! {
                 biased;
                 Some(_) = appends.next() => {}
@@ -202,6 +226,7 @@ mod tests {
     ) -> RaftMetrics<TypeConfig> {
         let id = |index| if index < 10 { log_id(1, 3, index) } else { log_id(2, 1, index) };
         let membership = RaftMembership::new_with_defaults(configs, []);
+
         let mut metrics = RaftMetrics::new_initial(1);
         metrics.vote = vote(2, 1, true);
         metrics.local_committed = Some(id(5));

@@ -6,9 +6,10 @@
 //! during an election would mistake old responses for new ones, and read stale data. So this module
 //! queries the members each time.
 //!
-//! A queried member refuses to vote for other nodes for a while, so a leader that has lost its
-//! quorum must not send queries. openraft's heartbeats, which then pause long enough for an
-//! election, show when the leader has regained its quorum.
+//! A query is a heartbeat, so the queried member refuses to vote for other nodes for a while. A
+//! leader that has lost its quorum must therefore send no queries, or it could block an election.
+//! It relies on openraft's own heartbeats to learn that it has regained the quorum, because those
+//! pause long enough for an election.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,7 +50,8 @@ impl QueryLimiter {
 pub(crate) struct LeaderState {
     pub(crate) vote: Vote,
     pub(crate) membership: Arc<StoredMembership>,
-    /// A node that has applied this index knows everything acknowledged before.
+    /// The read index: a node that has applied it has every write that was acknowledged before this
+    /// snapshot was taken.
     pub(crate) index: u64,
     /// Time since this leader was elected, if known.
     pub(crate) since_election: Option<Duration>,
@@ -60,12 +62,14 @@ impl LeaderState {
         if state.server_state != ServerState::Leader {
             return None;
         }
+
         let vote = *state.vote_ref();
-        // Until an entry of its own is committed, a leader doesn't know how many of the earlier
-        // entries are: its whole log may be committed.
+        // Until a leader has committed an entry of its own term, it doesn't know which earlier
+        // entries are committed. All of them may be, so the read index is then its last entry.
         let committed =
             state.local_committed().filter(|id| id.committed_leader_id() == vote.leader_id());
         let index = committed.or(state.log_ids.last())?.index();
+
         let membership = Arc::clone(state.membership_state.effective());
         let since_election = state.vote_last_modified().map(|at| at.elapsed());
         Some(Self { vote, membership, index, since_election })
@@ -88,8 +92,8 @@ impl LeaderState {
         self.voters().iter().any(|voters| voters.contains(&node))
     }
 
-    /// Returns whether the nodes that satisfy `counts` are a majority of the voters. During joint
-    /// consensus, they must be a majority of both sets.
+    /// Returns whether the nodes selected by `is_included` are a majority of the voters. During
+    /// joint consensus, they must be a majority of both voter sets.
     pub(crate) fn is_quorum(&self, counts: impl Fn(&NodeId) -> bool) -> bool {
         self.voters().iter().all(|voters| is_majority(voters, &counts))
     }
@@ -113,7 +117,9 @@ impl Replica {
         if !leads || !vote.is_committed() || vote.leader_id().node_id != self.id() {
             return None;
         }
-        // Read the log before the applied index: an entry is in the log before it is committed.
+
+        // Read the end of the log before the applied index. An entry is in the log before it is
+        // committed, so `last` covers everything that was committed before this call.
         let last = self.log.state().last?;
         let index = self.applied_index();
         let membership = Arc::clone(&self.progress.membership.lock());
@@ -124,14 +130,15 @@ impl Replica {
     pub(crate) async fn leader_state(&self) -> Option<LeaderState> {
         let mut leader_state =
             self.raft.with_raft_state(LeaderState::from_raft_state).await.ok()??;
-        // A follower may already have acknowledged a promised entry to its caller.
+        // A follower may have committed a promised entry ahead of this leader and replied to its
+        // caller, so the read index must cover that entry.
         leader_state.index =
             leader_state.index.max(self.promises.index(&leader_state.vote).unwrap_or(0));
         Some(leader_state)
     }
 
-    /// Returns the state of `leader` from this node's persisted vote, or `None` if it has voted
-    /// since.
+    /// Returns this follower's view of the vote and the membership of `leader`, without a read
+    /// index. Returns `None` unless this node's persisted vote is a committed vote for `leader`.
     pub(crate) fn followed_leader_state(&self, leader: NodeId) -> Option<LeaderState> {
         let vote = self.log_store.persisted_vote()?;
         let membership = Arc::clone(&self.progress.membership.lock());
@@ -156,8 +163,8 @@ impl Replica {
                 .is_some_and(|since_election| since_election < lease_duration)
     }
 
-    /// Returns the members that respond to new requests, including this node. Waits until `enough`
-    /// is satisfied or `timeout` elapses.
+    /// Queries all members, and returns those that confirm this leader, including this node.
+    /// Returns as soon as `is_enough` accepts the set, or when `timeout` elapses.
     pub(crate) async fn responsive_members(
         &self,
         timeout: Duration,
@@ -165,6 +172,7 @@ impl Replica {
     ) -> BTreeSet<NodeId> {
         let deadline = Instant::now() + timeout;
         while let Some(leader_state) = self.leader_state().await {
+            // A leader without a lease must send no queries, so wait until it regains the lease.
             if self.has_lease(&leader_state) {
                 return self.followers(&leader_state, |_| true, deadline, enough).await;
             }
@@ -176,7 +184,8 @@ impl Replica {
         BTreeSet::from([self.id()])
     }
 
-    /// Queries the members selected by `should_query`. Returns this node and those that follow it.
+    /// Queries the members selected by `should_query`, and returns those that accept this node as
+    /// leader, including this node. Stops once `is_enough` accepts the set, or at the deadline.
     pub(crate) async fn followers(
         &self,
         leader_state: &LeaderState,
@@ -186,6 +195,7 @@ impl Replica {
     ) -> BTreeSet<NodeId> {
         let mut followers = BTreeSet::from([self.id()]);
         let (sender, mut responses) = mpsc::unbounded_channel();
+
         for (node, member) in leader_state.membership.membership().nodes() {
             if *node != self.id() && should_query(*node) {
                 let query = LeadershipQuery {
@@ -198,6 +208,8 @@ impl Replica {
                 tokio::spawn(query.run(sender.clone()));
             }
         }
+
+        // Drop this sender, so that the channel closes once all queries have finished.
         drop(sender);
         while !enough(&followers) {
             let Ok(Some(node)) = timeout_at(deadline, responses.recv()).await else { break };
@@ -206,8 +218,9 @@ impl Replica {
         followers
     }
 
-    /// Refuses a change to `new_voters` if too few of them respond. Such a change would stop the
-    /// cluster as soon as it is in the leader's log, and reverting it would need the same quorum.
+    /// Refuses a membership change unless majorities of both the current voters and `new_voters`
+    /// respond. Otherwise the change would stop the cluster as soon as it is in the leader's log,
+    /// and reverting it would need the same missing quorum.
     pub(crate) async fn check_quorum(
         &self,
         leadership: &Leadership,
@@ -223,12 +236,15 @@ impl Replica {
                 .chain([new_voters])
                 .all(|voters| has_majority(voters, responders))
         };
+
         // Use a long timeout, so that a busy voter isn't mistaken for unreachable.
         let responders =
             self.responsive_members(self.config.timers.election_max * 2, can_write).await;
         if can_write(&responders) {
             return Ok(());
         }
+
+        // Report whether the current voters already lack a majority, or only the new voters would.
         let silent = |voters: &BTreeSet<NodeId>| voters.difference(&responders).copied().collect();
         match leadership.configs.iter().find(|voters| !has_majority(voters, &responders)) {
             Some(voters) => Err(MembersError::NoMajority { silent: silent(voters) }),
@@ -263,6 +279,7 @@ impl LeadershipQuery {
             };
             let response = self.peers.follows(*node, member, &self.vote, self.deadline).await;
             drop(permit);
+
             match response {
                 Ok(true) => {
                     // The receiver may already have enough responses.
@@ -272,6 +289,7 @@ impl LeadershipQuery {
                 Ok(false) => return,
                 Err(error) => tracing::debug!(%error, "a node did not report its leader"),
             }
+
             tokio::select! {
                 () = sender.closed() => return,
                 () = sleep(QUERY_BACKOFF) => {}

@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 
 use crate::types::NodeId;
 
-/// Cap on a member's estimate, so that a member that was down is retried when the others are slow.
+/// Upper bound of a member's estimated response time. It ensures that a member that was down is
+/// queried again when the other members become slow.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Recent response times of the members.
@@ -35,8 +36,10 @@ impl ResponseTimes {
         *estimate = (*estimate).max(waited).saturating_mul(2).min(RESPONSE_TIME_MAX);
     }
 
-    /// Clamps the estimate between the `shortest` recent round trip and the latest. So a member
-    /// that timed out is queried again, and none times out before its response could arrive.
+    /// Corrects a member's estimate after a periodic round-trip measurement. The estimate is
+    /// lowered to at most `elapsed`, so that a member that once timed out is queried again. It is
+    /// raised to at least the `shortest` recent round trip, so that no query times out before its
+    /// response could arrive.
     pub(super) fn record_round_trip(&self, node: NodeId, elapsed: Duration, shortest: Duration) {
         let mut estimates = self.0.lock();
         let estimate = estimates.entry(node).or_insert(elapsed);

@@ -1,4 +1,4 @@
-//! This node's role in consensus: follows what openraft reports, and publishes each change.
+//! Tracks this node's Raft role from openraft's metrics, and publishes each change.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::types::node_health::Health;
 use crate::types::{Member, NodeId};
 
 impl Replica {
-    /// The role, the term and the members at this moment.
+    /// Returns this node's current role, its term, and the members.
     pub(crate) fn leadership(&self) -> Leadership {
         self.leadership.borrow().clone()
     }
@@ -27,7 +27,7 @@ impl Replica {
         self.leadership.borrow().is_leader()
     }
 
-    /// Whether this node leads, and may serve.
+    /// Returns whether this node is the leader and is healthy enough to serve calls.
     pub(crate) fn leads_and_serves(&self) -> bool {
         self.leads() && self.not_serving_reason().is_none()
     }
@@ -38,13 +38,15 @@ impl Replica {
         MembersError::not_leader(leader.map(|(_, member)| member))
     }
 
-    /// Returns the leadership, or the error for an operator if this node does not lead.
+    /// Returns the current role, term and members. Fails with a "not the leader" error unless this
+    /// node leads.
     pub(crate) fn require_leader(&self) -> MembersResult<Leadership> {
         let current = self.leadership();
         if current.is_leader() { Ok(current) } else { Err(self.not_leader()) }
     }
 
-    /// Number of entries that `node` lacks, if this node leads and knows it.
+    /// Returns how many entries `node` is behind this leader's log. Returns `None` if this node is
+    /// not the leader, or doesn't know that member's progress.
     pub(crate) fn lag(&self, node: NodeId) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -53,20 +55,23 @@ impl Replica {
         Some(last.saturating_sub(matched))
     }
 
-    /// Publishes the role until consensus stops. The node has then failed, unless it is stopping or
-    /// was removed.
+    /// Publishes each change of this node's role until openraft stops. Then marks the node as
+    /// failed, unless it is shutting down or was removed from the cluster.
     pub(crate) async fn follow_consensus(&self, join_handler: &JoinHandler) {
         let reason = self.follow_metrics(join_handler).await;
+        // An unsupported level explains the stop better than openraft's own error.
         let reason = self.progress.levels.unsupported().map_or(reason, |beyond| beyond.to_string());
+
         if matches!(self.health(), Health::Removed(_)) {
-            // This node has no leader any more to report to.
+            // A removed node has no leader, so it must stop sending health reports.
             self.leadership.send_modify(|leadership| leadership.role = Role::Nobody);
         } else {
             self.record_consensus_stopped(&reason);
         }
     }
 
-    /// Follows openraft's metrics until it stops. Returns why it stopped.
+    /// Publishes the role and the members from openraft's metrics until openraft stops. Returns the
+    /// reason for the stop.
     async fn follow_metrics(&self, join_handler: &JoinHandler) -> String {
         let raft = &self.raft;
         let id = self.id();
@@ -74,6 +79,7 @@ impl Replica {
         let recipients = self.peers.recipients();
         let current_address =
             |id, logged: &Member| addresses.get(id).unwrap_or_else(|| logged.clone());
+
         let mut metrics = raft.server_metrics();
         loop {
             let current = {
@@ -85,6 +91,7 @@ impl Replica {
                 addresses.record_move(id, join_handler.member());
                 let members =
                     membership.nodes().map(|(id, logged)| (*id, current_address(*id, logged)));
+
                 let role = match latest.current_leader {
                     Some(leader) if leader == id && latest.state == ServerState::Leader => {
                         Role::Leader
@@ -97,6 +104,7 @@ impl Replica {
                     },
                     _ => Role::Nobody,
                 };
+
                 Leadership {
                     role,
                     term: latest.vote.leader_id().term,
@@ -104,9 +112,12 @@ impl Replica {
                     members: Arc::new(members.collect()),
                 }
             };
+
+            // A known leader shows that the cluster has been formed.
             if current.role != Role::Nobody {
                 join_handler.set_formed();
             }
+
             self.leadership.send_if_modified(|old| {
                 let changed = *old != current;
                 if changed {
@@ -117,6 +128,7 @@ impl Replica {
                 }
                 changed
             });
+
             if metrics.changed().await.is_err() {
                 let reason = raft.metrics().borrow_watched().running_state.clone();
                 return reason

@@ -23,11 +23,11 @@ pub struct Seams {
     pub clock: Arc<dyn Clock>,
     /// Receives security events, if set.
     pub events: Option<Arc<dyn EventSink>>,
-    /// A socket that already listens for peers, instead of one bound to `peer_listen`.
+    /// An already bound listener for the peer port. If `None`, the node binds `peer_listen`.
     pub peer_listener: Option<tokio::net::TcpListener>,
-    /// Connections from peers, if they don't come through a socket.
+    /// Simulated incoming peer connections. If set, the node opens no socket for peers.
     pub peer_connections: Option<Incoming>,
-    /// Makes connections to peers, unless they speak TLS.
+    /// Opens connections to peers. If `tls` is set, a TLS connector is used instead.
     pub connector: Arc<dyn Connector>,
     /// The TLS configuration for incoming and outgoing peer connections, if TLS is enabled.
     pub tls: Option<Arc<Port>>,

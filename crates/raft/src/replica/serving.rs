@@ -61,18 +61,21 @@ impl Replica {
                 (Health::ClockSkewed { .. }, false) => Health::Serving,
                 _ => return false,
             };
+
             let changed = *health != new;
             *health = new;
             changed
         });
     }
 
-    /// Stops serving, since this node's state may differ from that of the others.
+    /// Stops serving calls, because this node's state may have diverged from that of the other
+    /// members.
     pub(crate) fn fence(&self, why: String) {
         self.health.send_if_modified(|health| {
             if !matches!(health, Health::Serving | Health::ClockSkewed { .. }) {
                 return false;
             }
+
             tracing::error!(%why, "this node has stopped serving");
             *health = Health::Fenced(why.into());
             true
@@ -90,6 +93,7 @@ impl Replica {
             }
             changed
         });
+
         if changed && let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "consensus did not stop cleanly");
         }

@@ -3,8 +3,9 @@
 use jeton_core::local_checks::LocalCheckSetting;
 use tokio::time::Instant;
 
-/// The local check setting, and the times of changes that other nodes may not have applied yet. A
-/// restart or a snapshot install counts as both changes, because their real times are unknown.
+/// The local check setting, and the times of two changes that other nodes may not have applied yet:
+/// a new setting, and the removal of a member. After a restart or a snapshot install, their real
+/// times are unknown, so both count as having just happened.
 #[derive(Default)]
 pub(crate) struct AppliedChecks {
     pub(crate) setting: LocalCheckSetting,

@@ -3,10 +3,14 @@
 //! file keeps an operator from [skipping](super::skipped_commands) their commands by mistake.
 //!
 //! A serving node never waits for this file: another thread writes it slightly later, without
-//! fsync. The record is then *inexact*. It is *exact* while a command is logged as a suspect, and
-//! after a clean shutdown. A log replay preserves this: until the replay ends, an inexact record
-//! may still lack entries that the previous run has acknowledged. If such a replay logs a suspect,
-//! the file records its entry, and only the commands of that entry may be skipped.
+//! fsync. The stored index may then be too low, so the record is marked *inexact*. It is *exact*
+//! after a clean shutdown, and while the watchdog suspects the current command of stopping the
+//! node.
+//!
+//! The log replay at startup doesn't make an inexact record exact, because the previous run may
+//! have acknowledged entries that the replay has not reached yet. If the watchdog suspects a
+//! command during such a replay, the file records the index of its entry, and only the commands of
+//! that entry may be skipped.
 //!
 //! | a crash | leaves |
 //! |---|---|
@@ -33,9 +37,10 @@ const FORMAT_VERSION: u8 = 1;
 pub(crate) struct AppliedIndex {
     /// The highest index that is known to have been applied.
     pub(crate) index: u64,
-    /// Whether the node's last run certainly applied no later entry.
+    /// Whether it is certain that the node's last run applied no entry after `index`.
     pub(crate) is_exact: bool,
-    /// The index at which a replay stopped while the record was inexact, or 0.
+    /// The index of an entry that was suspected of stopping the log replay while `is_exact` was
+    /// false. 0 if there is none.
     pub(crate) stopped_at: u64,
 }
 
@@ -58,6 +63,7 @@ impl AppliedIndex {
         let (index, rest) = rest.split_first_chunk::<8>()?;
         let stopped_at = u64::from_be_bytes(*rest.first_chunk()?);
         let stored = Self { index: u64::from_be_bytes(*index), is_exact: *exact == 1, stopped_at };
+        // Encoding the values again verifies both the format version and the checksum.
         bytes.starts_with(&stored.encode()).then_some(stored)
     }
 }
@@ -67,7 +73,8 @@ pub(crate) struct AppliedFile {
     index: AtomicU64,
     is_exact: AtomicBool,
     stopped_at: AtomicU64,
-    /// Whether the record was inexact at startup.
+    /// Whether, at startup, the stored index may have been lower than what the previous run had
+    /// applied.
     was_inexact: bool,
     /// The file and its current content. `None` if it can't be opened, or the node has stopped.
     file: Mutex<Option<(Arc<dyn DiskFile>, AppliedIndex)>>,
@@ -80,11 +87,14 @@ impl AppliedFile {
         let existed = dir.disk().exists(&path).unwrap_or(true);
         let was_inexact = !stored.is_exact && existed;
         let is_exact = is_replaying && !was_inexact;
+
         let file = dir.disk().open_or_create(&path).ok();
         if !existed {
-            // After a power cut, a missing file would look like the directory of an older release.
+            // Make the new file's name durable. If a power cut lost the file, the next start would
+            // assume that an older release had used the directory.
             let _ = dir.disk().sync_dir(dir.path());
         }
+
         let file = Mutex::new(file.map(|file| (file, stored)));
         let applied_file = Self {
             index: stored.index.into(),
@@ -97,14 +107,19 @@ impl AppliedFile {
         applied_file
     }
 
-    /// Records an entry before its replies are sent. Blocks on disk only if the file permits a
-    /// skip.
+    /// Records that the entry at `index` was applied. Call this before sending its replies. Waits
+    /// for the disk only if the file's current content would still allow an operator to skip the
+    /// entry.
     pub(crate) fn advance(&self, index: u64, is_replaying: bool) {
         self.index.fetch_max(index, Ordering::AcqRel);
+
+        // The suspected entry has now been applied, so it must no longer be skipped.
         if (1..=index).contains(&self.stopped_at.load(Ordering::Acquire)) {
             self.stopped_at.store(0, Ordering::Release);
             self.write();
         }
+
+        // Once the node serves, the file lags behind, and must be marked as inexact.
         if self.is_exact.load(Ordering::Acquire) {
             self.is_exact.store(is_replaying && !self.was_inexact, Ordering::Release);
             self.write();
@@ -121,13 +136,14 @@ impl AppliedFile {
         }
     }
 
-    /// Marks the record as exact until the next entry is applied.
+    /// Records that no entry after the stored index was applied. This holds until the next entry is
+    /// applied.
     fn make_exact(&self) {
         self.is_exact.store(true, Ordering::Release);
         self.write();
     }
 
-    /// Writes the final record. The node must send no more replies.
+    /// Writes the file for the last time, and closes it. The node must send no replies afterwards.
     pub(crate) fn close(&self, is_replaying: bool) {
         if is_replaying {
             self.write();
@@ -141,6 +157,7 @@ impl AppliedFile {
     pub(crate) fn write(&self) {
         let mut open = self.file.lock();
         let Some((file, stored)) = &mut *open else { return };
+
         let is_exact = self.is_exact.load(Ordering::Acquire);
         let stopped_at = self.stopped_at.load(Ordering::Acquire);
         let current =
@@ -148,6 +165,8 @@ impl AppliedFile {
         if current == *stored || file.write_at(&current.encode(), 0).is_err() {
             return;
         }
+
+        // A change that forbids skipping a command must survive a power cut.
         let needs_fsync = stored.is_exact && !is_exact || stored.stopped_at > stopped_at;
         if !needs_fsync || file.sync().is_ok() {
             *stored = current;
@@ -185,10 +204,11 @@ mod tests {
         serving.advance(10, false);
 
         let replay = AppliedFile::open(&dir, true);
-        assert!(!AppliedIndex::read(&dir).is_exact, "entry 10 was answered, but not noted");
-        // A harmless command is logged as a suspect, and then applied.
+        assert!(!AppliedIndex::read(&dir).is_exact, "entry 10 was applied, but not recorded");
+
+        // The watchdog suspects a command of entry 4, but the entry is then applied successfully.
         replay.stop_at(4, true);
-        assert!(!AppliedIndex::read(&dir).is_exact, "a crash now must not expose entry 10");
+        assert!(!AppliedIndex::read(&dir).is_exact, "entry 10 must not become skippable");
         replay.advance(4, true);
         replay.close(true);
         assert_eq!(
@@ -210,6 +230,7 @@ mod tests {
         let disk = MemDisk::new();
         AppliedFile::open(&open(&disk), false).advance(9, false);
         disk.crash(Loss::Unsynced);
+
         let dir = open(&disk);
         AppliedFile::open(&dir, true).advance(4, true);
         assert!(!AppliedIndex::read(&dir).is_exact);
@@ -222,9 +243,13 @@ mod tests {
         let applied_file = AppliedFile::open(&dir, true);
         dir.disk().open(&dir.path().join(APPLIED_FILE_NAME)).unwrap().sync().unwrap();
         dir.disk().sync_dir(dir.path()).unwrap();
+
+        // Only the first entry causes an fsync, because it changes the record from exact to
+        // inexact.
         applied_file.advance(5, false);
         applied_file.advance(6, false);
         applied_file.write();
+
         drop(dir);
         disk.crash(Loss::Unsynced);
         assert_eq!(

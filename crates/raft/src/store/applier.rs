@@ -29,11 +29,13 @@ use crate::time::work::timed_work;
 use crate::types::encoding::encode_membership;
 use crate::types::{Applied, Entry, LogId, Payload, Proposal, StoredMembership, TypeConfig};
 
-/// Maximum number of commands in a short entry, which the Raft task applies inline.
+/// Maximum number of commands in a "short" entry. The Raft task applies short entries itself
+/// (inline), instead of waking the apply thread.
 const SHORT_ENTRY_COMMANDS_MAX: usize = 4;
+/// Maximum encoded size of an entry that the Raft task applies inline.
 const SHORT_ENTRY_BYTES_MAX: usize = 4 * 1024;
-/// Number of entries that go to the apply thread after an inline apply was aborted, since they are
-/// likely to block, too.
+/// After the Raft task had to abort applying an entry inline, this many entries go straight to the
+/// apply thread, because they are likely to block, too.
 const INLINE_BACKOFF_ENTRIES: u32 = 64;
 /// Number of recent state digests to keep.
 const DIGESTS_MAX: usize = 64;
@@ -54,18 +56,21 @@ pub(crate) struct Applier {
     applied: Option<LogId>,
     membership: StoredMembership,
     membership_bytes: Bytes,
+    /// The term of the last entry with commands. Lease time only advances within a term.
     lease_term: Option<u64>,
     state: State,
     progress: Arc<Progress>,
     events: Option<Arc<dyn EventSink>>,
-    /// The last log entry at startup. Events up to it count as reported; an entry that replaces it
-    /// has a higher id.
+    /// The id of the last log entry at startup. The events of entries up to this id are not
+    /// reported again. If a new leader overwrites those entries, the new entries have higher ids,
+    /// so their events are reported.
     reported_up_to: Option<LogId>,
-    /// Whether an inline apply was aborted, which leaves the fields above ahead of the state.
+    /// Whether an inline apply was aborted. The in-memory fields then reflect an entry that the
+    /// state doesn't contain, and must be reloaded.
     is_ahead: bool,
     /// The number of upcoming entries that must not be applied inline.
     inline_backoff: u32,
-    /// `None` in offline tools and simulations.
+    /// Logs commands that may stop the node. `None` in offline tools and simulations.
     watchdog: Option<Arc<ApplyWatchdog>>,
 }
 
@@ -79,7 +84,7 @@ pub(crate) fn replay(
 }
 
 impl Applier {
-    /// Creates an applier that resumes at the state's marker.
+    /// Creates an applier that continues after the last entry that `state` contains.
     pub(crate) fn new(
         state: State,
         progress: Arc<Progress>,
@@ -116,6 +121,7 @@ impl Applier {
 
     pub(crate) fn run_job(&mut self, job: Job) {
         let ready = if std::mem::take(&mut self.is_ahead) { self.restore() } else { Ok(()) };
+
         // A caller that no longer waits is shutting down, so its result can be dropped.
         match job {
             Job::Apply(chunk, done) => {
@@ -130,7 +136,8 @@ impl Applier {
         }
     }
 
-    /// Loads the machine and the membership from the state's marker.
+    /// Reloads the state machine's counters and the membership from the metadata stored with the
+    /// state, and publishes them.
     fn restore(&mut self) -> io::Result<()> {
         let form = {
             let view = self.state.view();
@@ -138,12 +145,14 @@ impl Applier {
         };
         let known = self.progress.levels.known;
         form.level.check_supported(known).map_err(io::Error::other)?;
+
         self.machine = Machine::restore(form.meta()).with_supported_level(known);
         self.progress.levels.set_in_force(form.level);
         self.applied = form.applied();
         self.membership = form.membership().map_err(io::Error::other)?;
         self.membership_bytes = form.membership;
         self.lease_term = form.leased_in;
+
         self.publish_members(self.membership.log_id() != self.progress.members().log_id());
         self.publish_checks()?;
         self.publish(self.applied.map_or(0, |id| id.index()));
@@ -157,7 +166,7 @@ impl Applier {
         *self.progress.membership.lock() = Arc::new(self.membership.clone());
     }
 
-    /// Publishes the local check setting from the visible rows.
+    /// Reads the local check setting from the committed rows, and publishes it if it has changed.
     fn publish_checks(&self) -> io::Result<()> {
         let setting = LocalCheckSetting::load(&self.state.view()).map_err(io::Error::other)?;
         if setting != self.progress.checks.borrow().setting {
@@ -169,7 +178,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Publishes this node's progress to waiting readers: after the rows are visible, never before.
+    /// Publishes the applied index and the state machine's clocks to waiting readers. Call this
+    /// only after the entry's rows are visible.
     fn publish(&self, index: u64) {
         let meta = self.machine.meta();
         self.progress.base.store(meta.base, Ordering::Release);
@@ -177,6 +187,7 @@ impl Applier {
         if meta.clock.0 < before {
             self.progress.clock_set_back_from.store(before, Ordering::Release);
         }
+
         self.progress.lease_clock.store(meta.lease_clock.0, Ordering::Release);
         self.progress.position.store(meta.position.0, Ordering::Release);
         if let Some(level) = self.machine.level() {
@@ -184,6 +195,8 @@ impl Applier {
         }
         let term = self.applied.map_or(0, |id| id.committed_leader_id().term);
         self.progress.term.store(term, Ordering::Release);
+
+        // Publish the index last, because it wakes the readers.
         self.progress.applied.send_replace(index);
     }
 
@@ -205,10 +218,12 @@ impl Applier {
             watchdog.begin_entry(entry.log_id, decode_cached(proposal)?);
             out.watchdog = Some(Arc::clone(watchdog));
         }
+
         let marker = self.evaluate(&mut changes, &mut entry, &mut out)?;
         if let Some(watchdog) = &self.watchdog {
             watchdog.end_entry(entry.log_id.index());
         }
+
         changes.commit(marker);
         if out.sets_checks {
             self.publish_checks()?;
@@ -230,22 +245,27 @@ impl Applier {
         Ok(())
     }
 
+    /// Tries to apply an entry without blocking. Returns `None` if the apply thread must apply it.
     fn try_apply(&mut self, entry: &mut Entry, wants_replies: bool) -> io::Result<Option<Applied>> {
         if self.is_ahead || self.inline_backoff > 0 || !is_short(entry)? {
             return Ok(None);
         }
+
         let Some(mut changes) = self.state.try_begin() else { return Ok(None) };
         let mut out = EntryOutput::new(self.events.clone(), wants_replies, true);
         let marker = self.evaluate(&mut changes, entry, &mut out);
         if !changes.would_block() && !out.has_events && changes.try_commit(marker?) {
             return Ok(Some(self.publish_entry(entry.log_id, out)));
         }
+
+        // The entry would block or has raised events: discard its changes.
         self.is_ahead = true;
         self.inline_backoff = INLINE_BACKOFF_ENTRIES;
         Ok(None)
     }
 
-    /// Runs the state machine on an entry. Returns the marker to commit its changes with.
+    /// Runs the state machine on an entry, and collects the changed rows in `changes`. Returns the
+    /// metadata (marker) that must be committed with them.
     fn evaluate(
         &mut self,
         changes: &mut Changes,
@@ -255,6 +275,7 @@ impl Applier {
         let id = entry.log_id;
         out.reported = Some(id) <= self.reported_up_to;
         out.start = self.progress.timeline.is_some().then(Instant::now);
+
         match &mut entry.payload {
             Payload::Blank => {}
             Payload::Membership(membership) => {
@@ -266,22 +287,28 @@ impl Applier {
             }
             Payload::Normal(proposal) => {
                 let mut core = decode_cached(proposal)?;
-                // The lease time since an entry of an earlier term belongs partly to another
-                // leader. It does not count, however this leader came to propose it.
+                // The first commands of a term must not advance the lease time, whatever the leader
+                // has proposed. Part of the time since the previous entry passed under another
+                // leader.
                 let term = id.committed_leader_id().term;
                 if self.lease_term.replace(term) != Some(term) && core.lease_advance.0 > 0 {
                     Arc::make_mut(&mut core).lease_advance = DurationMs(0);
                 }
+
                 if Fault::DivergentReplica.is_planted() && out.wants_replies {
                     Arc::make_mut(&mut core).stamp.0 += 1;
                 }
+
+                // A follower computes replies, too, if its own callers are waiting for them.
                 if self.progress.awaited_replies.contains(id) {
                     (out.wants_replies, out.awaited) = (true, Some(Arc::clone(&core)));
                 }
+
                 let apply = || self.machine.apply(changes, LogIndex(id.index()), &core, out);
                 match catch_unwind(AssertUnwindSafe(apply)) {
                     Ok(Ok(())) => {}
-                    // The inline apply is aborted. This is not a failure of the command.
+                    // The entry was applied inline and would have blocked. The command has not
+                    // failed, so don't log it.
                     Ok(Err(error)) if changes.would_block() => return Err(io::Error::other(error)),
                     Ok(Err(ApplyError::UnsupportedLevel(beyond))) => {
                         self.progress.levels.record_unsupported(beyond);
@@ -290,12 +317,14 @@ impl Applier {
                     Ok(Err(error)) => return Err(self.failure(id, &core, &error_chain(&error))),
                     Err(_) => return Err(self.failure(id, &core, "a rule panicked")),
                 }
+
                 out.commands = core.commands.len();
                 let mut operations = core.commands.iter().map(|command| &command.operation);
                 out.sets_checks =
                     operations.any(|operation| matches!(operation, Operation::SetLocalChecks(_)));
             }
         }
+
         self.applied = Some(id);
         Ok(self.marker(&id))
     }
@@ -303,6 +332,8 @@ impl Applier {
     /// Logs the command at which the state machine failed, and returns the error.
     #[cold]
     fn failure(&self, id: LogId, core: &CoreEntry, reason: &str) -> io::Error {
+        // The machine's position is that of the failed command, which gives its offset in the
+        // entry.
         let meta = self.machine.meta();
         let first = Position::new(meta.base, LogIndex(id.index()), 0);
         let offset = meta.position.0.checked_sub(first.0).map(|offset| offset as usize);
@@ -310,6 +341,7 @@ impl Applier {
         let suspect = suspect.and_then(|(watchdog, offset)| {
             watchdog.log_suspect(id, core, offset, format_args!("{reason}"))
         });
+
         io::Error::other(match suspect {
             Some(command) => format!("command {command} can't be applied: {reason}"),
             None => format!("entry {} can't be applied: {reason}", id.index()),
@@ -323,6 +355,7 @@ impl Applier {
             watchdog.record_applied(id.index());
         }
         self.progress.commands.fetch_add(out.commands as u64, Ordering::Relaxed);
+
         if has_events && let Some(events) = &self.events {
             events.visible();
         }
@@ -333,15 +366,20 @@ impl Applier {
             let applied = Some((start, Instant::now()));
             timeline.record(id.index()..id.index() + 1, |times| times.applied = applied);
         }
+
+        // Subscribers are notified before the reads that wait for this entry resume.
         if let Some(sink) = &self.events {
             out.key_notices
                 .into_iter()
                 .for_each(|(tenant, db, notice)| sink.key_notice(&tenant, db, notice));
         }
         self.publish(id.index());
+
         if let Some(due) = lease_due {
             self.progress.record_lease_due(due);
         }
+
+        // Watchers and lock waiters on followers need this entry, so send its commit without delay.
         if has_events || !notices.is_empty() {
             self.progress.follower_waiters.record_waiter();
         }
@@ -351,6 +389,7 @@ impl Applier {
                 sink.login(&tenant, &subject, event);
             }
         }
+
         if let Some(entry) = &out.awaited {
             self.progress.awaited_replies.deliver(id, entry, &replies);
         }
@@ -386,10 +425,11 @@ impl Applier {
         };
         let jumped = match installed {
             Ok(_) => true,
-            // Entries applied meanwhile have overtaken the snapshot: nothing is missing.
+            // The entries applied meanwhile already cover the snapshot, so it is not needed.
             Err(StateError::NotNewer { .. }) => false,
             Err(error) => return Err(io::Error::other(error)),
         };
+
         self.progress.digests.lock().clear();
         self.restore()?;
         if jumped && let Some(sink) = &self.events {
@@ -409,7 +449,7 @@ fn decode_cached(proposal: &mut Proposal) -> io::Result<Arc<CoreEntry>> {
     Ok(entry)
 }
 
-/// Whether an entry reads and writes only a few rows.
+/// Returns whether an entry touches so few rows that the Raft task may apply it inline.
 fn is_short(entry: &mut Entry) -> io::Result<bool> {
     match &mut entry.payload {
         Payload::Blank => Ok(true),
@@ -423,16 +463,19 @@ fn is_short(entry: &mut Entry) -> io::Result<bool> {
     }
 }
 
-/// Collects an entry's replies for its proposer, and forwards events.
+/// Collects the replies and notifications that applying one entry produces, and forwards its events
+/// to the event sink.
 #[derive(Default)]
 struct EntryOutput {
     wants_replies: bool,
-    /// The entry, if callers of this follower wait for its replies.
+    /// The entry being applied, if this node is a follower whose own callers wait for the entry's
+    /// replies.
     awaited: Option<Arc<CoreEntry>>,
     replies: Vec<Reply>,
     costly: Vec<(usize, Work)>,
-    /// When the first and the latest command began, if replies are wanted.
+    /// When the entry's first command began. Only measured if replies are wanted.
     first_command_start: Option<Instant>,
+    /// When the current command began. Only measured if replies are wanted.
     command_start: Option<Instant>,
     commands: usize,
     digest: Option<(Position, StateDigest)>,
@@ -441,13 +484,16 @@ struct EntryOutput {
     logins: Vec<(TenantId, SubjectId, LoginEvent)>,
     lease_due: Option<LeaseMs>,
     start: Option<Instant>,
-    /// Whether the entry may have changed the local check setting. Never true for a short entry.
+    /// Whether the entry may have changed the local check setting. Such an entry is never applied
+    /// inline.
     sets_checks: bool,
     /// Whether the entry raised any events.
     has_events: bool,
-    /// Whether the events were reported before.
+    /// Whether the entry was already in the log at startup, so that its events are not reported
+    /// again.
     reported: bool,
-    /// Whether the entry is applied inline. It may then be aborted, so events are not forwarded.
+    /// Whether the Raft task applies the entry itself. That attempt may be aborted, so events are
+    /// not forwarded.
     is_inline: bool,
     events: Option<Arc<dyn EventSink>>,
     watchdog: Option<Arc<ApplyWatchdog>>,
@@ -488,7 +534,8 @@ impl Replies for EntryOutput {
 
     fn event(&mut self, event: Event) {
         self.has_events = true;
-        // An erasure must not be missed, and may be repeated.
+        // Erasure events are reported even during a log replay: missing one would leave personal
+        // data behind, whereas repeating one is harmless.
         let sink = self.events.as_ref().filter(|_| !self.is_inline);
         if let Some(sink) = sink.filter(|_| !self.reported || event.erases) {
             sink.event(event);
@@ -498,6 +545,7 @@ impl Replies for EntryOutput {
     fn login(&mut self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
         let sink = self.events.as_ref().filter(|_| !self.reported);
         match sink {
+            // An inline apply may still be aborted, so hold the event back until the commit.
             Some(_) if self.is_inline => {
                 self.logins.push((tenant.clone(), subject.clone(), event));
             }

@@ -9,12 +9,13 @@
 //!
 //! For the last case, a starting node records its current command in `<data>/APPLYING` while it
 //! *replays* the existing log, which includes any command that has stopped the node. After the
-//! replay the file is removed, and nothing more is written. Short commands are frequent, so they
-//! are recorded only if the previous start did not finish its replay.
+//! replay, the file is removed and nothing more is written. Short commands (those that touch few
+//! rows) are frequent, so they are recorded only if the previous start did not finish its replay.
 //!
-//! The file is not fsynced, since it only has to outlive the process. A lost or failed write costs
-//! one more restart. A kill during a replay leaves a harmless command in the file, so the node also
-//! logs when a suspect has been applied.
+//! The file is not fsynced, since it only has to survive a crash of the process. If a write is lost
+//! or fails, the command is identified one restart later. If the node is killed during a replay,
+//! the file blames a harmless command, so the node also logs when a suspected command has been
+//! applied successfully.
 //!
 //! Short entries that the Raft task applies inline are not monitored, except in a replay.
 
@@ -40,9 +41,10 @@ const APPLYING_FILE_NAME: &str = "APPLYING";
 
 /// Interval at which the watchdog polls the current command.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Poll interval during a replay. A command can exhaust memory within a tenth of a second.
+/// The watchdog's poll interval during the log replay at startup. It is short, because a command
+/// can exhaust the memory within a tenth of a second.
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// A command is logged if the process grows by this much while it runs.
+/// A command is logged if the process's resident memory grows by this much while the command runs.
 const MEMORY_GROWTH_THRESHOLD_MIB: u64 = 64;
 /// A command is logged if it runs for this long.
 const SLOW_COMMAND_THRESHOLD: Duration = Duration::from_secs(5);
@@ -53,6 +55,7 @@ const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct ApplyWatchdog {
     cluster: ClusterId,
     entry: Mutex<Option<WatchedEntry>>,
+    /// The offset of the running command within its entry.
     offset: AtomicUsize,
     /// Whether `replay` is set. Reading this takes no lock.
     is_replaying: AtomicBool,
@@ -63,13 +66,13 @@ pub(crate) struct ApplyWatchdog {
 struct WatchedEntry {
     id: LogId,
     core: Arc<CoreEntry>,
-    /// Whether one of the entry's commands has been logged as a suspect.
+    /// Whether one of the entry's commands has been logged as a command that may stop the node.
     is_logged: bool,
 }
 
 impl ApplyWatchdog {
     /// Starts the watchdog thread, which exits when the watchdog is dropped. `replay_upto` is the
-    /// last log index, if the state hasn't applied it.
+    /// index of the last log entry, or `None` if the state already contains the whole log.
     pub(crate) fn start(
         dir: &DataDir,
         cluster: ClusterId,
@@ -117,6 +120,8 @@ impl ApplyWatchdog {
                  there is nothing to skip"
             );
         }
+
+        // Clear the recorded command, and remove the file after the last replayed entry.
         if self.is_replaying.load(Ordering::Relaxed) {
             let mut replay = self.replay.lock();
             replay.iter_mut().for_each(|cursor| cursor.write(None));
@@ -138,18 +143,23 @@ impl ApplyWatchdog {
         self.applied.close(self.is_replaying.load(Ordering::Relaxed));
     }
 
+    /// Writes the running command to the `APPLYING` file. Logs it if the previous start crashed in
+    /// it.
     #[cold]
     fn record_command(&self, offset: usize) {
         let mut replay = self.replay.lock();
         let entry = self.entry.lock();
         let (Some(cursor), Some(watched)) = (&mut *replay, &*entry) else { return };
         let Some(command) = watched.core.commands.get(offset) else { return };
+
         let id = watched.id;
         let location = (watched.id.index(), offset as u64);
         cursor.write(
             (cursor.records_short_commands || !command.operation.is_short()).then_some(location),
         );
+
         if cursor.previous_stop == Some(location) && !is_placeholder(command) {
+            // `log_if_running` takes this lock again.
             drop(entry);
             self.log_if_running(id, offset, format_args!("the previous start ended while it ran"));
         }
@@ -191,13 +201,14 @@ struct ReplayCursor {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: Option<Arc<dyn DiskFile>>,
-    /// The last entry of the replay.
+    /// The index of the last entry that the log replay applies.
     last_index: u64,
-    /// The command at which the previous start ended.
+    /// The log index and offset of the command that was running when the previous process died.
     previous_stop: Option<(u64, u64)>,
-    /// The command in the file.
+    /// The log index and offset that the file currently contains.
     stored: Option<(u64, u64)>,
-    /// Whether short commands are recorded, too.
+    /// Whether cheap commands are written to the file, too. This is set if the previous replay did
+    /// not finish.
     records_short_commands: bool,
 }
 
@@ -206,10 +217,12 @@ impl ReplayCursor {
         let disk = Arc::clone(dir.disk());
         let path = dir.path().join(APPLYING_FILE_NAME);
         let Some(last_index) = last_index else {
-            // The file usually doesn't exist.
+            // There is nothing to replay. Ignore errors, because the file usually doesn't exist.
             let _ = disk.remove(&path);
             return None;
         };
+
+        // The file exists only if the previous start did not finish its replay.
         let records_short_commands = disk.exists(&path).unwrap_or(false);
         let file = disk.open_or_create(&path).ok();
         let bytes = file.as_ref().and_then(|file| file.read_all().ok()).unwrap_or_default();
@@ -219,6 +232,7 @@ impl ReplayCursor {
             }
             _ => None,
         };
+
         Some(Self {
             disk,
             path,
@@ -233,7 +247,7 @@ impl ReplayCursor {
     fn write(&mut self, location: Option<(u64, u64)>) {
         let changed = std::mem::replace(&mut self.stored, location) != location;
         if changed && let Some(file) = &self.file {
-            // The entry at index 0 has no commands.
+            // Zeros can stand for "no command", because the entry at index 0 has no commands.
             let (index, offset) = location.unwrap_or_default();
             // A full disk must not stop the replay.
             let _ = file.write_at([index, offset].map(u64::to_be_bytes).as_flattened(), 0);
@@ -245,7 +259,8 @@ impl ReplayCursor {
 struct CommandCost {
     command: (LogId, usize),
     baseline_mib: u64,
-    /// The sum of the poll intervals, which excludes time when the process was suspended.
+    /// How long the command has run. It is the sum of the poll intervals, so it excludes time when
+    /// the process was suspended.
     time: Duration,
     logged_at: Option<Duration>,
 }
@@ -279,6 +294,7 @@ fn watch_until_dropped(watch: &Weak<ApplyWatchdog>) {
                     watch.log_if_running(command.0, command.1, reason);
                 }
             }
+            // Another command is running, or none: start a new measurement.
             (running, _) => {
                 cost = running.map(|command| {
                     let baseline_mib = resident_mib();
@@ -287,9 +303,11 @@ fn watch_until_dropped(watch: &Weak<ApplyWatchdog>) {
                 });
             }
         }
+
         watch.applied.write();
         let is_replaying = watch.is_replaying.load(Ordering::Relaxed);
         interval = if is_replaying { REPLAY_POLL_INTERVAL } else { POLL_INTERVAL };
+        // Release the reference before sleeping, so that the watchdog can be dropped.
         drop(watch);
         std::thread::sleep(interval);
     }
@@ -316,14 +334,15 @@ mod tests {
 
     const LAST_INDEX: u64 = 9;
 
-    /// Replays entries with one short and one long command each, and simulates a crash at `end`.
-    /// Returns the first logged suspect of each entry.
+    /// Replays entries that each have one cheap and one expensive command, and simulates a crash at
+    /// `crash_at`. Returns the index and offset of the first command that was logged in each entry.
     fn replay(dir: &DataDir, end: Option<(u64, usize)>) -> Vec<(u64, usize)> {
         let short = Operation::Touch(Touch { token: Presented::Opaque(SecretDigest([0; 16])) });
         let command = |operation| Arc::new(Command { tenant: None, request: None, operation });
         let commands = vec![command(short), command(Operation::DigestAt)];
         let core = Arc::new(CoreEntry { stamp: UnixMs(1), lease_advance: DurationMs(0), commands });
         let watch = ApplyWatchdog::new(dir, ClusterId([1; 16]), Some(LAST_INDEX));
+
         let mut logged = Vec::new();
         for index in 1..=LAST_INDEX + 1 {
             watch.begin_entry(log_id(1, 1, index), Arc::clone(&core));
@@ -388,6 +407,7 @@ mod tests {
             let logged = (1..130).filter(|s| cost.add(second, 500 + s * mib_per_second).is_some());
             logged.collect::<Vec<u64>>()
         };
+
         assert_eq!(logged_after(0), [5, 65, 125]);
         assert_eq!(logged_after(32), [2, 62, 122]);
     }

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use crate::types::LogId;
 use crate::types::reply_sink::CommandLocation;
 
-/// Maximum number of awaited entries. A node that lags further won't apply before its leader.
+/// Maximum number of entries for which a follower waits to compute replies. If it lags by more, the
+/// leader's replies arrive first anyway.
 const AWAITED_ENTRIES_MAX: usize = 256;
 
 /// Receives a reply on the apply thread. Must not block.
@@ -28,7 +29,8 @@ type ReplyWaiter = (usize, RequestId, ReplyCallback);
 pub(crate) struct AwaitedReplies(Mutex<BTreeMap<LogId, Vec<ReplyWaiter>>>);
 
 impl AwaitedReplies {
-    /// Registers a callback for the reply to the command at `location`, if its request id matches.
+    /// Registers `deliver` to receive the reply to the command at `location`. It is only called if
+    /// the command there has the id `request`.
     pub(crate) fn register(
         &self,
         location: CommandLocation,
@@ -47,15 +49,18 @@ impl AwaitedReplies {
         self.0.lock().contains_key(&id)
     }
 
-    /// Delivers the replies of an applied entry, and forgets the entries before it.
+    /// Delivers the replies of an applied entry to the waiting callers, and drops the callbacks for
+    /// all earlier entries.
     pub(crate) fn deliver(&self, id: LogId, entry: &Entry, replies: &[Reply]) {
         let callers = {
             let mut awaited = self.0.lock();
             *awaited = awaited.split_off(&id);
             awaited.remove(&id).unwrap_or_default()
         };
+
         for (offset, request, deliver) in callers {
-            // This node may skip a command that the leader doesn't.
+            // Compare the request ids, because an operator may have made this node skip a command
+            // that the leader applies.
             let found = entry.commands.get(offset).and_then(|command| command.request.as_ref());
             // Commands beyond the entry's budget have no reply: the leader proposes them again.
             if let Some(reply) = replies.get(offset)

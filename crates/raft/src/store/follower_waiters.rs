@@ -1,5 +1,5 @@
-//! Tracks whether any request is waiting for followers to apply. If so, the leader sends commit
-//! notices without delay.
+//! Tracks whether any request is waiting for followers to apply entries. If so, the leader sends
+//! them each new commit index without delay.
 
 use std::task::Waker;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Maximum delay of a commit notice or a throttled append.
+/// The longest time for which the leader holds back an append, in order to combine it with later
+/// entries. This applies to appends that only carry the commit index, and to throttled followers.
 pub(crate) const APPEND_DELAY: Duration = Duration::from_millis(2);
 
 /// Tracks whether any request is waiting for this node's followers to apply.
@@ -16,9 +17,10 @@ pub(crate) struct FollowerWaiters(Mutex<WaiterState>);
 
 #[derive(Default)]
 struct WaiterState {
-    /// No notice is delayed before this time, because the awaited entry may not be committed yet.
+    /// Until this time, a request counts as waiting and no append is delayed. This lasts a moment,
+    /// because the entry that the request waits for may not be committed yet.
     active_until: Option<Instant>,
-    /// Replication streams that delay a notice.
+    /// The wakers of the replication streams that are currently delaying an append.
     wakers: Vec<Waker>,
 }
 

@@ -1,4 +1,5 @@
-//! The [`Level`] that this release knows, and the level in force as far as this node has applied.
+//! Tracks the highest [`Level`] that this release supports, and the cluster's level as of the last
+//! applied entry.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -11,7 +12,7 @@ pub(crate) struct Levels {
     /// The highest level that this release can read and apply.
     pub(crate) known: Level,
     in_force: AtomicU32,
-    /// Notified when a member has reported which level it knows.
+    /// Notified when a member reports the highest level that it supports.
     pub(crate) reported: Notify,
     /// Set if this node had to stop because it doesn't know the level in force.
     unsupported: Mutex<Option<UnsupportedLevel>>,
@@ -34,17 +35,18 @@ impl Levels {
         }
     }
 
-    /// The level in force, as far as this node has applied.
+    /// Returns the cluster's level as of the last entry that this node has applied.
     pub(crate) fn in_force(&self) -> Level {
         Level(self.in_force.load(Ordering::Acquire))
     }
 
-    /// Sets the level in force after an entry or a state was applied.
+    /// Sets the cluster's level, after an entry was applied or a state was loaded.
     pub(crate) fn set_in_force(&self, level: Level) {
         self.in_force.store(level.0, Ordering::Release);
     }
 
-    /// Records why this node can't continue: consensus only reports that it stopped.
+    /// Records that this node must stop because it doesn't support the cluster's level. The error
+    /// is kept here, because openraft only reports that it has stopped.
     pub(crate) fn record_unsupported(&self, unsupported: UnsupportedLevel) {
         *self.unsupported.lock() = Some(unsupported);
     }

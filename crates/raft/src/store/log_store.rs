@@ -1,16 +1,18 @@
 //! Adapts the write-ahead log of [`jeton_storage`] to openraft's log interface. The adapter holds
 //! no data that could be lost.
 //!
-//! After a crash, a vote or an append that was not confirmed may or may not be in the log. What is
-//! there is in order and without a gap, since the log is one ordered file of records. `committed`
-//! is written in the same order, but never waited for, because openraft awaits it before every
-//! apply. If its last value is lost, these entries are only applied again once the cluster commits
-//! them.
+//! After a crash, a vote or an append that was not yet confirmed may or may not be in the log. The
+//! surviving records are in order and have no gaps, because the log is written sequentially.
+//!
+//! The commit index is written in the same sequence, but without waiting for the fsync, because
+//! openraft saves it before every apply. If its last value is lost, the affected entries are
+//! applied again only once the cluster reports them as committed.
 //!
 //! This store also caches the *decoded* entries that this node proposed, until they are applied. So
 //! the leader never decodes an entry that it encoded.
 //!
-//! Entries leave this store without their [skipped](crate::store::skipped_commands) commands.
+//! When an entry is read, its [skipped](crate::store::skipped_commands) commands are replaced with
+//! no-ops.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -37,7 +39,8 @@ use crate::types::encoding::{
 };
 use crate::types::{Entry, LogId, Payload, TypeConfig, Vote};
 
-/// Largest number of bytes in one append RPC, and in one step of applying.
+/// Size limit of one read from the log. It bounds both an append RPC and a batch of entries to
+/// apply.
 const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Capacity of the cache of decoded entries. Evicted entries are decoded again when applied.
@@ -68,7 +71,8 @@ impl LogStore {
     /// Wraps an open log.
     ///
     /// # Errors
-    /// If another program version wrote its vote, committed or purged log id.
+    /// Fails if the log's vote, committed log id or purged log id was written by an incompatible
+    /// release.
     pub fn new(log: RaftLog) -> io::Result<Self> {
         let state = log.state();
         let log_id = |bytes: Bytes| decode_log_id(&bytes).map_err(io::Error::other);
@@ -79,21 +83,25 @@ impl LogStore {
             purged: state.purged.map(|(_, bytes)| log_id(bytes)).transpose()?,
             decoded: VecDeque::new(),
         };
+
         let shared = Arc::new(Mutex::new(shared));
         let durations = Arc::default();
         Ok(Self { log, shared, durations, timeline: None, skipped: None })
     }
 
+    /// Reads the entries in `from..to`, or fewer if they exceed [`READ_BYTES_MAX`].
     fn entries(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         let records = self.log.read(from, to, READ_BYTES_MAX).map_err(io::Error::other)?;
         let entries = records.into_iter().map(|(index, record)| self.entry(index, record));
         let mut entries = entries.collect::<io::Result<Vec<Entry>>>()?;
+
         if let Some(skipped) = &self.skipped {
             entries.iter_mut().try_for_each(|entry| skipped.remove_from(entry))?;
         }
         Ok(entries)
     }
 
+    /// Decodes a log record, and attaches its decoded commands if they are cached.
     fn entry(&self, index: u64, record: Bytes) -> io::Result<Entry> {
         let mut entry = decode_record(index, record).map_err(io::Error::other)?;
         if let Payload::Normal(proposal) = &mut entry.payload {
@@ -108,7 +116,7 @@ impl LogStore {
         Ok(entry)
     }
 
-    /// Returns the persisted vote. openraft sends no vote before it is visible here.
+    /// Returns the persisted vote. A new vote is visible here before openraft sends it to any peer.
     pub(crate) fn persisted_vote(&self) -> Option<Vote> {
         self.shared.lock().vote
     }
@@ -123,7 +131,8 @@ impl LogStore {
         decode_record_header(*index, record).ok().map(|(_, id)| id)
     }
 
-    /// The id of the newest entry, or of the last purged one.
+    /// Returns the id of the newest entry. If the log is empty, returns the id of the last purged
+    /// entry.
     pub(crate) fn last_log_id(&self) -> io::Result<Option<LogId>> {
         let state = self.log.state();
         let purged = self.shared.lock().purged;
@@ -131,6 +140,7 @@ impl LogStore {
         if purged.is_some_and(|purged| purged.index() >= last) {
             return Ok(purged);
         }
+
         let records = self.log.read(last, last + 1, READ_BYTES_MAX).map_err(io::Error::other)?;
         let missing = || format!("the last log entry, {last}, is missing");
         let (index, record) = records.first().ok_or_else(|| io::Error::other(missing()))?;
@@ -138,7 +148,8 @@ impl LogStore {
     }
 }
 
-/// Converts any range to `from..to`. openraft may ask for an inverted one, which is empty.
+/// Converts any range to the bounds of `from..to`. openraft may pass a range with `from > to`,
+/// which counts as empty.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(&from) => from,
@@ -173,8 +184,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         if start < end { self.entries(start, end) } else { Ok(Vec::new()) }
     }
 
-    /// Streams entries and evicts them from the cache. Only the state machine's worker calls this,
-    /// in log order, so they are not needed again.
+    /// Streams entries, and evicts them from the cache of decoded entries. Only openraft's apply
+    /// task calls this, in log order, so the cached entries are not needed again.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -189,6 +200,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             if from >= to {
                 return None;
             }
+
             match store.entries(from, to) {
                 Err(error) => Some((vec![Err(error)], None)),
                 Ok(batch) => {
@@ -228,6 +240,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.shared.lock().vote = Some(*vote);
             return Ok(());
         }
+
         let (done, saved) = completion();
         self.log.save_vote(encode_vote(vote), done);
         saved.await?;
@@ -257,6 +270,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         for entry in entries {
             first.get_or_insert(entry.log_id.index());
             records.push(encode_record(&entry));
+
+            // For an entry that this node proposed, notify the proposer, and cache the decoded
+            // commands.
             let Payload::Normal(proposal) = entry.payload else { continue };
             if let Some(appended) = proposal.appended {
                 appended(entry.log_id);
@@ -269,6 +285,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 shared.decoded.push_back((entry.log_id, decoded));
             }
         }
+
         let Some(first) = first else {
             callback.io_completed(Ok(()));
             return Ok(());
@@ -278,6 +295,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.log.append(first, records, Box::new(|_| {}));
             return Ok(());
         }
+
+        // Report the append to openraft only once it is fsynced.
         let start = Instant::now();
         let durations = Arc::clone(&self.durations);
         let timeline = self.timeline.clone();
@@ -302,6 +321,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 shared.decoded.pop_back();
             }
         }
+
         let (done, truncated) = completion();
         self.log.truncate_from(from, done);
         truncated.await
@@ -311,6 +331,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if self.shared.lock().purged.is_some_and(|purged| purged >= upto) {
             return Ok(());
         }
+
         let (done, purged) = completion();
         self.log.purge(upto.index(), encode_log_id(&upto), done);
         purged.await?;

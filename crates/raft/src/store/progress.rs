@@ -24,26 +24,29 @@ pub(crate) struct Progress {
     pub(crate) applied: watch::Sender<u64>,
     /// Term of the last applied entry.
     pub(crate) term: AtomicU64,
-    /// The state machine's base: a position is (base + index) × 2¹¹ + the offset in the entry.
+    /// The number that is added to log indexes to form positions: a command's position is (base +
+    /// index) × 2¹¹ + its offset in the entry.
     pub(crate) base: AtomicU64,
     /// The state machine's clock.
     pub(crate) clock: AtomicU64,
-    /// The value of `clock` before it was set back, or 0 once this node's stamps have followed.
+    /// The previous value of `clock`, if an entry has just set it back. Reset to 0 once this node's
+    /// source of timestamps has been adjusted.
     pub(crate) clock_set_back_from: AtomicU64,
     /// Position of the last applied command.
     pub(crate) position: AtomicU64,
-    /// Commands applied since the start.
+    /// Number of commands applied since this node started.
     pub(crate) commands: AtomicU64,
-    /// Newest digests, oldest first.
+    /// The latest digests of the whole state, oldest first.
     pub(crate) digests: Mutex<VecDeque<(Position, StateDigest)>>,
-    /// The state machine's lease time.
+    /// The state machine's clock for lock leases, in milliseconds.
     pub(crate) lease_clock: AtomicU64,
-    /// The earliest lease time at which anything may expire, from the leader's last scan and the
-    /// entries since. Starts at 0, so that a new leader scans first.
+    /// The earliest time on the lease clock at which anything may expire. It comes from the
+    /// leader's last scan and from the entries applied since. It starts at 0, so that a new leader
+    /// scans at once.
     pub(crate) lease_due: AtomicU64,
     /// Notified when `lease_due` has become earlier.
     pub(crate) lease_due_earlier: Notify,
-    /// The levels that this node and its cluster know.
+    /// The highest level that this release supports, and the cluster's current level.
     pub(crate) levels: Levels,
     /// The members as of the last applied entry.
     pub(crate) membership: Mutex<Arc<StoredMembership>>,
@@ -58,9 +61,11 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Returns whether a node that has applied up to `applied` may serve a read at `target`. An
-    /// entry of a later term also suffices: a new leader's read index is its last entry, which the
-    /// next leader may lack, but the next leader's entries follow every acknowledged write.
+    /// Returns whether a node that has applied up to `applied` may serve a read at `target`.
+    ///
+    /// Having applied any entry of a later term also suffices, because such an entry follows every
+    /// write that was acknowledged before. This rule is needed because a new leader uses its last
+    /// entry as the read index, and the next leader may discard that entry.
     pub(crate) fn has_reached(&self, target: ConfirmedIndex, applied: u64) -> bool {
         let replaced = || target.term > 0 && self.term.load(Ordering::Acquire) > target.term;
         applied >= target.index || replaced()
@@ -71,7 +76,8 @@ impl Progress {
         Arc::clone(&self.membership.lock())
     }
 
-    /// Records an expiry at `due`, and wakes the expiry task if it is the earliest.
+    /// Records that a lease may expire at `due`. Wakes the expiry task if no earlier expiry is
+    /// known.
     pub(crate) fn record_lease_due(&self, due: LeaseMs) {
         if self.lease_due.fetch_min(due.0, Ordering::AcqRel) > due.0 {
             self.lease_due_earlier.notify_one();

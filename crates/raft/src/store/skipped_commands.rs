@@ -4,17 +4,18 @@
 //! a command that does nothing in its place. So the other commands keep their positions, and a
 //! leader sends the harmless entry to members that lack it. Release 0.2.0 can apply it, too.
 //!
-//! A start adds the ids in `skip_commands` to `<data>/SKIPPED`, one a line, before it applies
-//! anything. Later starts and offline tools read that file, so they need no setting. It contains
-//! only numbers, and is never encrypted.
+//! At startup, before it applies anything, the node adds the ids from the setting `skip_commands`
+//! to `<data>/SKIPPED`, one per line. Later starts and offline tools read that file, so they don't
+//! need the setting. The file contains only numbers, and is never encrypted.
 //!
 //! | a crash | leaves |
 //! |---|---|
 //! | before the file is replaced | the earlier file, and a state without the entry |
 //! | after that | the new file: the command is skipped, with or without the setting |
 //!
-//! A node whose state may contain the command refuses the setting. If such a node runs without the
-//! setting, its digest differs from that of the others ([`crate::replica::digests`]).
+//! A node whose state may already contain the command's changes refuses to start with the setting.
+//! If it runs without the setting, its state digest differs from that of the nodes that skip the
+//! command ([`crate::replica::digests`]).
 //!
 //! A node that [may have applied](super::applied_file) the command after its last checkpoint could
 //! skip it, but that would undo an acknowledged write. It does so only if the operator forces it.
@@ -39,8 +40,8 @@ use crate::types::{Entry, Payload, Proposal};
 
 const SKIPPED_FILE_NAME: &str = "SKIPPED";
 
-/// The no-op that replaces a skipped command. Levels only rise, so it changes nothing, and no
-/// leader proposes it.
+/// The no-op that replaces a skipped command. Raising the level to the lowest level changes
+/// nothing. No leader ever proposes this command, so it can be recognized as a placeholder.
 const PLACEHOLDER: Command =
     Command { tenant: None, request: None, operation: Operation::RaiseLevel(Level::FIRST) };
 
@@ -49,7 +50,7 @@ pub(crate) fn is_placeholder(command: &Command) -> bool {
     matches!(command.operation, Operation::RaiseLevel(Level::FIRST))
 }
 
-/// The commands that a data directory skips.
+/// The ids of the commands that this node must not apply, as listed in its `SKIPPED` file.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SkippedCommands(BTreeSet<CommandId>);
 
@@ -61,6 +62,7 @@ impl SkippedCommands {
         if !dir.disk().exists(&file)? {
             return Ok(Self::default());
         }
+
         let bytes = dir.disk().open_to_read(&file)?.read_all()?;
         let id =
             |line: &str| line.parse().ok().filter(|id: &CommandId| id.belongs_to(stamp.cluster));
@@ -84,6 +86,7 @@ impl SkippedCommands {
         applied: Option<u64>,
     ) -> Result<Self, StartError> {
         let mut skipped = Self::read(dir).map_err(boxed(StartError::DataDir))?;
+
         let mut added = Vec::new();
         for CommandToSkip { id, is_forced } in requested {
             if !skipped.0.insert(*id) {
@@ -95,6 +98,8 @@ impl SkippedCommands {
                      Nothing was skipped. Copy the id from a node's log, or remove it"
                 )));
             }
+
+            // A command can't be skipped if the state already contains its changes.
             let command = logged_command(log, id).map_err(boxed(StartError::Log))?;
             if applied >= Some(id.index) && !command.as_deref().is_some_and(is_placeholder) {
                 return Err(StartError::Config(format!(
@@ -105,11 +110,13 @@ impl SkippedCommands {
                     id.index
                 )));
             }
+
             if !is_forced && command.as_deref().is_some_and(|command| !is_placeholder(command)) {
                 check_unacknowledged(id, AppliedIndex::read(dir))?;
             }
             added.push((*id, command));
         }
+
         if !added.is_empty() {
             let lines: String = skipped.0.iter().map(|id| format!("{id}\n")).collect();
             disk::replace(
@@ -119,6 +126,7 @@ impl SkippedCommands {
             )
             .map_err(boxed(StartError::DataDir))?;
         }
+
         for (id, command) in added {
             log_skipping(id, command.as_deref());
         }
@@ -133,12 +141,13 @@ impl SkippedCommands {
         self.0.contains(id)
     }
 
-    /// Replaces the skipped commands of an entry, if it has any.
+    /// Replaces each skipped command in `entry` with a no-op.
     pub(crate) fn remove_from(&self, entry: &mut Entry) -> io::Result<()> {
         let mut ids = self.0.iter().filter(|id| id.entry() == entry.log_id).peekable();
         let (Some(_), Payload::Normal(proposal)) = (ids.peek(), &mut entry.payload) else {
             return Ok(());
         };
+
         let mut core = codec::decode_entry(&proposal.bytes).map_err(io::Error::other)?;
         for id in ids {
             if let Some(command) = core.commands.get_mut(id.place) {
@@ -160,18 +169,20 @@ fn check_unacknowledged(id: &CommandId, applied: AppliedIndex) -> Result<(), Sta
     } else {
         return Ok(());
     };
+
     Err(StartError::Config(format!(
         "skip_commands names {id}, but this node {problem}. Nothing was skipped. To undo the \
          command anyway, write {id}:force. See docs/operate/skip-a-command.md"
     )))
 }
 
-/// The command with this id, if its entry is in the log.
+/// Reads the command with this id from the log. Returns `None` if the log doesn't contain it.
 fn logged_command(log: &RaftLog, id: &CommandId) -> io::Result<Option<Arc<Command>>> {
     let log_state = log.state();
     if log_state.first.is_none_or(|first| id.index < first) || Some(id.index) > log_state.last {
         return Ok(None);
     }
+
     let mut records = log.read(id.index, id.index + 1, usize::MAX).map_err(io::Error::other)?;
     let Some((index, record)) = records.pop() else { return Ok(None) };
     let entry = decode_record(index, record).map_err(io::Error::other)?;
@@ -189,6 +200,7 @@ fn log_skipping(id: CommandId, command: Option<&Command>) {
     let Some(command) = command.filter(|command| !is_placeholder(command)) else {
         return tracing::info!(command = %id, "{MESSAGE}, which is not in its log");
     };
+
     let summary = CommandSummary::new(id, command);
     let repeat = if summary.may_revoke {
         ". What it would have revoked, deleted or used up is still valid: repeat that"

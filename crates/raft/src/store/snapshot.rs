@@ -1,5 +1,5 @@
-//! Snapshots for openraft. A snapshot is a base file of the storage, which builds, verifies and
-//! installs it. Peers send it as a file. openraft only learns its position.
+//! Snapshots for openraft. A snapshot is a base file, which the storage layer builds, verifies and
+//! installs, and which peers send to each other as it is. openraft only sees its metadata.
 //!
 //! openraft never starts a build (policy `Never`). The node builds a base file first, and then
 //! reports it to openraft. So a build that aborts because too much changed is not an error, and
@@ -44,7 +44,7 @@ impl SnapshotFile {
     }
 }
 
-/// The current base as a snapshot, if there is one.
+/// Returns the current base file as an openraft snapshot, or `None` if there is no base file.
 pub(crate) fn current(state: &jeton_storage::state::State) -> io::Result<Option<Snapshot>> {
     let Some(base) = state.base() else { return Ok(None) };
     let form = MarkerForm::decode(&base.marker.opaque).map_err(io::Error::other)?;
@@ -55,7 +55,8 @@ pub(crate) fn current(state: &jeton_storage::state::State) -> io::Result<Option<
     Ok(Some(Snapshot { meta, snapshot: SnapshotFile::new(base.path, base.bytes) }))
 }
 
-/// Gives openraft the base that was built before. Builds one only if openraft requires it.
+/// Provides the existing base file to openraft as its snapshot. Builds a new base file only if
+/// `force` is set.
 pub struct SnapshotBuilder {
     pub(crate) machine: StateMachine,
     /// Whether openraft requires a new snapshot, because the log is purged and it found none.
@@ -67,11 +68,12 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         if self.machine.state().marker().is_none() {
-            // Nothing was ever applied, so there is nothing to send. A node with a purged log and
-            // an empty state is refused before it gets here.
+            // Nothing was ever applied, so the snapshot is empty. This can't hide data loss,
+            // because a node with a purged log and an empty state refuses to start.
             let empty = SnapshotFile::new(PathBuf::new(), 0);
             return Ok(Snapshot { meta: SnapshotMeta::default(), snapshot: empty });
         }
+
         if self.force {
             self.machine.build_base().await?;
         }

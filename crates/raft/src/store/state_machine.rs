@@ -1,11 +1,11 @@
 //! Implements openraft's state machine with [`jeton_core::machine::Machine`] and the state of
 //! [`jeton_storage`]. Entries are applied on a separate thread, except short ones.
 //!
-//! Each log entry is one commit of the state. Its rows and a marker (log id, membership, the
-//! machine's counters) become visible together, then its replies leave. After a crash the state is
-//! that of the last checkpoint's marker, and the node applies the log from there again. The machine
-//! is deterministic, so the rows are the same. Clients that retry get the lost replies from the
-//! remembered ones.
+//! Each log entry is one commit of the state. The changed rows become visible together with a
+//! *marker*, which holds the log id, the membership and the machine's counters. Only then are the
+//! replies sent. After a crash, the state is that of the last checkpoint, and the node applies the
+//! log again from there. The machine is deterministic, so this produces the same rows. A client
+//! that lost its reply and retries gets the reply that was stored for deduplication.
 //!
 //! An error here stops the node: a replica that skipped an entry would differ from the others.
 
@@ -36,18 +36,20 @@ use crate::types::{LogId, RaftMembership, SnapshotMeta, StoredMembership, TypeCo
 
 /// Maximum number of entries in one job of the apply thread.
 const CHUNK_ENTRIES_MAX: usize = 64;
-/// Maximum size of a chunk that may be applied inline: see [`Applier::apply_short`].
+/// A chunk with more entries than this always goes to the apply thread: see
+/// [`Applier::apply_short`].
 const INLINE_CHUNK_ENTRIES_MAX: usize = 12;
-/// Size limit for decoding a marker, which holds only counters and a few dozen members.
+/// Size limit for decoding a [`MarkerForm`], which holds only counters and a few dozen members.
 const MARKER_BYTES_MAX: usize = 1024 * 1024;
 
-/// Receives security events, on every node, in order, from the thread that applies. Must not block.
+/// Receives security events in log order, on every node. Its methods are called while entries are
+/// applied, and must not block.
 ///
-/// After a restart, a node applies again what it had not yet made durable in the state. It does not
-/// report events of entries again that were already in its log, except erasures. If it crashed
-/// between writing such an entry to the log and applying it, only the other nodes report the event.
+/// After a restart, a node applies the entries after its last checkpoint again. It doesn't report
+/// the events of entries that were already in its log, except for erasures. So if it crashed
+/// between appending an entry and applying it, only the other nodes report that entry's events.
 pub trait EventSink: Send + Sync {
-    /// Receives one event. Readers can't see its change yet.
+    /// Receives one event. The write that caused the event is not yet visible to readers.
     fn event(&self, event: Event);
 
     /// Receives a lifecycle event of one of the subject's logins.
@@ -55,37 +57,42 @@ pub trait EventSink: Send + Sync {
         let _ = (tenant, subject, event);
     }
 
-    /// Called when all reported events have become visible to readers of this node.
+    /// Called once the writes behind all events reported so far are visible to readers of this
+    /// node.
     fn visible(&self) {}
 
-    /// Reports the outcome for callers that wait for locks. Called when the rows are visible: a
-    /// reader then finds them in the reported state, or a newer one.
+    /// Receives a notification for callers that wait for a lock. Called after the lock's rows are
+    /// visible, so a reader sees the reported state of the lock or a newer state.
     fn lease(&self, notice: LeaseNotice) {
         let _ = notice;
     }
 
-    /// Receives a notification for subscribers. Called after its rows are visible, but before reads
-    /// that wait for its entry resume.
+    /// Receives a notification for subscribers of the Redis protocol. Called after the entry's rows
+    /// are visible, but before the reads that wait for the entry resume.
     fn key_notice(&self, tenant: &TenantId, db: u8, notice: KeyNotice) {
         let _ = (tenant, db, notice);
     }
 
-    /// Called when a snapshot has replaced the state. The skipped entries' events are not reported.
+    /// Called when a snapshot has replaced the state. The events of the entries that the snapshot
+    /// covers are not reported.
     fn snapshot_installed(&self) {}
 }
 
-/// First byte of a marker while a level is in force, followed by that level. Releases without
-/// levels refuse such a marker, and with it a state that they could misread.
+/// The first byte of an encoded [`MarkerForm`] whose level is above the first. The level follows
+/// this byte. Releases that predate levels reject the byte, which keeps them from misreading the
+/// state.
 const LEVEL_MARKER_TAG: u8 = 2;
 
-/// The content of a state's marker beside its index. Stored with every checkpoint and base.
+/// The metadata that is stored with every checkpoint and base file, in the opaque bytes of its
+/// [`Marker`]: the last applied log id, the membership and the state machine's counters.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct MarkerForm {
     pub(crate) meta: Meta,
     pub(crate) applied: Option<(u64, u64, u64)>,
     pub(crate) membership_at: Option<(u64, u64, u64)>,
     pub(crate) membership: Bytes,
-    /// The term of the last entry that held commands: lease time is counted only within a term.
+    /// The term of the last entry with commands. It is needed because the lease clock only advances
+    /// between entries of the same term.
     pub(crate) leased_in: Option<u64>,
     /// The level in force. Encoded in front of the other fields, since it decides which releases
     /// can read them.
@@ -94,10 +101,10 @@ pub struct MarkerForm {
 }
 
 impl MarkerForm {
-    /// Reads a marker.
+    /// Decodes the opaque bytes of a [`Marker`].
     ///
     /// # Errors
-    /// [`FormError`] if another program version wrote it.
+    /// Returns a [`FormError`] if the bytes were written by an incompatible release.
     pub fn decode(opaque: &[u8]) -> Result<Self, FormError> {
         let (level, rest) = match opaque {
             [LEVEL_MARKER_TAG, a, b, c, d, rest @ ..] => {
@@ -105,27 +112,31 @@ impl MarkerForm {
             }
             _ => (Level::FIRST, opaque),
         };
+
         match codec::decode::<Self>(rest, MARKER_BYTES_MAX) {
             Ok(form) => Ok(Self { level, ..form }),
             Err(source) => {
+                // If the level is too new, report that instead of the decoding error that it has
+                // caused.
                 level.check_supported(Level::KNOWN)?;
                 Err(FormError::Decode { what: "a marker of the state", source })
             }
         }
     }
 
-    /// The level that was in force.
+    /// Returns the cluster's level at the time when this metadata was written.
     #[must_use]
     pub fn level(&self) -> Level {
         self.level
     }
 
-    /// Decodes a marker, or returns the default for an empty state, which has none.
+    /// Decodes the metadata in `marker`. An empty state has no marker, and gets the default values.
     pub fn from_marker(marker: Option<&Marker>) -> Result<Self, FormError> {
         marker.map_or_else(|| Ok(Self::default()), |marker| Self::decode(&marker.opaque))
     }
 
-    /// The marker of a state restored from a backup, and the digest of its rows.
+    /// Builds the metadata for a state that was restored from a backup. Returns the digest of the
+    /// rows, and the metadata.
     pub(crate) fn restored(
         meta: Meta,
         level: Level,
@@ -138,12 +149,13 @@ impl MarkerForm {
         (rows, Self { meta, applied: at, membership_at: at, membership, leased_in: None, level })
     }
 
-    /// Encodes the marker's bytes.
+    /// Encodes this metadata as the opaque bytes of a [`Marker`].
     pub(crate) fn encode(&self) -> Bytes {
         let form = codec::encode(self);
         if self.level == Level::FIRST {
             return form.into();
         }
+
         let head = [&[LEVEL_MARKER_TAG][..], &self.level.0.to_be_bytes()];
         [head[0], head[1], &form].concat().into()
     }
@@ -163,7 +175,7 @@ impl MarkerForm {
     /// The last membership applied.
     ///
     /// # Errors
-    /// [`FormError`] if another program version wrote it.
+    /// Returns a [`FormError`] if the membership was written by an incompatible release.
     pub fn membership(&self) -> Result<StoredMembership, FormError> {
         let membership = if self.membership.is_empty() {
             RaftMembership::default()
@@ -196,6 +208,7 @@ impl ApplyWorker {
         if background::is_simulated() {
             return Ok(Self { applier, thread: None });
         }
+
         let (jobs, inbox) = mpsc::channel();
         let thread_applier = Arc::clone(&applier);
         background::thread("jeton-apply", move || {
@@ -214,11 +227,13 @@ impl ApplyWorker {
         background::start("jeton-apply", move || applier.lock().run_job(job))
     }
 
-    /// Applies the first entries of `chunk` at once, as long as they are short. Never waits.
+    /// Applies the leading cheap entries of `chunk` on the calling task, and removes them from the
+    /// chunk. Never blocks.
     fn apply_short(&self, chunk: &mut Chunk) -> io::Result<()> {
         match self.applier.try_lock() {
             Some(mut applier) if chunk.len() <= INLINE_CHUNK_ENTRIES_MAX => {
-                // openraft would notice a panic only at the next entry.
+                // Convert a panic into an error, because openraft would otherwise notice it only at
+                // the next entry.
                 let applied = AssertUnwindSafe(|| applier.apply_short(chunk));
                 catch_unwind(applied).unwrap_or_else(|_| Err(io::Error::other("a rule panicked")))
             }
@@ -237,7 +252,8 @@ fn to_io_error(error: StateError) -> io::Error {
     io::Error::new(kind, error)
 }
 
-/// Handle on the applying thread. The thread ends when the last handle is dropped.
+/// The state machine as openraft sees it: a handle to the apply thread. The thread exits when the
+/// last handle is dropped.
 #[derive(Clone)]
 pub struct StateMachine {
     jobs: ApplyWorker,
@@ -268,7 +284,8 @@ impl StateMachine {
         receiver.await.map_err(|_| thread_ended_error())?
     }
 
-    /// Makes everything applied so far durable in the state, without a new base.
+    /// Writes a checkpoint, which makes all applied entries durable in the state. Builds no base
+    /// file.
     pub(crate) async fn checkpoint(&self) -> io::Result<Option<Marker>> {
         let state = self.state.clone();
         let sync_log = Arc::clone(&self.sync_log);
@@ -289,7 +306,8 @@ impl StateMachine {
     pub(crate) async fn build_base_of_checkpoint(&self) -> io::Result<bool> {
         let state = self.state.clone();
         let build = move || {
-            // An overdue build doesn't yield: under constant load, the changes would outrun it.
+            // Build at a low priority, unless the base file is overdue. Under constant load,
+            // changes could accumulate faster than a low-priority build completes.
             if state.base_due_percent() < OVERDUE_PERCENT {
                 lower_priority();
             }
@@ -312,7 +330,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
     {
-        // All but the oldest entries are in memory, so a chunk fills at once.
+        // Recent entries are cached in memory, so they are normally ready at once and fill a whole
+        // chunk.
         let mut chunks = entries.ready_chunks(CHUNK_ENTRIES_MAX);
         while let Some(chunk) = chunks.next().await {
             let mut chunk = chunk.into_iter().collect::<io::Result<Chunk>>()?;

@@ -1,5 +1,5 @@
-//! Opens a node's log and state, compares them with each other and with the directory's stamp, and
-//! marks them as this node's before consensus uses them.
+//! Opens a node's log and state, and checks that they match each other and the directory's `STAMP`
+//! file. Records this node as their owner before Raft uses them.
 //!
 //! [`jeton_storage::ownership`] describes what a crash leaves at each step.
 
@@ -28,12 +28,13 @@ pub(crate) struct Stores {
     pub(crate) state: State,
 }
 
-/// A log and state marked as this node's, with its skipped commands and apply watchdog.
+/// An open log and state that record this node as their owner, with the other files of the data
+/// directory that the replica needs.
 pub(crate) struct ClaimedStores {
     pub(crate) stores: Stores,
     pub(crate) skipped: SkippedCommands,
     pub(crate) yielded: YieldState,
-    /// `None` in a simulation, which has no threads.
+    /// Logs commands that may stop the node. `None` in a simulation, which has no threads.
     pub(crate) watch: Option<Arc<ApplyWatchdog>>,
 }
 
@@ -46,6 +47,7 @@ pub(crate) async fn open(
     let disk = Arc::clone(disk);
     let config = config.clone();
     let dir = Arc::clone(dir);
+
     let open = move || {
         let log_dir = log_dir(&config);
         let state_dir = state_dir(&config);
@@ -54,22 +56,27 @@ pub(crate) async fn open(
         for dir in [&log_dir, &state_dir] {
             disk.create_dir_all(dir).map_err(boxed(StartError::State))?;
         }
-        // Releases of level 0 stored received base files here.
+
+        // Remove the directory in which releases of level 0 stored incoming snapshots.
         let incoming = config.data_dir.join("incoming");
         if disk.exists(&incoming).is_ok_and(|exists| exists) {
             disk.remove_dir_all(&incoming).map_err(boxed(StartError::State))?;
         }
+
         let defaults = LogOptions::default();
         let cache_bytes = defaults.cache_bytes.min(config.state_memory_bytes / 8);
         let log_options =
             LogOptions { segment_bytes: config.segment_bytes, cache_bytes, ..defaults };
         let (log, _) = RaftLog::open(Arc::clone(&disk), &log_dir, log_options)
             .map_err(boxed(StartError::Log))?;
+
         let options = StateOptions {
             engine: config.state_engine,
             memory_bytes: config.state_memory_bytes,
             overlay_bytes_max: config.overlay_bytes_max,
             checkpoint_bytes: config.checkpoint_bytes,
+            // Vary the threshold by node id, so that the members don't all write checkpoints at
+            // once.
             checkpoint_stagger_percent: dir
                 .stamped()
                 .map_or(0, |stamp| (stamp.node % 7 * 4) as usize),
@@ -81,13 +88,17 @@ pub(crate) async fn open(
             tracing::warn!(rebuilt = report.rebuilt, findings = ?report.findings, "state repaired");
         }
         log.reserve_disk_space(state.reserved_disk_bytes());
+
+        // Check that the log and the state belong together.
         let base = state.base().map(|base| base.marker.index);
         let applied = report.applied.as_ref().map(|marker| marker.index);
         let has_state = applied.is_some() || base.is_some();
         parts.check(&log, has_state).map_err(boxed(StartError::Ownership))?;
         check_continuity(&log.state(), applied, base)?;
-        // After a repair from the older base file, there is a gap between it and the log. Lagging
-        // members need a base file from which the log continues.
+
+        // If the state was repaired from an older base file, the log may be purged beyond that
+        // file. Build a new base file then, because a lagging member needs a snapshot from which
+        // the log continues.
         if log.state().purged.map(|(index, _)| index) > base
             && let Err(error) = state.build_base()
             && !error.is_disk_full()
@@ -96,11 +107,13 @@ pub(crate) async fn open(
         }
         Ok(Stores { log, state })
     };
+
     worker::run("jeton-open", open).await.map_err(StartError::Thread)?
 }
 
 impl Stores {
-    /// Durably marks log and state as this node's. Only from then on may the node vote.
+    /// Durably records this node as the owner of the log and the state. The node must not vote
+    /// before that.
     pub(crate) async fn claim(
         self,
         config: &NodeConfig,
@@ -114,14 +127,17 @@ impl Stores {
         let is_watched = !background::is_simulated();
         let log_dir = log_dir(config);
         let state_dir = state_dir(config);
+
         let claim = move || {
             let parts = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
             parts
                 .claim(&self.log, Incarnation(incarnation))
                 .map_err(boxed(StartError::Ownership))?;
+
             let applied = self.state.marker().map(|marker| marker.index);
             let skipped = SkippedCommands::open(&dir, cluster, &to_skip, &self.log, applied)?;
             let yielded = YieldState::open(&dir, &accepted).map_err(boxed(StartError::DataDir))?;
+
             let replay_upto = self.log.state().last.filter(|last| Some(*last) > applied);
             let watch = is_watched.then(|| ApplyWatchdog::start(&dir, cluster, replay_upto));
             let watch = watch.transpose().map_err(StartError::Thread)?;
@@ -140,9 +156,11 @@ pub(crate) fn state_dir(config: &NodeConfig) -> PathBuf {
     config.data_dir.join("state")
 }
 
-/// Checks that log and state fit together. Raft never repairs a state, so the log must contain
-/// everything that the state lacks. Nor can a state restore a log, which was ahead of it and held
-/// votes.
+/// Checks that neither the log nor the state has lost data.
+///
+/// The log must contain every entry that the state has not applied, because Raft never repairs a
+/// state. The state must not be ahead of the log either: the log would then have lost entries and
+/// votes, which the state can't restore.
 pub(crate) fn check_continuity(
     log: &LogState,
     applied: Option<u64>,
@@ -152,8 +170,10 @@ pub(crate) fn check_continuity(
     if purged > applied {
         return Err(StartError::StateLost { applied, purged: purged.unwrap_or(0) });
     }
-    // A received base file is durable before the log is purged up to it. After a crash in between,
-    // the state is ahead of the log, which contains the vote for the file's sender.
+
+    // The state may be ahead of the log in one case: the node crashed after installing a snapshot,
+    // but before purging the log up to it. The log then still contains the vote for the snapshot's
+    // sender.
     let installed = log.vote.is_some() && applied == base;
     match applied {
         Some(applied) if Some(applied) > log.last.max(purged) && !installed => {
@@ -189,20 +209,22 @@ mod tests {
             Err(StartError::LogLost { .. })
         ));
         assert!(matches!(check_continuity(&empty, Some(0), None), Err(StartError::LogLost { .. })));
+
         let truncated = log(Some(6), Some(2), true);
         assert!(matches!(
             check_continuity(&truncated, Some(7), Some(2)),
             Err(StartError::LogLost { .. })
         ));
-        assert!(check_continuity(&empty, None, None).is_ok(), "nothing was there");
+
+        assert!(check_continuity(&empty, None, None).is_ok(), "a new node has lost nothing");
         assert!(check_continuity(&log(Some(7), Some(2), true), Some(7), Some(2)).is_ok());
         assert!(
             check_continuity(&log(None, Some(7), true), Some(7), Some(7)).is_ok(),
-            "purged to its end"
+            "the log was purged up to the applied index"
         );
         assert!(
             check_continuity(&log(Some(3), None, true), Some(7), Some(7)).is_ok(),
-            "installed, not purged"
+            "a snapshot was installed, but the log is not purged yet"
         );
     }
 

@@ -1,5 +1,5 @@
-//! openraft's own tests of a log and a state machine, run on this crate's implementations. Also
-//! tests what the state machine derives from an entry's place in the log.
+//! Runs openraft's storage test suite on this crate's log and state machine. Also tests how the
+//! state machine counts lease time and applies entries inline.
 
 use std::sync::Arc;
 
@@ -40,10 +40,12 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, Guard> for Builder {
         for dir in [&log_dir, &state_dir] {
             jeton_storage::disk::Disk::create_dir_all(disk.as_ref(), dir).unwrap();
         }
+
         let options = LogOptions { segment_bytes: 64 << 10, ..LogOptions::default() };
         let (log, _) = RaftLog::open(disk.clone(), &log_dir, options).unwrap();
         let options = StateOptions { memory_bytes: self.0, ..StateOptions::default() };
         let (state, _) = State::open(disk, &state_dir, options).unwrap();
+
         // The suite applies entries that it never appends, so the state machine can't wait for the
         // log.
         let applier = Applier::new(state.clone(), Arc::default(), None, None).unwrap();
@@ -73,8 +75,9 @@ fn lease_entry(term: u64, index: u64, ms: u64) -> EntryResponder<TypeConfig> {
     (Entry { log_id: log_id(term, term, index), payload: Payload::Normal(proposal) }, None)
 }
 
-/// A node that led, was deposed and leads again may propose the time that it had counted before.
-/// Part of that time belongs to another leader. So lease time counts only within a term.
+/// A leader that was deposed and re-elected may propose lease time that it began to measure in its
+/// earlier term. Part of that time passed under another leader, so the first entry of a term must
+/// not advance the lease clock.
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_time_is_counted_within_a_term() {
     let (_guard, _log, mut machine) = Builder(LARGE_MEMORY_BYTES).build().await.unwrap();
@@ -82,7 +85,8 @@ async fn lease_time_is_counted_within_a_term() {
         let view = machine.state().view();
         MarkerForm::from_marker(view.marker()).unwrap().meta().lease_clock.0
     };
-    // (term, counted, lease time after it)
+
+    // (term, milliseconds that the entry proposes, expected lease clock after the entry)
     let history = [
         (1, 500, 0),
         (1, 20, 20),
@@ -123,12 +127,15 @@ fn proof(number: u64) -> Operation {
     })
 }
 
-/// A single-command entry is applied inline, which is aborted if a row must be read from disk.
+/// The Raft task applies an entry with a single command itself, but aborts and hands it to the
+/// apply thread if a row must be read from disk. Both paths must produce the same state.
 #[tokio::test(flavor = "multi_thread")]
 async fn short_entries_give_same_state_with_rows_in_memory_or_on_disk() {
     let mut digests = Vec::new();
     for memory in [64 << 10, LARGE_MEMORY_BYTES] {
         let (_guard, _log, mut machine) = Builder(memory).build().await.unwrap();
+
+        // Write 10,000 rows, which don't fit into the smaller memory budget.
         let settings = TenantSettings::default();
         let create = CreateTenant { settings, key: KeyMaterial([7; 32]), reuse_name: false };
         let mut entries = vec![entry(1, vec![Operation::CreateTenant(create)])];
@@ -138,13 +145,17 @@ async fn short_entries_give_same_state_with_rows_in_memory_or_on_disk() {
         );
         machine.apply(futures::stream::iter(entries.into_iter().map(Ok))).await.unwrap();
         assert!(machine.build_base().await.unwrap());
-        // Consecutive keys are far apart, and half of them are new.
+
+        // Apply single commands whose keys are scattered, so that they miss the cache. Half of the
+        // keys are new.
         for index in 12..412 {
             let single = entry(index, vec![proof(2_000 + index * 4_999 % 20_000)]);
             machine.apply(futures::stream::iter([Ok(single)])).await.unwrap();
         }
+
         let view = machine.state().view();
         digests.push(MarkerForm::from_marker(view.marker()).unwrap().meta().digest());
     }
+
     assert_eq!(digests[0], digests[1]);
 }

@@ -13,9 +13,9 @@ const TIMELINE_ENTRIES_MAX: usize = 8_192;
 /// The start and end time of each step in processing a log entry.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct EntryTimes {
-    /// The append to the write-ahead log, including the fsync.
+    /// When the append to the write-ahead log began, and when its fsync finished.
     pub written: Option<(Instant, Instant)>,
-    /// The application to the state machine.
+    /// When the state machine began and finished applying the entry.
     pub applied: Option<(Instant, Instant)>,
 }
 

@@ -1,12 +1,14 @@
-//! Remembers that this cluster has yielded to an older one ([`crate::health::other_clusters`]).
+//! Remembers that this cluster has *yielded*: it has detected that it duplicates an older cluster,
+//! and refuses all calls ([`crate::health::other_clusters`]).
 //!
-//! Otherwise an outage of the older cluster would send its callers here, where a logout ends
-//! nothing. `<data>/YIELDED` contains the older cluster's id as text, and is never encrypted. A
-//! start removes the file if the setting `other_clusters` lists that id.
+//! This must be persisted. Otherwise, during an outage of the older cluster, its callers could fail
+//! over to this cluster, where a logout would revoke none of their logins. `<data>/YIELDED`
+//! contains the older cluster's id as text, and is never encrypted. A starting node removes the
+//! file if the setting `other_clusters` lists that id.
 //!
 //! | a crash | leaves |
 //! |---|---|
-//! | before the file is in place | none: the node learns it again from a member or the older one |
+//! | before the file is in place | no file: a member or the older cluster informs the node again |
 //! | before its removal is synced | the file, which the next start with the setting removes |
 
 use std::io;
@@ -20,7 +22,7 @@ use jeton_storage::data_dir::{DataDir, YIELDED};
 use crate::host::worker;
 use crate::types::trouble::{Trouble, TroubleKind};
 
-/// The older cluster to which this node has yielded, if any.
+/// Records whether this node refuses all calls because its cluster duplicates an older cluster.
 pub(crate) struct YieldState {
     dir: Arc<DataDir>,
     older_cluster: OnceLock<ClusterId>,
@@ -28,7 +30,8 @@ pub(crate) struct YieldState {
 }
 
 impl YieldState {
-    /// Reads the `YIELDED` file, and removes it if the operator has `accepted` the older cluster.
+    /// Reads the older cluster's id from the `YIELDED` file. Removes the file if that id is in
+    /// `accepted`, the clusters that the operator allows to coexist with this one.
     pub(crate) fn open(dir: &Arc<DataDir>, accepted: &[ClusterId]) -> io::Result<Self> {
         let file = dir.path().join(YIELDED);
         let mut older_cluster = OnceLock::new();
@@ -47,6 +50,7 @@ impl YieldState {
                 }
             }
         }
+
         Ok(Self {
             dir: Arc::clone(dir),
             is_stored: older_cluster.get().is_some().into(),
@@ -58,18 +62,21 @@ impl YieldState {
         self.older_cluster.get().copied()
     }
 
-    /// Yields to `older` in memory. Call [`Self::store`] to persist this.
+    /// Records that this cluster duplicates the cluster `older`, in memory only. Call
+    /// [`Self::store`] to persist this.
     pub(crate) fn yield_to(&self, older: ClusterId) {
         self.older_cluster.get_or_init(|| older);
     }
 
-    /// Writes the file if it is still missing. After a failure, the next call tries again.
+    /// Writes the older cluster's id to the `YIELDED` file, unless there is no such cluster or the
+    /// id is already stored. After a failure, the next call tries again.
     pub(crate) async fn store(&self) {
         let dir = Arc::clone(&self.dir);
         let older_cluster = self.older_cluster();
         if older_cluster.is_none() || self.is_stored.load(Ordering::Relaxed) {
             return;
         }
+
         let write = move || dir.yield_to(older_cluster).map_err(io::Error::other);
         match worker::run("jeton-yield", write).await {
             Ok(Ok(())) => self.is_stored.store(true, Ordering::Relaxed),
@@ -79,6 +86,7 @@ impl YieldState {
         }
     }
 
+    /// Returns the problem to report to operators, if this cluster duplicates an older cluster.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         let older = self.older_cluster()?;
         let what = format!("all calls are refused: this cluster has met an older cluster, {older}");
@@ -109,6 +117,7 @@ mod tests {
         YieldState::open(&dir, accepted)
     }
 
+    /// Returns a disk with a `YIELDED` file, which was written at the second attempt.
     async fn yielded_after_a_failed_write() -> MemDisk {
         let disk = MemDisk::new();
         let yielded = after_power_cut(&disk, &[]).unwrap();

@@ -1,15 +1,15 @@
-//! Time: the clocks that a node reads, the clocks that the voters report, and the stamps made from
-//! them.
+//! Derives the timestamps (*stamps*) of log entries and reads from the wall clocks of the voters.
 //!
-//! Every member reports its wall clock to the leader once a second. The voters' time is the median
-//! of all reports from the last three seconds, each carried forward to now. It exists only if these
-//! voters are a majority. So one broken clock can neither expire all tokens nor stop time. With an
-//! even number of reports, the earlier of the middle two counts.
+//! Every member reports its wall clock to the leader once a second. The *voters' time* is the
+//! median of the voters' reports from the last three seconds, each extrapolated to the present. It
+//! is defined only if a majority has reported. So one faulty clock can neither expire all tokens
+//! nor stop time. With an even number of reports, the lower median is used.
 //!
-//! Stamps come from the [cluster's clock](ClusterClock), which follows the voters' time without its
-//! jumps. The leader sends it in its replies, and members send it in their reports. So a new leader
-//! continues where the last one stopped, even if it has just been started. If no member knows the
-//! cluster's clock, no node has run lately, and the leader accepts the voters' time.
+//! Timestamps come from the [cluster's clock](ClusterClock), which follows the voters' time but
+//! doesn't jump with it. The leader sends the cluster's clock in its responses, and members send it
+//! back in their reports. So a new leader continues its predecessor's clock, even if it has just
+//! been started. If no member knows the cluster's clock, all nodes have been down, and the leader
+//! adopts the voters' time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +31,8 @@ const CLOCK_REPORT_TTL: Duration = Duration::from_secs(3);
 /// of the leader.
 const CLOCK_REPORTS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The longest time between an entry's preceding stamp and its application on a healthy member.
+/// The longest expected delay until a healthy member applies an entry, measured from the timestamp
+/// of the preceding entry.
 const APPLY_LAG_MAX: DurationMs = DurationMs::from_secs(30);
 
 /// The clocks of the machine that the node runs on.
@@ -39,8 +40,8 @@ pub trait Clock: Send + Sync {
     /// The wall clock, as the machine's owner has set it. Never used to order anything.
     fn wall(&self) -> UnixMs;
 
-    /// Time since some moment before this process began. It can't be set, and it includes the time
-    /// while the machine is suspended.
+    /// Returns the time since an arbitrary moment before this process started. This clock can't be
+    /// set, and it keeps running while the machine is suspended.
     fn uptime(&self) -> Duration {
         SystemClock.uptime()
     }
@@ -65,7 +66,7 @@ impl Clock for SystemClock {
         // On macOS the monotonic clock includes the time asleep.
         #[cfg(not(any(target_os = "linux", target_os = "android")))]
         const UPTIME_CLOCK: ClockId = ClockId::Monotonic;
-        // The clock begins at 0 and never runs back.
+        // The conversion can't fail, because this clock is never negative.
         clock_gettime(UPTIME_CLOCK).try_into().unwrap_or_default()
     }
 }
@@ -79,18 +80,21 @@ pub(crate) struct Stamps {
 #[derive(Default)]
 struct Inner {
     reports: BTreeMap<NodeId, ClockReport>,
-    /// The latest voters' time: computed by this node as leader, received from the leader as
-    /// follower.
+    /// The latest median of the voters' wall clocks. A leader computes it, and a follower receives
+    /// it from the leader.
     median: Option<ClockReading>,
-    /// The cluster's clock. `None` until this node has received it or issued a stamp.
+    /// The cluster's clock. `None` until this node has received it from a leader, or has issued a
+    /// timestamp itself.
     cluster: Option<ClusterClock>,
-    /// The last stamp issued. Monotonic while this node leads, unless the clock is set back.
+    /// The last timestamp that this node issued. It never decreases while this node leads, unless
+    /// the clock is set back.
     last_stamp: UnixMs,
-    /// Whether the clock is being set back, so that applied stamps are ahead of it.
+    /// Whether this leader is setting the cluster's clock back. Meanwhile it ignores the timestamps
+    /// of applied entries, which are still ahead of the clock.
     setting_back: bool,
     /// When this node became leader, or `None` if it is not the leader.
     leader_since: Option<Instant>,
-    /// When this node made its previous entry in this leadership.
+    /// When this leader proposed its previous entry. `None` before the first entry of its term.
     last_entry: Option<Instant>,
 }
 
@@ -102,6 +106,7 @@ struct ClockReport {
     received_at: Instant,
 }
 
+/// A time, and the host's uptime at which it was observed.
 #[derive(Clone, Copy)]
 struct ClockReading {
     time: UnixMs,
@@ -121,7 +126,8 @@ impl Inner {
         self.reports.get(&node).filter(fresh)
     }
 
-    /// Median of the voters' clocks; `None` without fresh reports of a majority of each config.
+    /// Computes and stores the median of the voters' wall clocks. Returns `None` unless a majority
+    /// of each voter set in `configs` has reported recently.
     fn median_of_fresh(
         &mut self,
         configs: &[BTreeSet<NodeId>],
@@ -131,6 +137,7 @@ impl Inner {
         if configs.is_empty() || !configs.iter().all(|config| is_majority(config, is_fresh)) {
             return None;
         }
+
         let voters: BTreeSet<NodeId> = configs.iter().flatten().copied().collect();
         let reports = voters.iter().filter_map(|node| self.fresh_report(*node, uptime));
         let median = lower_median(reports.map(|report| report.wall.extrapolate(uptime)))?;
@@ -138,8 +145,9 @@ impl Inner {
         Some(median)
     }
 
-    /// Initializes a new leader's cluster clock from the members' recent reports. Falls back to the
-    /// voters' time if no member knows the clock, or the remaining voters don't respond.
+    /// Returns the cluster's clock for a new leader, based on the members' recent reports. If no
+    /// report contains that clock, starts it from the median of the voters' wall clocks, but only
+    /// once all voters have reported or the wait has `timed_out`.
     fn initial_cluster_clock(
         &self,
         configs: &[BTreeSet<NodeId>],
@@ -158,6 +166,8 @@ impl Inner {
         if let Some(received) = received {
             return Some(ClusterClock::from_peer(received, voter_time, uptime));
         }
+
+        // A voter that has not reported yet may still know the cluster's clock.
         let all = configs.iter().flatten().all(|node| self.fresh_report(*node, uptime).is_some());
         (all || timed_out).then(|| ClusterClock::from_wall_time(voter_time, applied, uptime))
     }
@@ -192,8 +202,9 @@ impl Stamps {
         self.inner.lock().reports.insert(node, ClockReport { wall, cluster, received_at: now });
     }
 
-    /// Updates a follower's voters' time and cluster clock from the leader's response. `cluster` is
-    /// `None` if the leader runs an older release, or may still correct its clock.
+    /// Stores the times from the leader's response on a follower: the `median` of the voters' wall
+    /// clocks, and the cluster's clock. `cluster` is `None` if the leader runs an older release, or
+    /// may still correct its clock.
     pub(crate) fn update_from_leader(&self, median: UnixMs, cluster: Option<UnixMs>) {
         let uptime = self.clock.uptime();
         let mut inner = self.inner.lock();
@@ -212,17 +223,18 @@ impl Stamps {
         inner.last_entry = None;
     }
 
-    /// Median of the voters' clocks; `None` without fresh reports of a majority of each config.
+    /// Returns the median of the voters' wall clocks, or `None` unless a majority of each voter set
+    /// in `configs` has reported recently.
     pub(crate) fn median(&self, configs: &[BTreeSet<NodeId>]) -> Option<UnixMs> {
         self.inner.lock().median_of_fresh(configs, self.clock.uptime())
     }
 
-    /// Returns the leader's timestamp for a new entry or read index. `applied` is the latest
-    /// applied stamp.
+    /// Returns the leader's timestamp for a new entry or read index. `applied` is the timestamp of
+    /// the last applied entry.
     ///
-    /// A new leader returns `None` until it has a majority's clocks and knows the cluster's clock,
-    /// or has waited long enough to continue from the last stamp. `None` also while no majority has
-    /// ever reported since the cluster was formed.
+    /// A new leader returns `None` until a majority has reported its clocks and the cluster's clock
+    /// is known. After [`CLOCK_REPORTS_TIMEOUT`], it continues from the last timestamp instead. If
+    /// there is no such timestamp, because no majority has ever reported, it still returns `None`.
     pub(crate) fn stamp(
         &self,
         configs: &[BTreeSet<NodeId>],
@@ -234,6 +246,8 @@ impl Stamps {
         let timed_out =
             |leader_since| now.saturating_duration_since(leader_since) >= CLOCK_REPORTS_TIMEOUT;
         let timed_out = inner.leader_since.is_some_and(timed_out);
+
+        // Initialize the cluster's clock if necessary, and steer it towards the voters' time.
         let voter_time = inner.median_of_fresh(configs, uptime);
         if let Some(voter_time) = voter_time {
             let cluster = inner
@@ -244,6 +258,8 @@ impl Stamps {
         if !timed_out && (voter_time.is_none() || inner.cluster.is_none()) {
             return None;
         }
+
+        // Timestamps never decrease, unless the clock is being set back on purpose.
         let applied = if inner.setting_back { UnixMs(0) } else { applied };
         inner.cluster = inner.cluster.map(|cluster| cluster.advanced_to(applied, uptime));
         let time = inner.cluster.map_or(UnixMs(0), |cluster| cluster.now(uptime));
@@ -252,14 +268,16 @@ impl Stamps {
         (stamp > UnixMs(0)).then_some(stamp)
     }
 
-    /// Sets the leader's clock back, and ignores applied stamps until the state machine's clock
-    /// follows. Returns `false` if this is already in progress.
+    /// Sets this leader's cluster clock back to `to`. The timestamps of applied entries are ignored
+    /// until [`Self::finish_set_back`] is called. Returns `false`, and changes nothing, if the
+    /// clock is already being set back.
     pub(crate) fn set_back(&self, to: UnixMs) -> bool {
         let uptime = self.clock.uptime();
         let mut inner = self.inner.lock();
         if inner.setting_back {
             return false;
         }
+
         let voter_time = inner.median.map_or(to, |median| median.extrapolate(uptime));
         inner.cluster = Some(ClusterClock::from_peer(to, voter_time, uptime));
         inner.last_stamp = UnixMs(0);
@@ -267,36 +285,43 @@ impl Stamps {
         true
     }
 
-    /// Follows an applied entry that set the state machine's clock back. The leader's next response
-    /// would do so, too, but this node may become leader first, and would repeat the jump.
+    /// Sets this node's copy of the cluster's clock back, after an applied entry has reverted a
+    /// clock jump. The leader's next response would correct the copy, too, but this node may become
+    /// leader before that, and would then repeat the jump.
     pub(crate) fn follow_set_back(&self, from: UnixMs, to: UnixMs) {
         let uptime = self.clock.uptime();
         let mut inner = self.inner.lock();
+
         let halfway = to.plus(DurationMs(from.since(to).0 / 2));
-        // If this node applies the entry much later, its time is right already.
+        // Correct only times near `from`. A node that applies the entry much later already has the
+        // correct time.
         let is_jumped = |time: UnixMs| halfway < time && time <= from.plus(APPLY_LAG_MAX);
         if inner.cluster.is_some_and(|cluster| is_jumped(cluster.now(uptime))) {
             let voter_time = inner.median.map_or(to, |median| median.extrapolate(uptime));
             inner.cluster = Some(ClusterClock::from_peer(to, voter_time, uptime));
         }
+
         if is_jumped(inner.last_stamp) {
             inner.last_stamp = UnixMs(0);
         }
     }
 
-    /// Ends [`Self::set_back`], once the state machine's clock has followed or never will.
+    /// Stops ignoring the timestamps of applied entries after [`Self::set_back`]. Call this once
+    /// the state machine's clock has been set back, too, or the attempt has failed.
     pub(crate) fn finish_set_back(&self) {
         self.inner.lock().setting_back = false;
     }
 
-    /// Milliseconds of monotonic time since this leader's previous entry; 0 for its first. A
-    /// remaining fraction of a millisecond counts for the next entry.
+    /// Returns how far the next entry advances the lease clock: the monotonic time since this
+    /// leader's previous entry, or 0 for its first entry. A fraction of a millisecond carries over
+    /// to the following entry.
     pub(crate) fn lease_advance(&self, now: Instant) -> DurationMs {
         let mut inner = self.inner.lock();
         let Some(last) = inner.last_entry else {
             inner.last_entry = Some(now);
             return DurationMs(0);
         };
+
         let elapsed = if Fault::WallTimeLease.is_planted() {
             self.clock.wall().since(inner.last_stamp).0
         } else {
@@ -306,12 +331,13 @@ impl Stamps {
         DurationMs(elapsed)
     }
 
-    /// Time since this leader last counted lease time; `None` before its first entry.
+    /// Returns the time that has passed since this leader's last entry, and that the lease clock
+    /// doesn't include yet. Returns `None` before its first entry.
     pub(crate) fn uncounted_lease_time(&self, now: Instant) -> Option<Duration> {
         self.inner.lock().last_entry.map(|last| now.saturating_duration_since(last))
     }
 
-    /// The best estimate of the cluster's clock now, on any node.
+    /// Returns this node's best estimate of the cluster's current time. Works on followers, too.
     pub(crate) fn estimate(&self) -> Option<UnixMs> {
         let uptime = self.clock.uptime();
         let inner = self.inner.lock();
@@ -319,27 +345,30 @@ impl Stamps {
         cluster.or_else(|| inner.median.map(|median| median.extrapolate(uptime)))
     }
 
-    /// The cluster's clock to send to other nodes; `None` if this node isn't certain of it.
+    /// Returns the cluster's time for sending to other nodes, or `None` if this node doesn't know
+    /// it or may still have to correct it.
     pub(crate) fn certain_cluster_time(&self) -> Option<UnixMs> {
         let uptime = self.clock.uptime();
         let cluster = self.inner.lock().cluster.filter(ClusterClock::is_certain);
         cluster.map(|cluster| cluster.now(uptime))
     }
 
-    /// Returns the offset of the cluster's clock from the voters' time, in milliseconds.
+    /// Returns by how many milliseconds the cluster's clock is ahead of the median of the voters'
+    /// wall clocks.
     pub(crate) fn cluster_ahead_ms(&self) -> Option<i64> {
         self.cluster_and_voter_time()
             .map(|(cluster, voter_time)| signed_difference_ms(cluster, voter_time))
     }
 
-    /// The cluster's clock and the voters' time, now.
+    /// Returns the current time of the cluster's clock, and the current median of the voters' wall
+    /// clocks.
     pub(crate) fn cluster_and_voter_time(&self) -> Option<(UnixMs, UnixMs)> {
         let uptime = self.clock.uptime();
         let inner = self.inner.lock();
         Some((inner.cluster?.now(uptime), inner.median?.extrapolate(uptime)))
     }
 
-    /// Returns the offset of this node's clock from the voters' time, in milliseconds.
+    /// Returns by how many milliseconds this node's wall clock is ahead of the voters' median.
     pub(crate) fn local_skew(&self) -> Option<i64> {
         let wall = self.clock.wall();
         let uptime = self.clock.uptime();
@@ -347,7 +376,7 @@ impl Stamps {
         Some(signed_difference_ms(wall, median))
     }
 
-    /// Returns the offset of a member's reported clock from the voters' time, in milliseconds.
+    /// Returns by how many milliseconds a member's wall clock is ahead of the voters' median.
     pub(crate) fn skew(&self, node: NodeId) -> Option<i64> {
         let uptime = self.clock.uptime();
         let inner = self.inner.lock();
@@ -371,12 +400,12 @@ mod tests {
     const T0: UnixMs = UnixMs(1_700_000_000_000);
     const DAYS_40: DurationMs = DurationMs::from_secs(40 * 86_400);
 
-    /// Milliseconds since the test began, one clock for all nodes of a test.
+    /// A manually advanced uptime in milliseconds, which all nodes of a test share.
     struct TestClock(AtomicU64);
 
     impl Clock for TestClock {
         fn wall(&self) -> UnixMs {
-            unreachable!("members report what a test wants them to")
+            unreachable!("these tests pass wall clock times explicitly")
         }
 
         fn uptime(&self) -> Duration {
@@ -392,7 +421,7 @@ mod tests {
         /// Each host's clock offset from the true time.
         skew_ms: BTreeMap<NodeId, i64>,
         leader: NodeId,
-        /// The latest stamp, applied on all nodes.
+        /// The timestamp of the latest entry, which all nodes have applied.
         applied: UnixMs,
     }
 
@@ -407,6 +436,7 @@ mod tests {
                 leader: 1,
                 applied: UnixMs(0),
             };
+
             for node in 1..=nodes {
                 group.start(node);
             }
@@ -447,6 +477,7 @@ mod tests {
                 let wall = UnixMs(self.true_time().0.saturating_add_signed(self.skew_ms[node]));
                 leader.report_clocks(*node, wall, stamps.certain_cluster_time(), self.now());
             }
+
             leader.stamp(&configs, self.applied, self.now());
             let median = leader.median(&configs).expect("a majority runs");
             for stamps in self.nodes.values() {
@@ -454,7 +485,7 @@ mod tests {
             }
         }
 
-        /// The stamp of an entry that is made now.
+        /// Simulates a new entry that all nodes apply, and returns its timestamp.
         fn stamp(&mut self) -> UnixMs {
             let leader = &self.nodes[&self.leader];
             let stamp = leader.stamp(&self.configs(), self.applied, self.now());
@@ -480,7 +511,7 @@ mod tests {
             let start = self.stamp();
             self.advance(3);
             let advanced = self.stamp().since(start).0;
-            assert!((2_900..=3_100).contains(&advanced), "{when}: 3 s were {advanced} ms");
+            assert!((2_900..=3_100).contains(&advanced), "{when}: advanced {advanced} ms in 3 s");
         }
     }
 
@@ -492,21 +523,26 @@ mod tests {
                 let mut group = TestCluster::new(3);
                 let started_at = group.stamp();
                 group.assert_normal_clock_rate("before");
+
                 group.set_skew(nodes, skew_ms);
                 group.assert_normal_clock_rate("during");
                 group.lead(2);
                 group.assert_normal_clock_rate("under a new leader");
+
                 // A node that was just started leads next.
                 group.start(3);
                 group.lead(3);
                 group.assert_normal_clock_rate("under a leader that was started meanwhile");
+
                 group.set_skew(&[1, 2, 3], 0);
                 group.assert_normal_clock_rate("after");
+
+                // Each of the five checks above took three seconds.
                 let advanced = group.stamp().since(started_at).0;
                 let elapsed = 15_000;
                 assert!(
                     advanced.abs_diff(elapsed) < 500,
-                    "{skew_ms} ms off: it went {advanced} ms"
+                    "with a skew of {skew_ms} ms, the clock advanced by {advanced} ms"
                 );
             }
         }
@@ -524,19 +560,24 @@ mod tests {
 
     #[test]
     fn new_leader_does_not_repeat_reverted_clock_jump() {
-        // Node 1 has led and stamped during the jump, and node 3 has only received its time.
+        // The next leader is either node 1, which issued timestamps during the jump, or node 3,
+        // which only received the wrong time from a leader.
         for next in [1, 3] {
             let mut group = TestCluster::new(3);
+            // All nodes restart with clocks that are 40 days ahead, so the cluster's clock jumps.
             group.set_skew(&[1, 2, 3], i64::try_from(DAYS_40.0).unwrap());
             (1..=3).for_each(|node| group.start(node));
             group.lead(1);
             group.lead(2);
+
+            // Node 2 reverts the jump, and all nodes apply that entry.
             let from = group.stamp();
             let to = group.true_time();
             assert!(group.nodes[&2].set_back(to));
             group.applied = to;
             group.nodes.values().for_each(|stamps| stamps.follow_set_back(from, to));
             group.nodes[&2].finish_set_back();
+
             group.lead(next);
             assert_eq!(group.stamp(), to, "under node {next}");
         }
@@ -547,10 +588,12 @@ mod tests {
         let mut group = TestCluster::new(3);
         let before = group.stamp();
         group.set_skew(&[1, 2, 3], 3_600_000);
+
         // Two nodes were restarted. The third, which knows the time, has not reported yet.
         let third = group.nodes.remove(&3).unwrap();
         (1..=2).for_each(|node| group.start(node));
         group.lead(1);
+
         let ahead = group.true_time().plus(DurationMs(3_600_000));
         let leader = &group.nodes[&1];
         let configs = group.configs();
@@ -558,6 +601,7 @@ mod tests {
         leader.report(1, ahead, now);
         leader.report(2, ahead, now);
         assert_eq!(leader.stamp(&configs, group.applied, now), None);
+
         leader.report_clocks(3, ahead, third.certain_cluster_time(), now);
         assert_eq!(leader.stamp(&configs, group.applied, now), Some(before));
     }
@@ -599,14 +643,18 @@ mod tests {
         let now = Instant::now();
         let three = voters(&[1, 2, 3]);
         let applied = UnixMs(5_000);
+
         stamps.set_leader_since(Some(now));
         stamps.report(1, UnixMs(6_000), now);
         assert_eq!(stamps.stamp(&three, applied, now), None);
+
         let later = now + CLOCK_REPORTS_TIMEOUT;
         assert_eq!(stamps.stamp(&three, UnixMs(0), later), None, "no time is known at all");
-        assert_eq!(stamps.stamp(&three, applied, later), Some(applied), "time stands still");
+        assert_eq!(stamps.stamp(&three, applied, later), Some(applied), "the last time is reused");
+
         stamps.report(2, UnixMs(6_000), later);
         assert_eq!(stamps.stamp(&three, applied, later), Some(UnixMs(6_000)));
+
         // The node no longer leads, and its reports are old.
         stamps.set_leader_since(None);
         elapsed.0.fetch_add(10_000, Ordering::AcqRel);
@@ -622,6 +670,7 @@ mod tests {
             stamps.report(node, UnixMs(7), now);
         }
         assert_eq!(stamps.median(&joint), None);
+
         stamps.report(4, UnixMs(7), now);
         assert_eq!(stamps.median(&joint), Some(UnixMs(7)));
     }
@@ -634,6 +683,7 @@ mod tests {
         let steps =
             (1..=10u32).map(|i| stamps.lease_advance(start + Duration::from_micros(1_500) * i));
         assert_eq!(steps.map(|step| step.0).sum::<u64>(), 15);
+
         stamps.set_leader_since(None);
         assert_eq!(stamps.lease_advance(start + Duration::from_secs(9)), DurationMs(0));
     }

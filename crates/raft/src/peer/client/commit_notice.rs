@@ -1,13 +1,16 @@
 //! Decides when followers learn that entries were committed.
 //!
-//! openraft announces a commit with an empty append to each follower, and awaits the response. The
-//! next append with entries carries the commit index, too, so the empty append is delayed briefly
-//! in case one follows. It is sent immediately while anything waits for a follower to apply: a
+//! openraft announces a new commit index with a *commit notice*: an append without entries, which
+//! it sends to each follower and whose response it awaits. The next append with entries carries the
+//! commit index, too, so the notice is delayed briefly in case such an append follows.
+//!
+//! The notice is sent immediately while anything waits for a follower to apply entries: a
 //! linearizable read on the follower, a caller that waits for all nodes, a lock waiter, or
 //! receivers of revocations. A follower read that waits for a position doesn't contact the leader,
 //! so it may incur the delay.
 //!
-//! If a stream breaks, its delayed notice is lost. Heartbeats contain the same information.
+//! If a stream breaks, its delayed notice is lost. That is harmless, because heartbeats carry the
+//! commit index, too.
 
 use std::pin::Pin;
 use std::task::Context;
@@ -21,7 +24,7 @@ use crate::store::follower_waiters::{APPEND_DELAY, FollowerWaiters};
 #[derive(Default)]
 pub(crate) struct DelayedNotice {
     append: Option<pb::AppendRequest>,
-    /// Fires when the notice must be sent. May outlive a notice that an append has replaced.
+    /// Fires when the notice must be sent. The timer keeps running if the notice is taken earlier.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -29,17 +32,19 @@ impl DelayedNotice {
     /// Delays a notice, and replaces any pending notice.
     pub(crate) fn delay(&mut self, append: pb::AppendRequest) {
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(APPEND_DELAY)));
+        // A notice that replaces a pending notice keeps the original deadline.
         if self.append.replace(append).is_none() {
             timer.as_mut().reset(Instant::now() + APPEND_DELAY);
         }
     }
 
-    /// Takes the notice, whether it is due or not. An append with entries replaces it.
+    /// Removes and returns the pending notice, even if its delay has not elapsed.
     pub(crate) fn take(&mut self) -> Option<pb::AppendRequest> {
         self.append.take()
     }
 
-    /// Takes the notice if it is due.
+    /// Removes and returns the pending notice if its delay has elapsed, or if a request is waiting
+    /// for followers.
     pub(crate) fn take_if_due(
         &mut self,
         waiters: &FollowerWaiters,
@@ -50,6 +55,7 @@ impl DelayedNotice {
         if is_expired {
             self.timer = None;
         }
+
         self.append.as_ref()?;
         if is_expired || waiters.has_waiters(cx.waker()) { self.append.take() } else { None }
     }
@@ -75,18 +81,22 @@ mod tests {
     async fn commit_notice_is_delayed_unless_a_request_waits() {
         let mut notice = DelayedNotice::default();
         let waiters = Arc::new(FollowerWaiters::default());
+
         let start = Instant::now();
         notice.delay(pb::AppendRequest::default());
         wait_until_sent(&mut notice, &waiters).await;
         assert!(start.elapsed() >= APPEND_DELAY);
-        // Something begins to wait while the notice is delayed.
+
+        // A request starts to wait for followers during the delay, so the notice is sent at once.
         notice.delay(pb::AppendRequest::default());
         let start = Instant::now();
         let other = Arc::clone(&waiters);
         tokio::spawn(async move { other.record_waiter() });
         wait_until_sent(&mut notice, &waiters).await;
         assert_eq!(start.elapsed(), Duration::ZERO);
-        // The awaited entry is committed a little later.
+
+        // The next notice is not delayed either, because it may cover the entry that the request
+        // waits for.
         notice.delay(pb::AppendRequest::default());
         wait_until_sent(&mut notice, &waiters).await;
         assert_eq!(start.elapsed(), Duration::ZERO);

@@ -1,8 +1,9 @@
-//! Connections to peers, by address, member and lane. They are made when first used, shared by all
-//! calls, and restored by the transport after a break.
+//! Caches the connections to peers by address, member and lane. A connection is opened on first use
+//! and shared by all calls. The transport reconnects after a failure.
 //!
-//! The path of the endpoint names the member that is called. Two members may have used the same
-//! address one after the other, so the TLS handshake must know which one should answer.
+//! The path of the endpoint's URI contains the node id of the called member. Two members may have
+//! used the same address at different times, so the TLS handshake needs the id to know which
+//! certificate to expect.
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
@@ -19,7 +20,7 @@ use crate::types::NodeId;
 
 /// Timeout for making a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval of pings, also on idle connections.
+/// Interval of HTTP/2 keepalive pings, which are also sent on idle connections.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection is considered broken if a ping gets no response within this time.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,11 +29,11 @@ pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
-    /// Replication, forwarded commands, read index.
+    /// Carries log replication, forwarded commands and read index requests.
     Log,
-    /// Heartbeats, votes, reports, probes.
+    /// Carries heartbeats, votes, health reports and identity queries.
     Liveness,
-    /// Base files.
+    /// Carries snapshots (base files).
     Bulk,
 }
 
@@ -68,7 +69,7 @@ pub enum PeerCallError {
     #[error("{address} refused: {reason}")]
     Refused { address: String, reason: String },
     /// The peer's response can't be decoded.
-    #[error("{address} sent a malformed answer: {reason}")]
+    #[error("{address} sent a malformed response: {reason}")]
     Malformed { address: String, reason: String },
 }
 
@@ -111,7 +112,7 @@ fn is_connection_refused(status: &tonic::Status) -> bool {
         .any(|io| io.kind() == std::io::ErrorKind::ConnectionRefused)
 }
 
-/// An address, the member called there, and the lane.
+/// Identifies a connection: the peer's address, the node id expected at that address, and the lane.
 type ChannelKey = (String, Option<NodeId>, Lane);
 
 /// All connections of a node to its peers, with the time when each was first used.
@@ -138,6 +139,7 @@ impl Connections {
         if let Some((channel, _)) = channels.get(&key) {
             return Ok(channel.clone());
         }
+
         let endpoint = endpoint(address, member)?;
         let channel = self.connector.connect(endpoint);
         channels.insert(key, (channel.clone(), Instant::now()));

@@ -1,15 +1,17 @@
-//! Sends commands to the leader: one ordered stream, opened for one leader.
+//! Forwards commands from a follower to the leader over an ordered stream. Each leader gets a new
+//! stream.
 //!
-//! When the stream breaks, the outcome of a command is certain only if nothing was passed to the
-//! transport. A gate with one lock decides this. Once it is closed, it accepts nothing more from
-//! the node and passes nothing more to the transport. Only then is the node notified.
+//! When the stream breaks, the node must know whether its commands may have reached the leader.
+//! They certainly have not if no message was passed to the transport. [`SendGate`] tracks this
+//! under a lock. Once the gate is closed, it accepts no more messages from the node and passes none
+//! to the transport. Only then is the node notified of the failure.
 //!
 //! ```text
 //!   node ── send ──► [gate] queue of 2 messages ── [gate] ──► transport ══► leader
 //!                      ▲ waits when the leader doesn't read
 //! ```
 //!
-//! Commands age while they wait here. Their waiting time is added to them when they are sent.
+//! The time that a command waits in the queue is added to its age and subtracted from its timeout.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -44,8 +46,8 @@ const SEND_QUEUE_CAPACITY: usize = 2;
 #[error("the stream to the leader broke before anything was sent")]
 pub struct LinkBroken;
 
-/// The sending end of a stream to the leader. Dropping it closes the stream, but commands already
-/// sent are still answered.
+/// The sending end of a stream to the leader. Dropping it closes the stream, but the replies to
+/// commands that were already sent still arrive.
 pub struct ForwardLink {
     requests: mpsc::Sender<QueuedCommands>,
     gate: Arc<SendGate>,
@@ -82,6 +84,8 @@ impl ForwardLink {
             _ = closed.wait_for(|closed| *closed) => return Err(LinkBroken),
             permit = self.requests.reserve() => permit.map_err(|_| LinkBroken)?,
         };
+
+        // Check again under the lock, so that the gate can't close before the commands are queued.
         let _guard = self.gate.has_sent.lock();
         if *self.gate.closed.borrow() {
             return Err(LinkBroken);
@@ -91,7 +95,8 @@ impl ForwardLink {
     }
 }
 
-/// Decides whether a command may have been sent: no message passes once the gate is closed.
+/// Tracks whether any command may have been sent to the leader. Once the gate is closed, no further
+/// message reaches the transport.
 struct SendGate {
     /// Whether any message has reached the transport. The lock serializes sending and closing.
     has_sent: Mutex<bool>,
@@ -99,7 +104,7 @@ struct SendGate {
 }
 
 impl SendGate {
-    /// Closes the gate permanently. Returns whether any message has passed.
+    /// Closes the gate permanently. Returns whether any message has reached the transport.
     fn close(&self) -> bool {
         let passed = self.has_sent.lock();
         self.closed.send_replace(true);
@@ -107,7 +112,7 @@ impl SendGate {
     }
 }
 
-/// The messages on their way to the transport.
+/// The request stream that the transport polls. It yields queued commands until the gate is closed.
 struct OutgoingMessages {
     queue: mpsc::Receiver<QueuedCommands>,
     gate: Arc<SendGate>,
@@ -122,12 +127,13 @@ impl Stream for OutgoingMessages {
         if *self.gate.closed.borrow() {
             return Poll::Ready(None);
         }
+
         *passed |= message.is_some();
         Poll::Ready(message.map(|queued| queued.into_request(Instant::now())))
     }
 }
 
-/// Opens a stream to the leader. Returns at once.
+/// Opens a stream to the leader in a background task, without waiting for the connection.
 pub(crate) fn open(
     peers: Peers,
     leader: NodeId,
@@ -138,6 +144,7 @@ pub(crate) fn open(
     let gate =
         Arc::new(SendGate { has_sent: Mutex::new(false), closed: watch::Sender::new(false) });
     let outgoing = OutgoingMessages { queue, gate: gate.clone() };
+
     let task_gate = gate.clone();
     tokio::spawn(async move {
         if let Err(error) = run_stream(&peers, leader, &address, outgoing, &sink).await {
@@ -145,6 +152,7 @@ pub(crate) fn open(
         }
         sink.on_closed(task_gate.close());
     });
+
     ForwardLink { requests, gate }
 }
 
@@ -160,16 +168,21 @@ async fn run_stream(
     let call = client.forward(peers.request_to(outgoing, leader));
     let mut incoming: Streaming<pb::ForwardResponse> =
         call_with_timeout(STREAM_OPEN_TIMEOUT, address, call).await?;
+
     loop {
         let message = incoming.message().await;
         let message = message.map_err(|status| PeerCallError::from_status(address, &status))?;
         let Some(message) = message else { return Ok(()) };
+
+        // The leader reports where commands are in its log, so that this node can compute their
+        // replies itself.
         for pb::ForwardedPlace { tag, entry, place } in message.places {
             let entry = entry
-                .ok_or_else(|| PeerCallError::malformed(address, "a place without its entry"))?;
+                .ok_or_else(|| PeerCallError::malformed(address, "a log location has no log id"))?;
             let place = CommandLocation { entry: log_id_from_pb(entry), offset: place as usize };
             Arc::clone(sink).placed(tag, place);
         }
+
         for reply in message.replies {
             let tag = reply.tag;
             let result = result_from_pb(reply)
@@ -199,7 +212,7 @@ fn result_from_pb(reply: pb::ForwardedReply) -> Result<Result<Reply, ProposeErro
         Case::DeadlineExceededSent(sent) => ProposeError::DeadlineExceeded { sent },
         Case::Rejected(_) if reply.command_bytes_max != 0 => {
             let max = usize::try_from(reply.command_bytes_max).unwrap_or(usize::MAX);
-            // The sender knows the command's size.
+            // The reply omits the command's size, which the forwarding node already knows.
             ProposeError::TooLarge { bytes: 0, max }
         }
         Case::Rejected(reason) => ProposeError::Rejected { why: reason.into() },
@@ -212,8 +225,8 @@ mod tests {
 
     use super::*;
 
-    /// Commands must age while the leader doesn't read. Otherwise their tokens would be evaluated
-    /// as if they had been presented later.
+    /// A command's age must include the time that it was queued because the leader didn't read.
+    /// Otherwise its token would be evaluated as if it had been presented later than it was.
     #[tokio::test]
     async fn queueing_time_is_added_to_command_age() {
         let (requests, queue) = mpsc::channel(1);
@@ -228,11 +241,13 @@ mod tests {
             held_ms: 0,
             caller: 0,
         };
+
         link.send(vec![command(1)]).await.unwrap();
         let blocked_send = tokio::spawn(async move { link.send(vec![command(2)]).await });
         // Let the second command block on the full queue.
         tokio::task::yield_now().await;
         tokio::time::sleep(Duration::from_millis(50)).await;
+
         for tag in [1, 2] {
             let message = outgoing.next().await.unwrap();
             let command = &message.commands[0];

@@ -1,11 +1,14 @@
 //! Finds out in one round trip how much of its log a new leader shares with a follower.
 //!
-//! openraft finds that by a binary search over the whole log, with a round trip for each probe, and
-//! nothing is committed meanwhile. A follower rarely lacks more than a few entries. So the leader
-//! first asks about several of its last ones at once. Probes up to the newest entry that the
-//! follower has confirmed are then answered without the network, since logs that share an entry
-//! share all before it. So are the commit notices between the probes, which a busy leader sends as
-//! soon as nearer followers make a majority.
+//! openraft finds the last matching entry by a binary search over the whole log. Each step takes a
+//! round trip, and nothing is committed meanwhile. But a follower rarely lacks more than a few
+//! entries, so the leader first sends parallel probes (empty appends) for several of its last
+//! entries.
+//!
+//! Two logs that share an entry also share all earlier entries. So openraft's requests up to the
+//! newest entry that the follower has confirmed are acknowledged locally, without a round trip.
+//! This includes the commit notices between the steps of the search, which a busy leader sends as
+//! soon as nearer followers form a majority.
 
 use std::time::Duration;
 
@@ -16,7 +19,8 @@ use crate::peer::convert::append_to_pb;
 use crate::store::log_store::LogStore;
 use crate::types::{AppendRequest, LogId, NodeId, Vote};
 
-/// Number of parallel probes, for the entries 1, 2, 4 and so on before the leader's last entry.
+/// Number of entries that the leader looks for in a follower's log in parallel. They lie 1, 2, 4, …
+/// entries before the leader's last entry.
 const PROBE_COUNT: u32 = 11;
 
 /// The log prefix that a follower has confirmed as durable to the leader of `vote`.
@@ -27,7 +31,9 @@ pub(super) struct KnownLog {
 }
 
 impl KnownLog {
-    /// Probes a follower with empty appends. openraft's binary search covers any failed probes.
+    /// Finds out which of the leader's recent entries a follower has, by sending empty appends in
+    /// parallel. Failed requests are ignored, because openraft's binary search remains as a
+    /// fallback.
     pub(super) async fn probe(
         peers: &Peers,
         log: &LogStore,
@@ -50,7 +56,7 @@ impl KnownLog {
         self.last.is_some()
     }
 
-    /// Whether the follower has everything up to the end of this request already.
+    /// Returns whether the follower is known to have all entries up to the end of `request`.
     pub(super) fn covers(&self, request: &AppendRequest) -> bool {
         self.has_match() && request.vote == self.vote && last_log_id(request) <= self.last
     }

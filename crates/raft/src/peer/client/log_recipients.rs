@@ -1,10 +1,13 @@
 //! Nodes that the log may be sent to.
 //!
-//! openraft sends its log to a new learner as soon as the leader has written the addition. If that
-//! leader loses leadership before a majority has the entry, the cluster never had this member, but
-//! the new node has a log and a vote: it looks like a member that was removed, and could not be
-//! added again. So a new node receives nothing until its addition is committed. Then every later
-//! leader knows it. The addition doesn't need its response, since a learner has no vote.
+//! openraft replicates to a new learner as soon as the leader has appended the membership change.
+//! If that leader is deposed before the change is committed, the cluster never had this member. But
+//! the new node would have a log and a vote, so it would look like a removed member, and could not
+//! be added again.
+//!
+//! A new node therefore receives nothing until the change that adds it is committed, after which
+//! every later leader knows the node. The change can commit without the new node, because a learner
+//! doesn't count towards the majority.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +28,8 @@ pub(crate) struct LogRecipients {
 impl LogRecipients {
     /// Updates the recipients from the memberships. `newest` may not be committed yet.
     pub(crate) fn update(&self, newest: &StoredMembership, committed: &StoredMembership) {
-        // A voter was a learner before, or is one of the first members.
+        // Even voters of an uncommitted membership qualify: each was either a learner before, or is
+        // an initial member.
         let nodes = newest.voter_ids().chain(committed.nodes().map(|(node, _)| *node)).collect();
         self.nodes.send_if_modified(|known| {
             let changed = known.as_ref() != Some(&nodes);

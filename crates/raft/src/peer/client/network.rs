@@ -1,10 +1,10 @@
-//! openraft's calls to one peer over one lane.
+//! Implements openraft's network interface for one peer and one [`Lane`] (connection).
 //!
-//! Every failure of the transport is reported as `Unreachable`. openraft then waits before it tries
-//! again, whereas it retries `Network` at once in a tight loop.
+//! Every transport failure is reported as `Unreachable`, after which openraft backs off. It would
+//! retry a `Network` error at once, in a tight loop.
 //!
-//! Heartbeats and votes use openraft's hard timeout, not the soft one: a distant node's response is
-//! just as valid in the last quarter of that time.
+//! Heartbeats and votes use openraft's hard timeout. Its soft timeout is a quarter shorter, and
+//! would discard valid responses from distant nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,25 +37,29 @@ use crate::types::{
 /// Timeout for opening a pipeline, which may need a new connection. openraft's per-request timeout
 /// is too short for that.
 const PIPELINE_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// A connection that opens no pipeline within this many RPC timeouts is replaced, once.
+/// If opening an append pipeline takes this many RPC timeouts, the connection is replaced. Further
+/// attempts get the full [`PIPELINE_OPEN_TIMEOUT`].
 const RECONNECT_TIMEOUT_FACTOR: u32 = 3;
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 type VoteResult = Result<VoteResponse, PeerCallError>;
 type AppendResponses<'s> = BoxStream<'s, RpcResult<AppendResult>>;
 
-/// The connection of openraft to one peer, over one lane.
+/// The client through which openraft sends RPCs to one peer.
 pub struct PeerNetwork {
     peers: Peers,
     target: NodeId,
     /// The peer's address in the log when this client was created.
     logged_address: String,
     lane: Lane,
-    /// Whether a failed transfer of a base file was logged: openraft tries again twice a second.
+    /// Whether a failed snapshot transfer has been logged. Only the first failure is logged,
+    /// because openraft retries twice a second.
     snapshot_failure_logged: bool,
-    /// Whether the connection was replaced, and has opened no pipeline since.
+    /// Whether the last attempt to open a pipeline found the peer unreachable, and triggered a
+    /// reconnect.
     has_reconnected: bool,
-    /// The log prefix that the peer has confirmed. `None` until the peer is probed.
+    /// The part of this leader's log that the peer is known to have. `None` until the peer is
+    /// queried.
     known_log: Option<KnownLog>,
 }
 
@@ -72,7 +76,7 @@ impl PeerNetwork {
         }
     }
 
-    /// Returns the peer's current address, which may differ from the logged address.
+    /// Returns the peer's current address, which may differ from its address in the Raft log.
     fn address(&self) -> String {
         self.peers.address(self.target, &self.logged_address)
     }
@@ -110,12 +114,14 @@ impl PeerNetwork {
             .await_response(address, call_with_timeout(option.hard_ttl(), address, call))
             .await?
             .vote;
-        let vote = required(vote, "a pre-vote answer without one");
+
+        let vote = required(vote, "the pre-vote response has no vote");
         vote.and_then(vote_response_from_pb)
             .map_err(|reason| PeerCallError::malformed(address, reason))
     }
 
-    /// Whether the peer is known to have everything in the first request of a stream.
+    /// Returns whether the peer already has all entries of `first`, the first request of a stream.
+    /// May query the peer once to find out.
     async fn is_replicated(&mut self, first: &AppendRequest, timeout: Duration) -> bool {
         if self.known_log.is_none()
             && let Some(log) = &self.peers.log
@@ -127,9 +133,12 @@ impl PeerNetwork {
             self.known_log =
                 Some(KnownLog::probe(&self.peers, log, peer, first.vote, timeout).await);
         }
+
         self.known_log.is_some_and(|known| known.covers(first))
     }
 
+    /// Opens an append stream to the peer, and sends `first` on it. Later requests come from
+    /// `input`.
     async fn open_pipeline<S>(
         &mut self,
         first: &AppendRequest,
@@ -139,26 +148,32 @@ impl PeerNetwork {
         let address = &self.address();
         self.peers.recipients().wait(self.target, address, PIPELINE_OPEN_TIMEOUT).await?;
         let mut client = self.peers.raft_client(self.target, address, self.lane)?;
+
         let (mut requests, body) = mpsc::channel(PIPELINE_QUEUE_CAPACITY);
         // Sending the first request with the call saves a round trip. A new channel is never full.
         let first = append_to_pb(first);
         check_size(address, &first)?;
         let _ = requests.try_send(first);
         let call = client.append(self.peers.request_to(body, self.target));
+
+        // An old connection may be dead, so give up on it early. A new connection needs time for
+        // its handshake.
         let timeout = if self.has_reconnected {
             PIPELINE_OPEN_TIMEOUT
         } else {
             PIPELINE_OPEN_TIMEOUT.min(rpc_timeout * RECONNECT_TIMEOUT_FACTOR)
         };
         let responses = call_with_timeout(timeout, address, call).await;
+
         self.has_reconnected = matches!(responses, Err(PeerCallError::Unreachable { .. }));
         if self.has_reconnected {
             self.peers.reconnect(self.target, address, self.lane);
         }
         if responses.is_err() {
-            // Probe an unreachable peer again when it returns.
+            // If no matching entry is known, query the peer's log again once the peer is reachable.
             self.known_log = self.known_log.filter(KnownLog::has_match);
         }
+
         let responses = responses?;
         let waiters = Arc::clone(&self.peers.waiters);
         let throttle = AppendThrottle::new(Arc::clone(&self.peers.throttled_index));
@@ -185,6 +200,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let address = &self.address();
         let request = append_to_pb(&rpc);
         check_size(address, &request)?;
+
         let call = self.peers.heartbeat(self.target, address, request, option.hard_ttl());
         match self.await_response(address, call).await? {
             Ok(matched) if matched == sent => Ok(AppendEntriesResponse::Success),
@@ -202,19 +218,24 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
-        // A heartbeat is a single request: a stream for each would cost more, without a benefit.
+        // Send each heartbeat as a unary RPC: opening a stream for a single request would only cost
+        // more.
         if self.lane == Lane::Liveness {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            // openraft delays the first request by its backoff. To connect before that request
-            // arrives would mean to retry an unreachable peer in a tight loop.
+            // Wait for the first request before connecting. openraft implements its backoff by
+            // delaying that request, so connecting earlier would retry an unreachable peer in a
+            // tight loop.
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(stream::empty()) as AppendResponses<'s>);
             };
+
+            // Acknowledge the request locally if the peer already has its entries.
             if self.is_replicated(&first, option.hard_ttl()).await {
                 return Ok(Box::pin(stream::iter([Ok(Ok(last_log_id(&first)))])) as _);
             }
+
             let pipeline = self.open_pipeline(&first, input, option.hard_ttl()).await?;
             Ok(Box::pin(pipeline) as _)
         })
@@ -243,12 +264,14 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let admitted =
             self.peers.recipients().wait(self.target, address, PIPELINE_OPEN_TIMEOUT).await;
         admitted.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
+
         let send = send_snapshot::send(&self.peers, self.target, address, &vote, &snapshot);
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
             sent = send => sent,
         };
+
         sent.map(SnapshotResponse::new).map_err(|error| {
             if !std::mem::replace(&mut self.snapshot_failure_logged, true) {
                 tracing::warn!(peer = self.target, %error, "a base file was not installed");

@@ -1,10 +1,10 @@
 //! The append pipeline to one peer. Requests are sent as fast as the window allows, and responses
 //! arrive in order.
 //!
-//! Both directions belong to one stream that only the replication task polls. As soon as that
-//! stream is dropped, it takes no further request from openraft. (If the transport polled a request
-//! stream, it would continue until the connection noticed the end. It could then swallow entries
-//! that belong to the next session.)
+//! Sending and receiving both happen in one stream, which only openraft's replication task polls.
+//! So once that stream is dropped, no further request is taken from openraft. If the transport
+//! polled openraft's requests directly, it would continue until the connection noticed the end, and
+//! could consume entries that belong to the next replication session.
 //!
 //! The stream ends after the first response that is not a success, and at the first error. openraft
 //! then starts another session from the last acknowledged entry.
@@ -32,15 +32,15 @@ use crate::types::TypeConfig;
 
 type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
-/// Capacity of the request queue in front of the transport's flow-control window.
+/// Number of append requests that may be queued while the HTTP/2 flow-control window is full.
 pub(crate) const PIPELINE_QUEUE_CAPACITY: usize = 2;
 
 /// The append pipeline to one peer. It sends requests without waiting for earlier responses.
 pub(crate) struct Pipeline<S> {
     address: String,
-    /// `None` once openraft has no more requests.
+    /// The requests from openraft. `None` once openraft has no more requests.
     input: Option<S>,
-    /// `None` once the last request was passed to the transport.
+    /// The queue to the transport. `None` after the last request, or after a failure.
     requests: Option<mpsc::Sender<pb::AppendRequest>>,
     responses: Streaming<pb::AppendResponse>,
     /// Whether the stream has ended with an error or a rejection.
@@ -53,7 +53,8 @@ pub(crate) struct Pipeline<S> {
 }
 
 impl<S> Pipeline<S> {
-    /// Continues a stream whose first request was sent.
+    /// Creates the pipeline for an open gRPC stream, on which the first request has already been
+    /// sent.
     pub(super) fn new(
         address: String,
         input: S,
@@ -87,6 +88,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
             if self.throttle.is_delayed(&self.waiters, cx) {
                 return Ok(());
             }
+
             match requests.poll_ready(cx) {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(Ok(())) => {}
@@ -96,18 +98,22 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
                     return Ok(());
                 }
             }
+
             let request = match Pin::new(input).poll_next(cx) {
+                // An append without entries only announces the commit index, so it can be delayed.
                 Poll::Ready(Some(request)) if request.entries.is_empty() => {
                     self.throttle.record_append(indexes(&request), 0);
                     self.notice.delay(append_to_pb(&request));
                     continue;
                 }
                 Poll::Ready(Some(request)) => {
+                    // This append carries the commit index, which makes a pending notice redundant.
                     self.notice.take();
                     let message = append_to_pb(&request);
                     self.throttle.record_append(indexes(&request), message.encoded_len());
                     message
                 }
+                // openraft has no more requests: flush the pending notice.
                 Poll::Ready(None) => {
                     self.input = None;
                     let Some(notice) = self.notice.take() else { break };
@@ -120,19 +126,22 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
                     notice
                 }
             };
+
             check_size(&self.address, &request)?;
             self.in_flight += 1;
             if requests.start_send(request).is_err() {
                 self.requests = None;
             }
         }
+
+        // Dropping the sender closes the request stream.
         if self.input.is_none() {
             self.requests = None;
         }
         Ok(())
     }
 
-    /// Ends the stream with `last`, a rejection or a failure.
+    /// Closes the pipeline, and returns `last`, a rejection or a failure, as its final item.
     fn end(&mut self, last: AppendOutcome) -> Poll<Option<AppendOutcome>> {
         self.is_finished = true;
         self.input = None;
@@ -165,13 +174,17 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
         if this.is_finished {
             return Poll::Ready(None);
         }
+
         if let Err(error) = this.send_requests(cx) {
             return this.end(Err(error.into()));
         }
-        // Waiting for the peer to close the stream would cost another round trip.
+
+        // All requests are acknowledged. End now, because waiting for the peer to close the stream
+        // would cost another round trip.
         if this.input.is_none() && this.in_flight == 0 {
             return Poll::Ready(None);
         }
+
         let address = &this.address;
         let outcome = match ready!(Pin::new(&mut this.responses).poll_next(cx)) {
             // The peer ends the stream after the last request, or when it goes down.
@@ -184,6 +197,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipe
                     .map_err(|reason| PeerCallError::malformed(address, reason))
             }
         };
+
         match outcome {
             Ok(Ok(matched)) => {
                 this.throttle.record_ack(matched.map_or(0, |id| id.index()));

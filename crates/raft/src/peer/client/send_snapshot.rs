@@ -1,4 +1,5 @@
-//! Sends a base file to a peer: begin, chunks from the peer's current offset, end.
+//! Sends a snapshot (a base file) to a peer. A transfer consists of a `Begin` message, the chunks
+//! that the peer still lacks, and an `End` message.
 //!
 //! A transfer has no overall timeout, only a stall timeout. Installing ten million rows takes
 //! minutes, during which the peer reports progress once a second. After a disconnect, openraft
@@ -26,7 +27,7 @@ use crate::types::{NodeId, Vote};
 
 /// A transfer without progress for this long is abandoned.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes in one message.
+/// Maximum number of the file's bytes in one message.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Bytes read from the disk at once.
 const READ_BYTES: usize = 16 * CHUNK_BYTES;
@@ -68,7 +69,7 @@ pub(crate) fn parse_snapshot_index(name: &str) -> Option<u64> {
     name.split('-').nth(3)?.parse().ok()
 }
 
-/// Sends a base file until the peer has installed it. Returns the peer's vote.
+/// Sends a base file, and waits until the peer has installed it. Returns the peer's vote.
 pub(crate) async fn send(
     peers: &Peers,
     target: NodeId,
@@ -87,9 +88,11 @@ pub(crate) async fn send(
     let begin = snapshot_begin_to_pb(vote, &snapshot.meta, file_id, bytes_total);
     // The queue is empty and open, so this can't fail.
     let _ = requests.try_send(step(Step::Begin(begin)));
+
     let mut client = peers.raft_client(target, address, Lane::Bulk)?;
     let call = client.snapshot(peers.request_to(ReceiverStream::new(body), target));
     let responses = call_with_timeout(STALL_TIMEOUT, address, call).await?;
+
     let address = address.to_owned();
     SnapshotSender { address, file, bytes_total, requests: Some(requests), responses }.run().await
 }
@@ -102,13 +105,13 @@ struct SnapshotSender {
     address: String,
     file: Arc<dyn DiskFile>,
     bytes_total: u64,
-    /// `None` once the end was sent.
+    /// The send queue. `None` once the `End` message was sent.
     requests: Option<mpsc::Sender<pb::SnapshotRequest>>,
     responses: Streaming<pb::SnapshotResponse>,
 }
 
-/// Waits until the send queue has capacity. Never returns once the end was sent or the queue is
-/// closed; the response stream then reports the outcome.
+/// Waits until the send queue has capacity. Never returns if the `End` message was sent or the
+/// queue is closed, because the caller must then wait for the outcome on the response stream.
 async fn wait_for_capacity(requests: Option<&mpsc::Sender<pb::SnapshotRequest>>) {
     let Some(requests) = requests else { return std::future::pending().await };
     if requests.reserve().await.is_err() {
@@ -117,12 +120,16 @@ async fn wait_for_capacity(requests: Option<&mpsc::Sender<pb::SnapshotRequest>>)
 }
 
 impl SnapshotSender {
+    /// Sends chunks and processes the peer's progress reports, until the transfer succeeds or
+    /// fails.
     async fn run(mut self) -> Result<Vote, TransferError> {
-        // `None` until the peer has reported its offset.
+        // The offset of the next chunk. `None` until the peer has reported how many bytes it
+        // already has.
         let mut offset = None;
         let mut received = 0;
         let mut buffer = Bytes::new();
         let mut stall_deadline = Instant::now() + STALL_TIMEOUT;
+
         loop {
             let response = tokio::select! {
                 biased;
@@ -139,12 +146,14 @@ impl SnapshotSender {
                     return Err(TransferError::Stalled { address: self.address });
                 }
             };
+
             let response =
                 response.map_err(|status| PeerCallError::from_status(&self.address, &status))?;
             let Some(response) = response else {
                 let ended = PeerCallError::unreachable(&self.address, "it ended the transfer");
                 return Err(ended.into());
             };
+
             match response.progress {
                 Some(Progress::Done(vote)) => {
                     return vote_from_pb(Some(vote))
@@ -159,6 +168,7 @@ impl SnapshotSender {
                         stall_deadline = Instant::now() + STALL_TIMEOUT;
                     }
                     received = acked_bytes;
+                    // The first report determines where the transfer resumes.
                     offset.get_or_insert(acked_bytes.min(self.bytes_total));
                 }
                 None => return Err(self.malformed("it does not report its progress")),
@@ -166,15 +176,18 @@ impl SnapshotSender {
         }
     }
 
-    /// Sends the next chunk from the buffer, or the end. Returns the number of bytes sent.
+    /// Sends the next chunk from `buffer`, or the `End` message if the whole file was sent. Returns
+    /// the number of the file's bytes that it sent.
     fn send_chunk(&mut self, offset: u64, buffer: &mut Bytes) -> u64 {
         let Some(requests) = &self.requests else { return 0 };
         if offset >= self.bytes_total {
-            // This is the only sender, and the queue had capacity.
+            // The queue can't be full: the caller has waited for capacity, and there is no other
+            // sender.
             let _ = requests.try_send(step(Step::End(pb::SnapshotEnd {})));
             self.requests = None;
             return 0;
         }
+
         let data = buffer.split_to(buffer.len().min(CHUNK_BYTES));
         let bytes = data.len() as u64;
         let _ = requests.try_send(step(Step::Chunk(pb::SnapshotChunk { offset, data })));
@@ -185,6 +198,7 @@ impl SnapshotSender {
         let file = self.file.clone();
         let remaining = usize::try_from(self.bytes_total - offset).unwrap_or(usize::MAX);
         let mut bytes = vec![0; remaining.min(READ_BYTES)];
+
         let read = worker::run("base-read", move || {
             file.read_exact_at(&mut bytes, offset).map(|()| Bytes::from(bytes))
         });

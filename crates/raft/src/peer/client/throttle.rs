@@ -5,7 +5,8 @@
 //! follower, its stream is throttled: it waits briefly after each append, and the next append
 //! batches the accumulated entries. Throttling ends when an entry fails to commit during a delay.
 //!
-//! This only affects performance. If a faster follower stalls, writes wait for two delays.
+//! Throttling affects only performance, never safety. If one of the faster followers stalls, writes
+//! wait for two throttling delays.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,10 +20,13 @@ use crate::store::follower_waiters::{APPEND_DELAY, FollowerWaiters};
 
 /// Throttling ends after this many delays, in case the follower has become the faster one.
 const CONSECUTIVE_DELAYS_MAX: u32 = 64;
-/// A slower follower is never throttled: it may be in another region, where callers wait for it.
+/// A follower with a longer round trip than this is never throttled. It may be in another region,
+/// whose callers wait for it to apply their writes.
 const NEARBY_ROUND_TRIP_MAX: Duration = APPEND_DELAY.saturating_mul(3);
-/// A larger append is not throttled: it amortizes its fsync, and the follower may be catching up.
+/// An append with more bytes than this is not throttled: it is large enough to amortize its fsync,
+/// and the follower may be catching up.
 const THROTTLED_BYTES_MAX: usize = 8 << 10;
+/// An append with more entries than this is not throttled.
 const THROTTLED_ENTRIES_MAX: u64 = 32;
 
 /// The highest index that any throttled stream of this leader has sent.
@@ -43,7 +47,9 @@ pub(super) struct AppendThrottle {
     acked_index: u64,
     /// The index and send time of the append whose round trip is being measured.
     latency_probe: Option<(u64, Instant)>,
+    /// Whether the last measured round trip was below [`NEARBY_ROUND_TRIP_MAX`].
     is_near: bool,
+    /// How many more appends may be delayed. 0 while the stream is not throttled.
     delays_left: u32,
     delay: Option<Pin<Box<Sleep>>>,
 }
@@ -53,18 +59,22 @@ impl AppendThrottle {
         Self { throttled_index, ..Self::default() }
     }
 
-    /// Records an append of `bytes` bytes, or a commit notice.
+    /// Records an outgoing append of `bytes` bytes, which may have no entries, and decides whether
+    /// to delay the next append.
     pub(super) fn record_append(
         &mut self,
         AppendIndexes { previous, last, committed }: AppendIndexes,
         bytes: usize,
     ) {
-        // Unthrottled streams alone committed this entry, so they still form a majority.
+        // If an entry was committed that this follower has not acknowledged and that no throttled
+        // stream has sent, the other unthrottled streams form a majority without this follower.
         let is_unneeded =
             committed > self.acked_index.max(self.throttled_index.load(Ordering::Relaxed));
+
         if last > previous {
             self.latency_probe.get_or_insert((last, Instant::now()));
         }
+
         self.delays_left = match self.delays_left {
             _ if !self.is_near
                 || bytes > THROTTLED_BYTES_MAX
@@ -73,14 +83,17 @@ impl AppendThrottle {
                 0
             }
             0 if is_unneeded => CONSECUTIVE_DELAYS_MAX,
+            // Keep throttling as long as entries commit before they are sent to this follower.
             delays_left @ 1.. if committed > previous => delays_left - 1,
             _ => 0,
         };
+
         if self.delays_left > 0 {
             self.throttled_index.fetch_max(last, Ordering::Relaxed);
             self.delay = Some(Box::pin(sleep(APPEND_DELAY)));
         } else if committed > previous {
             // These entries were sent late, so their commit doesn't show that the follower is slow.
+            // Count them as acknowledged, so that they don't restart the throttling.
             self.acked_index = self.acked_index.max(last);
         }
     }
@@ -119,11 +132,13 @@ mod tests {
         stream
     }
 
+    /// Records an append with these indexes, and returns whether the next append is delayed.
     async fn is_delayed_after(
         stream: &mut AppendThrottle,
         [previous, last, committed]: [u64; 3],
     ) -> bool {
         stream.record_append(AppendIndexes { previous, last, committed }, 100);
+
         let waiters = FollowerWaiters::default();
         let mut cx = Context::from_waker(Waker::noop());
         let delayed = stream.is_delayed(&waiters, &mut cx);
@@ -139,14 +154,15 @@ mod tests {
         let shared = ThrottledIndex::default();
         let mut slow = stream(&shared, APPEND_DELAY).await;
         let mut fast = stream(&shared, APPEND_DELAY).await;
+
         assert!(!is_delayed_after(&mut slow, [1, 2, 1]).await);
         assert!(is_delayed_after(&mut slow, [2, 2, 2]).await);
         assert!(is_delayed_after(&mut slow, [2, 7, 6]).await);
         assert!(
             !is_delayed_after(&mut fast, [7, 7, 7]).await,
-            "the slow one may have committed that"
+            "the commit of entry 7 may have needed the throttled follower"
         );
-        assert!(!is_delayed_after(&mut slow, [7, 8, 7]).await, "the fast one has stalled");
+        assert!(!is_delayed_after(&mut slow, [7, 8, 7]).await, "the fast follower has stalled");
         assert!(is_delayed_after(&mut fast, [8, 8, 8]).await);
     }
 
@@ -157,6 +173,7 @@ mod tests {
             !is_delayed_after(&mut stream(&shared, NEARBY_ROUND_TRIP_MAX).await, [2, 2, 2]).await
         );
         assert!(!is_delayed_after(&mut stream(&shared, APPEND_DELAY).await, [1, 200, 9_000]).await);
+
         let mut stream = stream(&shared, APPEND_DELAY).await;
         let waiters = FollowerWaiters::default();
         stream.record_append(AppendIndexes { previous: 2, last: 2, committed: 2 }, 0);

@@ -1,8 +1,9 @@
 //! Queries members for their persisted vote, over one long-lived stream per member. A separate RPC
 //! per query would cost both ends several times as much.
 //!
-//! Responses arrive in request order, so queries need no ids. A cancelled query stays in the queue.
-//! If the stream breaks, all its pending queries fail, and the next query opens a new stream.
+//! Responses arrive in request order, so queries need no ids. To preserve that order, a cancelled
+//! query stays in the queue until its response arrives. If the stream breaks, all its pending
+//! queries fail, and the next query opens a new stream.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,23 +27,25 @@ const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of pending queries per member. At the limit, new queries fail until the member
 /// responds or its connection is found broken.
 const PENDING_QUERIES_MAX: usize = 1_024;
-/// Delay before retrying a member whose release lacks this RPC, since it may be upgraded.
+/// Delay before querying a member again that doesn't support vote queries. It may have been
+/// upgraded meanwhile.
 const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Delivers the response to a query.
 type VoteSender = oneshot::Sender<Option<Vote>>;
 
-/// The connection to a member.
+/// The state of the stream of vote queries to one member.
 enum VoteStream {
     Open {
         queries: mpsc::UnboundedSender<VoteSender>,
         pending: Arc<Mutex<VecDeque<VoteSender>>>,
     },
-    /// The member's release lacks this RPC. Contains the time of the failed attempt.
+    /// The member runs an older release without vote queries. Contains the time at which this was
+    /// detected.
     Unsupported(Instant),
 }
 
-/// The streams to all members.
+/// The streams of vote queries to the other members, by node id.
 #[derive(Default)]
 pub(crate) struct VoteStreams(Mutex<BTreeMap<NodeId, VoteStream>>);
 
@@ -51,12 +54,13 @@ pub(crate) struct VoteStreams(Mutex<BTreeMap<NodeId, VoteStream>>);
 pub(crate) enum PersistedVote {
     /// The vote that the member has on disk, if any.
     Vote(Option<Vote>),
-    /// The member's release lacks this RPC.
+    /// The vote is unknown, because the member runs an older release without vote queries.
     Unknown,
 }
 
 impl VoteStreams {
-    /// Queries a member's persisted vote, without a timeout. `logged` is its address in the log.
+    /// Queries a member's persisted vote, without a timeout. `address_in_log` is used if no newer
+    /// address of the member is known.
     pub(crate) async fn query(
         &self,
         peers: &Peers,
@@ -66,8 +70,9 @@ impl VoteStreams {
         let Some(queries) = self.get_or_open(peers, node, logged)? else {
             return Ok(PersistedVote::Unknown);
         };
+
         let (sender, response) = oneshot::channel();
-        // If the stream has just broken, waiting for the response fails.
+        // If sending fails, `sender` is dropped, and the `match` below reports the error.
         let _ = queries.send(sender);
         match response.await {
             Ok(vote) => Ok(PersistedVote::Vote(vote)),
@@ -79,8 +84,8 @@ impl VoteStreams {
         }
     }
 
-    /// Returns the query queue of a member, or `None` if its release lacks this RPC. Fails if too
-    /// many queries are pending.
+    /// Returns the queue for queries to a member, and opens a stream if necessary. Returns `None`
+    /// if the member doesn't support vote queries. Fails if too many queries are pending.
     fn get_or_open(
         &self,
         peers: &Peers,
@@ -94,7 +99,7 @@ impl VoteStreams {
                 return if pending.lock().len() < PENDING_QUERIES_MAX {
                     Ok(Some(queries.clone()))
                 } else {
-                    Err(PeerCallError::unreachable(&address(), "it does not answer"))
+                    Err(PeerCallError::unreachable(&address(), "it does not respond"))
                 };
             }
             Some(VoteStream::Unsupported(detected_at))
@@ -104,10 +109,13 @@ impl VoteStreams {
             }
             _ => {}
         }
+
+        // There is no usable stream, so open a new one.
         let (queries, queue) = mpsc::unbounded_channel();
         let pending = Arc::new(Mutex::new(VecDeque::new()));
         let stream = VoteStream::Open { queries: queries.clone(), pending: Arc::clone(&pending) };
         streams.insert(node, stream);
+
         let peers = peers.clone();
         let address = address();
         tokio::spawn(async move {
@@ -115,16 +123,19 @@ impl VoteStreams {
             let unsupported =
                 ended.as_ref().is_err_and(|status| status.code() == Code::Unimplemented);
             if let Err(status) = ended {
-                tracing::debug!(node, %status, "the stream of questions broke");
+                tracing::debug!(node, %status, "the stream of vote queries broke");
             }
+
             peers.votes.end(node, &pending, unsupported);
             // Fail the pending queries only after the stream's state is updated.
             pending.lock().clear();
         });
+
         Ok(Some(queries))
     }
 
-    /// Removes a stream that has ended, unless another one has replaced it.
+    /// Removes the closed stream that owns `closed_queue`, unless a newer stream has replaced it.
+    /// If `unsupported` is set, records instead that the member doesn't support vote queries.
     fn end(&self, node: NodeId, ended: &Arc<Mutex<VecDeque<VoteSender>>>, unsupported: bool) {
         let mut streams = self.0.lock();
         if unsupported {
@@ -141,7 +152,7 @@ impl VoteStreams {
     }
 }
 
-/// Runs a stream to its end.
+/// Sends vote queries to a member and delivers its responses, until the stream closes or fails.
 async fn run_stream(
     peers: &Peers,
     node: NodeId,
@@ -149,19 +160,22 @@ async fn run_stream(
     queries: mpsc::UnboundedReceiver<VoteSender>,
     pending: &Arc<Mutex<VecDeque<VoteSender>>>,
 ) -> Result<(), Status> {
-    // The transport may hold the request stream after this function returns, so end it explicitly.
+    // The transport may keep the request stream after this function returns. Dropping this guard
+    // ends that stream.
     let (_end_guard, ended) = oneshot::channel::<()>();
     let senders = Arc::clone(pending);
     let outgoing = UnboundedReceiverStream::new(queries).take_until(ended).map(move |sender| {
         senders.lock().push_back(sender);
         pb::HeldVoteRequest {}
     });
+
     let client = peers.raft_client(node, address, Lane::Liveness);
     let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;
     let call = client.held_vote(peers.request_to(outgoing, node));
     let opened = timeout(STREAM_OPEN_TIMEOUT, call).await;
     let opened = opened.map_err(|_| Status::deadline_exceeded("it did not accept the stream"))?;
     let mut responses = opened?.into_inner();
+
     while let Some(response) = responses.message().await? {
         let vote = response.vote.map(|vote| vote_from_pb(Some(vote))).transpose()?;
         if let Some(sender) = pending.lock().pop_front() {

@@ -1,4 +1,4 @@
-//! The leader's information about its members: plain types ↔ protobuf.
+//! Converts the leader's health information about the members to protobuf and back.
 
 use crate::peer::handler::ClusterHealth;
 use crate::peer::pb;
@@ -29,6 +29,8 @@ pub(crate) fn health_from_pb(cluster: pb::ClusterHealth) -> ClusterHealth {
     let troubles = cluster.troubles.into_iter();
     let troubles =
         troubles.filter_map(|trouble| Some((trouble.node_id, trouble_from_pb(trouble)?)));
+
+    // Node id 0 means that no node causes writes to be refused.
     let refused = cluster.writes_refused_node;
     ClusterHealth {
         writes_refused: (refused != 0).then_some(refused),

@@ -38,7 +38,8 @@ fn parse_resolv_conf(resolv_conf: &str) -> Vec<SocketAddr> {
     servers.collect()
 }
 
-/// Returns hosts and ports in the records of `name`, from the first server that answers.
+/// Returns the hosts and ports in the SRV records of `name`, from the first name server that
+/// responds successfully.
 pub(super) async fn look_up(servers: &[SocketAddr], name: &str) -> io::Result<Vec<(String, u16)>> {
     let mut error = io::Error::other("there is no name server in /etc/resolv.conf");
     for server in servers {
@@ -63,6 +64,8 @@ enum DnsResponse {
 async fn query_server(server: SocketAddr, name: &str) -> io::Result<Vec<(String, u16)>> {
     let id = u16::from_ne_bytes(random()?);
     let query = encode_query(id, name)?;
+
+    // Query over UDP first.
     let any: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -70,6 +73,7 @@ async fn query_server(server: SocketAddr, name: &str) -> io::Result<Vec<(String,
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(&query).await?;
+
     let mut response = vec![0; DATAGRAM_BYTES_MAX];
     loop {
         let length = socket.recv(&mut response).await?;
@@ -79,9 +83,13 @@ async fn query_server(server: SocketAddr, name: &str) -> io::Result<Vec<(String,
             DnsResponse::Unrelated => {}
         }
     }
+
+    // The response was truncated, so retry over TCP, where each message has a two-byte length
+    // prefix.
     let mut stream = TcpStream::connect(server).await?;
     let length = u16::try_from(query.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes()[..], &query].concat()).await?;
+
     let mut response = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut response).await?;
     match parse_response(id, &response)? {
@@ -109,6 +117,7 @@ fn parse_response(id: u16, response: &[u8]) -> io::Result<DnsResponse> {
     if packet.rcode() != RCODE::NoError {
         return Err(io::Error::other(format!("the name server answered {:?}", packet.rcode())));
     }
+
     let services = packet.answers.iter().filter_map(|record| match &record.rdata {
         RData::SRV(service) => Some((service.target.to_string(), service.port)),
         _ => None,
@@ -134,6 +143,7 @@ mod tests {
             reply.set_flags(PacketFlag::TRUNCATION);
             return reply.build_bytes_vec().unwrap();
         }
+
         for (host, port) in [("a.jeton", 1), ("b.jeton", 2), ("c.jeton", 3)] {
             let target = Name::new(host).unwrap();
             let data = RData::SRV(SRV { priority: 0, weight: 0, port, target });
@@ -148,6 +158,7 @@ mod tests {
             let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let server = tcp.local_addr().unwrap();
             let udp = UdpSocket::bind(server).await.unwrap();
+
             let serving = tokio::spawn(async move {
                 let mut query = vec![0; 512];
                 let (length, from) = udp.recv_from(&mut query).await.unwrap();
@@ -161,6 +172,7 @@ mod tests {
                     stream.write_all(&reply).await.unwrap();
                 }
             });
+
             // The first server is unreachable.
             let unreachable = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
             let found = look_up(&[unreachable, server], "_peer._tcp.jeton.").await.unwrap();

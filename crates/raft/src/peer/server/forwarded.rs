@@ -1,9 +1,10 @@
 //! The leader's end of a stream of forwarded commands.
 //!
-//! One stream, polled by the transport, both reads requests and writes replies. So the leader stops
-//! reading from a follower that doesn't read its replies. Otherwise it keeps reading, however many
-//! commands are pending: one tenant's commands must not block the stream for all. The node's queue
-//! refuses commands when it is full.
+//! A single stream, which the transport polls, both reads the requests and yields the replies. This
+//! gives backpressure: if a follower doesn't read its replies, the leader stops reading its
+//! requests. Otherwise the leader keeps reading, however many commands are pending, because one
+//! tenant's commands must not block those of other tenants. The node's command queue refuses
+//! commands when it is full.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -29,7 +30,8 @@ const REPLIES_PER_MESSAGE_MAX: usize = 4096;
 /// Approximate size limit of one message. A larger reply is sent alone.
 const REPLY_BYTES_MAX: usize = 1024 * 1024;
 
-/// Collects the replies of one stream. Passed to the node with each batch.
+/// Buffers the replies for one follower's stream until the transport sends them. The node receives
+/// this sink with each batch of commands.
 #[derive(Default)]
 pub(crate) struct Replies {
     state: Mutex<State>,
@@ -72,6 +74,7 @@ impl ReplySink for Replies {
             debug_assert!(false, "command {tag} was answered twice");
             return;
         }
+
         state.ready.push(reply);
         state.wake();
     }
@@ -80,7 +83,8 @@ impl ReplySink for Replies {
         let entry = Some(log_id_to_pb(&entry));
         let place = offset as u32;
         let mut state = self.state.lock();
-        // Dropping a log position is safe: the follower then waits for the reply.
+        // Omitting a command's log location is safe: the follower then waits for the leader's reply
+        // instead of computing the reply itself.
         if state.places.len() < REPLIES_PER_MESSAGE_MAX {
             state.places.push(pb::ForwardedPlace { tag, entry, place });
             state.wake();
@@ -117,12 +121,14 @@ fn result_to_pb(tag: u64, result: Result<Reply, ProposeError>) -> pb::ForwardedR
         }
         Err(error @ ProposeError::BeyondLevel { .. }) => Case::Rejected(error.to_string()),
     };
+
     pb::ForwardedReply { tag, outcome: Some(outcome), disk_full_node, command_bytes_max }
 }
 
 type SubmitCommands = Box<dyn FnMut(Vec<Forwarded>, Arc<dyn ReplySink>) + Send>;
 
-/// Reads requests and writes replies: the body of the leader's response.
+/// The leader's response stream to a follower. Polling it submits the follower's forwarded
+/// commands, and yields their replies.
 pub(crate) struct ForwardedStream {
     /// `None` after the last request, or after the first invalid request.
     requests: Option<Streaming<pb::ForwardRequest>>,
@@ -144,7 +150,7 @@ impl ForwardedStream {
         Self { requests: Some(requests), error: None, submit, replies, is_finished: false }
     }
 
-    /// Reads until there are no more requests.
+    /// Submits the commands of all requests that have arrived so far.
     fn read(&mut self, cx: &mut Context<'_>) {
         while let Some(requests) = &mut self.requests {
             match Pin::new(requests).poll_next(cx) {
@@ -171,10 +177,11 @@ impl ForwardedStream {
         Ok(())
     }
 
-    /// Stops reading after a broken message.
+    /// Stops reading requests after an invalid message or a transport error.
     fn stop(&mut self, status: Status) {
         self.requests = None;
-        // The other commands of the broken message have not reached the node, and never will.
+        // No command of that message was submitted, so end the stream without waiting for their
+        // replies.
         self.error = Some(status);
     }
 }
@@ -187,15 +194,19 @@ impl Stream for ForwardedStream {
         if this.is_finished {
             return Poll::Ready(None);
         }
+
         // Register the waker before reading, so that no concurrent reply is missed.
         this.replies.state.lock().waker = Some(cx.waker().clone());
         this.read(cx);
+
         let mut state = this.replies.state.lock();
         if !state.ready.is_empty() || !state.places.is_empty() {
             let replies = state.take_batch();
             let places = std::mem::take(&mut state.places);
             return Poll::Ready(Some(Ok(pb::ForwardResponse { replies, places })));
         }
+
+        // End the stream after an error, or once the follower's last command has its reply.
         if this.error.is_some() || (this.requests.is_none() && state.pending_tags.is_empty()) {
             this.is_finished = true;
             return Poll::Ready(this.error.take().map(Err));
@@ -216,6 +227,7 @@ mod tests {
             .map(|bytes| ProposeError::Rejected { why: "x".repeat(*bytes).into() })
             .map(|rejected| result_to_pb(1, Err(rejected)))
             .collect();
+
         let mut counts = Vec::new();
         while !state.ready.is_empty() {
             counts.push(state.take_batch().len());

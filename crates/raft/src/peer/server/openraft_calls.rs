@@ -16,7 +16,7 @@ pub(crate) struct ConsensusStopped(pub(crate) String);
 pub(crate) type RaftResult<T> = Result<T, ConsensusStopped>;
 /// Requests of one append stream, in order.
 pub(crate) type AppendRequests = BoxStream<'static, AppendRequest>;
-/// One response for each request, in order.
+/// The responses of one append stream, in the order of its requests.
 pub(crate) type AppendResults = BoxStream<'static, Result<AppendResult, ConsensusStopped>>;
 
 /// The Raft RPCs that this node serves to its peers.

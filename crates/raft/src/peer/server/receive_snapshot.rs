@@ -7,10 +7,10 @@
 //!        ──► handed to openraft, installed     crash: storage finishes or undoes it at open
 //! ```
 //!
-//! A part file that fails verification is removed, and the next transfer starts over. So data lost
-//! to a power failure costs time, not correctness. A part file is also removed if its fsync fails,
-//! since a second fsync would prove nothing, or if the disk has no space for the remainder. Each
-//! transfer first removes the part files of other transfers.
+//! A `.part` file that fails verification is removed, and the next transfer starts over. So if a
+//! power failure corrupts the file, that only costs time. The file is also removed if the disk has
+//! no space for the remainder, or if its fsync fails, because a second fsync could falsely report
+//! success. Each transfer first removes the `.part` files of other transfers.
 //!
 //! Only one transfer runs at a time. Another one is refused meanwhile.
 
@@ -42,7 +42,7 @@ use crate::types::Vote;
 const PARTIAL_FILE_SUFFIX: &str = ".part";
 /// Size of the write buffer.
 const WRITE_BUFFER_BYTES: usize = 4 * 1024 * 1024;
-/// While data arrives, the sender receives the progress at least this often.
+/// Maximum interval between progress reports to the sender while chunks arrive.
 const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of keepalives to the sender while the snapshot is being installed.
 const INSTALL_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -78,7 +78,8 @@ impl TransferStream {
             tokio::select! {
                 biased;
                 result = &mut work => return result,
-                // An install that has begun is completed, even if the sender is gone.
+                // Ignore send errors: the installation must complete even if the sender has
+                // disconnected.
                 _ = tick.tick() => {
                     let response = progress_response(Progress::Installing(true));
                     drop(self.responses.try_send(Ok(response)));
@@ -88,8 +89,9 @@ impl TransferStream {
     }
 }
 
-/// Receives and installs one base file, and sends progress and result to `responses`. `refused`
-/// tracks whether the latest file was refused.
+/// Receives and installs one base file, and sends the progress and the result to `responses`.
+/// `was_refused` records whether the previous file was refused, so that repeated refusals are
+/// logged only once.
 pub(crate) async fn receive<H: PeerHandler>(
     handler: Arc<H>,
     raft: Arc<dyn RaftRpc>,
@@ -113,12 +115,13 @@ pub(crate) async fn receive<H: PeerHandler>(
         }
         Err(ReceiveError::Broken(status)) => Err(status),
     };
+
     // Fails only if the sender is gone.
     let _ = sender.responses.send(last).await;
 }
 
 enum ReceiveError {
-    /// The peer's message or connection was broken.
+    /// The peer sent an invalid message, or the connection failed. The transfer can be resumed.
     Broken(Status),
     /// This node rejects the file, or can't store it.
     Refused(String),
@@ -140,23 +143,27 @@ async fn transfer<H: PeerHandler>(
     sender: &mut TransferStream,
 ) -> Result<Vote, ReceiveError> {
     let Step::Begin(begin) = sender.next().await? else {
-        return Err(protocol_error("a transfer without a beginning"));
+        return Err(protocol_error("the transfer has no Begin message"));
     };
     let (vote, meta, file_id, bytes_total) =
         snapshot_begin_from_pb(begin).map_err(|error| ReceiveError::Broken(error.into()))?;
+
     let mut part = PartialFile::open(handler, &file_id, bytes_total).await?;
     let disk = handler.disk();
     let path = part.path.clone();
+
     let received = async {
         let collected = part.receive_chunks(sender).await;
         // Also write the data that arrived before a disconnect, so that each attempt makes
         // progress.
         part.write().await?;
         collected?;
+
         // The fsync of a large file is slow, so it needs keepalives, too.
         let install = async {
             let received = Snapshot { meta, snapshot: part.complete().await? };
             handler.verify_snapshot(&received).await.map_err(ReceiveError::Refused)?;
+
             let index = received.meta.last_log_id.map_or(0, |last| last.index());
             let installed = raft.install(vote, received).await;
             let vote = installed.map_err(|stopped| ReceiveError::Refused(stopped.to_string()))?;
@@ -166,8 +173,9 @@ async fn transfer<H: PeerHandler>(
         sender.with_keepalive(install).await
     };
     let result = received.await;
-    // An installed file was renamed, and a refused or outdated one is useless. An interrupted
-    // transfer may resume.
+
+    // Keep the partial file only after an interruption, so that the transfer can resume. A refused
+    // or outdated file is useless, and an installed file has already been renamed.
     if !matches!(result, Err(ReceiveError::Broken(_))) {
         let removed =
             worker::run("base-remove", move || remove_if_exists(disk.as_ref(), &path)).await;
@@ -192,15 +200,18 @@ struct PartialFile {
 }
 
 impl PartialFile {
+    /// Opens or creates the partial file for `file_id`, and removes those of other transfers.
     async fn open<H: PeerHandler>(
         handler: &H,
         file_id: &str,
         bytes_total: u64,
     ) -> Result<Self, ReceiveError> {
+        // The id comes from the peer and becomes a file name, so it must not contain a path.
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-';
         if file_id.is_empty() || file_id.len() > 200 || !file_id.chars().all(is_allowed) {
-            return Err(protocol_error("a base file of no valid name"));
+            return Err(protocol_error("the base file has an invalid name"));
         }
+
         let disk = handler.disk();
         let dir = handler.incoming_dir();
         let name = format!("{file_id}{PARTIAL_FILE_SUFFIX}");
@@ -212,11 +223,13 @@ impl PartialFile {
             for other in parts.filter(|other| *other != name) {
                 remove_if_exists(disk.as_ref(), &dir.join(other))?;
             }
+
             let file = disk.open_or_create(&opened_path)?;
             // A part file longer than the offered file can't be a prefix of it.
             if file.len()? > bytes_total {
                 file.set_len(0)?;
             }
+
             let written = file.len()?;
             if let Err(full) = check_free_space(disk.as_ref(), &dir, bytes_total - written) {
                 remove_if_exists(disk.as_ref(), &opened_path)?;
@@ -224,6 +237,7 @@ impl PartialFile {
             }
             Ok((file, written))
         });
+
         let (file, written) = opened.await??;
         Ok(Self { file, path, written, buffer: BytesMut::new(), bytes_total })
     }
@@ -232,16 +246,19 @@ impl PartialFile {
         self.written + self.buffer.len() as u64
     }
 
-    /// Receives chunks up to the end. Reports progress, however slowly they arrive.
+    /// Receives chunks until the `End` message. Reports progress regularly even if the chunks
+    /// arrive slowly, so that the sender doesn't time out.
     async fn receive_chunks(&mut self, sender: &mut TransferStream) -> Result<(), ReceiveError> {
         sender.report(Progress::ReceivedBytes(self.written)).await?;
         let mut reported = Instant::now();
+
         loop {
             match sender.next().await? {
-                Step::Begin(_) => return Err(protocol_error("a second beginning")),
+                Step::Begin(_) => return Err(protocol_error("a second Begin message")),
                 Step::Chunk(chunk) => self.append_chunk(chunk)?,
                 Step::End(_) => return Ok(()),
             }
+
             let full = self.buffer.len() >= WRITE_BUFFER_BYTES;
             if full {
                 self.write().await?;
@@ -270,9 +287,11 @@ impl PartialFile {
         let file = self.file.clone();
         let offset = self.written;
         let len = bytes.len() as u64;
+
         let write = move || {
             file.write_at(&bytes, offset)?;
-            // One fsync of gigabytes would stall everything else on this disk.
+            // Fsync after each full buffer: a single fsync of gigabytes at the end would stall all
+            // other I/O on this disk.
             if bytes.len() >= WRITE_BUFFER_BYTES { file.sync() } else { Ok(()) }
         };
         worker::run("base-write", write).await??;
@@ -280,6 +299,7 @@ impl PartialFile {
         Ok(())
     }
 
+    /// Checks that all bytes have arrived, and fsyncs the file.
     async fn complete(self) -> Result<SnapshotFile, ReceiveError> {
         if self.written != self.bytes_total {
             return Err(protocol_error("the transfer ended before all bytes had arrived"));

@@ -31,7 +31,8 @@ impl<H: PeerHandler> Routes<H> {
             leader: LeaderServiceServer::new(server.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
-            // The caller may be unknown: the default limit of 4 MiB is more than enough.
+            // Unknown callers can use this service, so keep gRPC's default message limit of 4 MiB,
+            // which is more than enough.
             join: DoorServiceServer::new(server),
         }
     }

@@ -1,4 +1,4 @@
-//! The append pipeline.
+//! Tests of the pipeline that sends append requests to a peer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -35,16 +35,19 @@ fn expect_unreachable(error: &RPCError<TypeConfig>) -> String {
 async fn pipelined_requests_get_responses_in_order() {
     let fixture = TestServer::running(8).await;
     let mut network = network(&fixture).await;
+
     let input = futures::stream::iter((0..8).map(|index| append(index, 100)));
     let responses = network.stream_append(input, rpc_option()).await.unwrap();
     let responses: Vec<_> = timeout(TEST_TIMEOUT, responses.collect()).await.unwrap();
+
     let matched: Vec<_> =
         responses.into_iter().map(|result| result.unwrap().unwrap().unwrap().index).collect();
     assert_eq!(matched, (0..8).collect::<Vec<_>>());
     assert_eq!(*fixture.raft.appended.borrow(), (0..8).collect::<Vec<_>>());
 }
 
-/// A busy leader has a commit notice ready before each probe, and before the first one, too.
+/// The test mixes empty appends (commit notices) into openraft's search for the matching entry,
+/// because a busy leader sends one before each step, including the first.
 #[tokio::test]
 async fn new_leader_finds_matching_entry_in_one_round_of_probes() {
     let disk = Arc::new(MemDisk::new());
@@ -53,9 +56,11 @@ async fn new_leader_finds_matching_entry_in_one_round_of_probes() {
     let (log, _) = RaftLog::open(disk, dir, LogOptions::default()).unwrap();
     let mut log = LogStore::new(log).unwrap();
     log.blocking_append((0..=100).map(|index| entry(index, 1))).await.unwrap();
+
     let fixture = TestServer::running(0).await;
     let mut network =
         peers().with_log(log, Arc::default()).new_client(SERVER, &fixture.member()).await;
+
     let notice = |next| AppendEntriesRequest { entries: Vec::new(), ..append(next, 0) };
     let mut matched = Vec::new();
     for request in
@@ -67,10 +72,13 @@ async fn new_leader_finds_matching_entry_in_one_round_of_probes() {
             responses.into_iter().map(|result| result.unwrap().unwrap().map(|id| id.index)),
         );
     }
+
     assert_eq!(matched, [None, Some(50), Some(50), Some(99), Some(99), Some(100)]);
+
+    // Only the probes 1, 2, 4, … 64 entries before the last entry, and entry 100 itself, were sent.
     let mut arrived = fixture.raft.appended.borrow().clone();
     arrived.sort_unstable();
-    assert_eq!(arrived, [36, 68, 84, 92, 96, 98, 99, 100], "the questions, and the new entry");
+    assert_eq!(arrived, [36, 68, 84, 92, 96, 98, 99, 100], "the probes and the new entry");
 }
 
 #[tokio::test]
@@ -93,21 +101,24 @@ async fn oversized_request_fails_before_it_is_sent() {
     let responses: Vec<_> = timeout(TEST_TIMEOUT, responses.collect()).await.unwrap();
     let error = responses.last().unwrap().as_ref().unwrap_err();
     assert!(expect_unreachable(error).contains("the limit is"), "{error}");
-    assert!(!fixture.raft.appended.borrow().contains(&2), "nothing behind it may arrive");
+    assert!(!fixture.raft.appended.borrow().contains(&2), "later requests must not arrive");
 }
 
-/// openraft would wait for the disk, and delay everything behind it, including votes.
+/// If the entries reached openraft, it would wait for disk space and delay all later requests,
+/// including votes.
 #[tokio::test]
 async fn full_log_rejects_entries_but_accepts_heartbeats() {
     let fixture = TestServer::running(0).await;
     fixture.handler.log_space.store(100, Ordering::Relaxed);
     let mut network = network(&fixture).await;
+
     let input = futures::stream::iter([append(0, 10), append(1, 1_000), append(2, 10)]);
     let responses = network.stream_append(input, rpc_option()).await.unwrap();
     let responses: Vec<_> = timeout(TEST_TIMEOUT, responses.collect()).await.unwrap();
     let [Ok(taken), Err(error)] = &responses[..] else { panic!("{responses:?}") };
     assert_eq!(taken.as_ref().unwrap().unwrap().index, 0);
     assert!(expect_unreachable(error).contains("the disk is full"), "{error}");
+
     fixture.handler.log_space.store(0, Ordering::Relaxed);
     let heartbeat = AppendEntriesRequest { entries: Vec::new(), ..append(1, 0) };
     let mut responses =
@@ -115,7 +126,8 @@ async fn full_log_rejects_entries_but_accepts_heartbeats() {
     assert!(timeout(TEST_TIMEOUT, responses.next()).await.unwrap().unwrap().is_ok());
 }
 
-/// A session that has ended must not take requests of the next one.
+/// A replication session that was dropped must not consume requests that belong to the next
+/// session.
 #[tokio::test]
 async fn dropped_session_consumes_no_further_requests() {
     let fixture = TestServer::running(usize::MAX).await;
@@ -126,6 +138,7 @@ async fn dropped_session_consumes_no_further_requests() {
     let input = receiver.inspect(move |_: &AppendEntriesRequest<TypeConfig>| {
         counted.fetch_add(1, Ordering::SeqCst);
     });
+
     sender.unbounded_send(append(0, 10)).unwrap();
     let mut responses = network.stream_append(input, rpc_option()).await.unwrap();
     // Poll until the request has arrived. The server withholds the response.
@@ -137,8 +150,9 @@ async fn dropped_session_consumes_no_further_requests() {
             arrived.unwrap().unwrap();
         }
     }
+
     drop(responses);
-    assert!(sender.is_closed(), "the session's input must be gone with it");
+    assert!(sender.is_closed(), "dropping the session must drop its input");
     assert_eq!(taken.load(Ordering::SeqCst), 1);
 }
 
@@ -147,16 +161,19 @@ async fn malformed_request_ends_stream_and_later_requests_are_dropped() {
     let fixture = TestServer::running(0).await;
     let peers = peers();
     let mut client = peers.raft_client(SERVER, &fixture.address, Lane::Log).unwrap();
+
+    // The second request has an index that would leave a gap in the log.
     let mut gap = append_to_pb(&append(1, 10));
     gap.entries[0].log_id.as_mut().unwrap().index = 5;
     let (sender, body) = mpsc::channel::<pb::AppendRequest>(3);
     for message in [append_to_pb(&append(0, 10)), gap, append_to_pb(&append(1, 10))] {
         sender.send(message).await.unwrap();
     }
+
     let request = peers.request_to(ReceiverStream::new(body), SERVER);
     let mut responses = client.append(request).await.unwrap().into_inner();
     let first = timeout(TEST_TIMEOUT, responses.message()).await.unwrap().unwrap();
-    assert!(first.is_some(), "what came before the broken message is answered");
+    assert!(first.is_some(), "the request before the malformed one gets a response");
     let error = timeout(TEST_TIMEOUT, responses.message()).await.unwrap().unwrap_err();
     assert_eq!(error.code(), tonic::Code::InvalidArgument);
     assert!(error.message().contains("entry 5 is where 1 should be"), "{error}");
@@ -170,21 +187,25 @@ async fn server_shutdown_ends_open_pipeline_with_unreachable_error() {
     let (sender, receiver) = futures::channel::mpsc::unbounded();
     sender.unbounded_send(append(0, 10)).unwrap();
     let mut responses = network.stream_append(receiver, rpc_option()).await.unwrap();
+
     let mut appended = fixture.raft.appended.subscribe();
     tokio::select! {
         biased;
         response = responses.next() => panic!("answered: {response:?}"),
         _ = appended.wait_for(|seen| seen.len() == 1) => {}
     }
+
     // An open pipeline must not delay the server's shutdown.
     let ((), response) = tokio::join!(fixture.stop(), timeout(TEST_TIMEOUT, responses.next()));
     expect_unreachable(&response.unwrap().unwrap().unwrap_err());
     drop(responses);
+
     let retry = network.stream_append(futures::stream::iter([append(0, 10)]), rpc_option()).await;
-    expect_unreachable(&retry.err().expect("nobody listens any more"));
+    expect_unreachable(&retry.err().expect("the server has stopped"));
 }
 
-/// openraft's backoff delays the first request. Until then the session must not connect.
+/// openraft backs off by delaying the first request of a replication session, so the session must
+/// not connect before that request.
 #[tokio::test]
 async fn a_session_connects_only_when_it_has_something_to_send() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -193,37 +214,43 @@ async fn a_session_connects_only_when_it_has_something_to_send() {
         client_addr: String::new(),
     };
     let mut network = peers().new_client(SERVER, &member).await;
+
     let (sender, receiver) = futures::channel::mpsc::unbounded();
     let mut session = network.stream_append(receiver, rpc_option());
     assert!(futures::poll!(&mut session).is_pending());
     assert!(futures::poll!(Box::pin(listener.accept())).is_pending());
+
     sender.unbounded_send(append(0, 10)).unwrap();
     tokio::select! {
         biased;
-        _ = &mut session => panic!("nobody answers there"),
+        _ = &mut session => panic!("the listener never responds, so the session can't open"),
         accepted = timeout(TEST_TIMEOUT, listener.accept()) => drop(accepted.unwrap().unwrap()),
     }
 }
 
-/// After a partition, a connection may still be there, but silent for a long time.
+/// After a network partition, a TCP connection may stay open but deliver nothing for a long time.
 #[tokio::test]
 async fn a_silent_connection_is_replaced() {
     let fixture = TestServer::running(0).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer_addr = listener.local_addr().unwrap().to_string();
     let target = fixture.address.clone();
+
+    // This proxy ignores its first connection, and relays the second one to the server.
     let relay = tokio::spawn(async move {
         let _silent = listener.accept().await.unwrap();
         let (mut client, _) = listener.accept().await.unwrap();
         let mut server = TcpStream::connect(target).await.unwrap();
-        // Ends with the test.
+        // The test aborts this task when it is done.
         let _ = copy_bidirectional(&mut client, &mut server).await;
     });
+
     let member = Member { peer_addr, client_addr: String::new() };
     let mut network = peers().new_client(SERVER, &member).await;
     let requests = || futures::stream::iter([append(0, 10)]);
     let error = network.stream_append(requests(), rpc_option()).await.err().unwrap();
     assert!(expect_unreachable(&error).contains("no answer within"), "{error}");
+
     let responses = network.stream_append(requests(), rpc_option()).await.unwrap();
     let responses: Vec<_> = timeout(TEST_TIMEOUT, responses.collect()).await.unwrap();
     assert!(responses[0].is_ok(), "{responses:?}");

@@ -13,6 +13,7 @@ const NOT_PROPOSED: Result<Reply, ProposeError> =
 #[derive(Debug)]
 enum LinkEvent {
     Reply(u64, Result<Reply, ProposeError>),
+    /// The stream has closed. Contains whether any command was sent on it.
     Broken(bool),
 }
 
@@ -39,7 +40,7 @@ async fn next_event(events: &mut mpsc::UnboundedReceiver<LinkEvent>) -> Option<L
 
 fn command(tag: u64, bytes: usize) -> Forwarded {
     let command = Bytes::from(vec![tag as u8; bytes]);
-    // Long enough not to expire on the way.
+    // The timeout is long enough not to expire during the test, and differs for each tag.
     Forwarded { tag, command, timeout_ms: (tag + 1) * 60_000, held_ms: 0, caller: 0 }
 }
 
@@ -79,13 +80,15 @@ async fn commands_arrive_in_order_and_all_outcomes_round_trip() {
     for (tag, outcome) in outcomes.clone() {
         replies.reply(tag, outcome);
     }
+
     for _ in 0..7 {
         match next_event(&mut events).await.unwrap() {
             LinkEvent::Reply(tag, outcome) => assert!(outcomes.contains(&(tag, outcome)), "{tag}"),
-            LinkEvent::Broken(_) => panic!("it broke"),
+            LinkEvent::Broken(_) => panic!("the stream broke"),
         }
     }
-    // After a normal close, the end is still reported, once.
+
+    // A normal close is also reported to the sink, exactly once.
     drop(link);
     assert!(matches!(next_event(&mut events).await, Some(LinkEvent::Broken(true))));
     assert!(next_event(&mut events).await.is_none());
@@ -97,6 +100,7 @@ async fn replies_are_delivered_after_link_is_dropped() {
     let (link, mut events) = link(&peers(), &fixture.member());
     link.send(vec![command(1, 10)]).await.unwrap();
     let (_, _, replies) = fixture.next_batch().await;
+
     drop(link);
     replies.reply(1, NOT_PROPOSED);
     assert!(matches!(
@@ -106,22 +110,26 @@ async fn replies_are_delivered_after_link_is_dropped() {
     assert!(matches!(next_event(&mut events).await, Some(LinkEvent::Broken(true))));
 }
 
-/// The leader stops with pending commands: their outcome is unknown, and no reply follows.
+/// The leader stops while a command is pending. The command's outcome is unknown, and it gets no
+/// reply.
 #[tokio::test]
 async fn broken_stream_is_reported_once_and_rejects_new_commands() {
     let mut fixture = TestServer::running(0).await;
     let (link, mut events) = link(&peers(), &fixture.member());
+
     link.send(vec![command(1, 10), command(2, 10)]).await.unwrap();
     let (_, _, replies) = fixture.next_batch().await;
     replies.reply(1, NOT_PROPOSED);
     assert!(matches!(next_event(&mut events).await, Some(LinkEvent::Reply(1, _))));
+
     fixture.stop().await;
     assert!(matches!(next_event(&mut events).await, Some(LinkEvent::Broken(true))));
     assert_eq!(link.send(vec![command(3, 10)]).await, Err(LinkBroken));
+
     // A late reply is dropped.
     replies.reply(2, NOT_PROPOSED);
     drop(link);
-    assert!(next_event(&mut events).await.is_none(), "nothing follows the end");
+    assert!(next_event(&mut events).await.is_none(), "no event may follow the close");
 }
 
 /// The leader's port is closed. No byte was sent, so no command can take effect.
@@ -130,13 +138,15 @@ async fn connection_failure_reports_that_nothing_was_sent() {
     let mut fixture = TestServer::running(0).await;
     fixture.stop().await;
     let (link, mut events) = link(&peers(), &fixture.member());
-    // Whether or not the command is accepted, it is not sent.
+    // The link may or may not queue the command before it notices the failure. Either way, nothing
+    // is sent.
     let _ = link.send(vec![command(1, 10)]).await;
     assert!(matches!(next_event(&mut events).await, Some(LinkEvent::Broken(false))));
     assert_eq!(link.send(vec![command(2, 10)]).await, Err(LinkBroken));
 }
 
-/// The leader holds back one tenant's large commands. A revocation behind them must still arrive.
+/// If the leader delays one tenant's large commands, later commands such as revocations must still
+/// reach it.
 #[tokio::test]
 async fn unanswered_commands_dont_block_the_stream() {
     const COMMANDS: u64 = 24;
@@ -155,8 +165,9 @@ async fn duplicate_tag_breaks_the_stream() {
     let (link, mut events) = link(&peers(), &fixture.member());
     link.send(vec![command(1, 10)]).await.unwrap();
     link.send(vec![command(1, 10)]).await.unwrap();
+
     assert!(matches!(next_event(&mut events).await, Some(LinkEvent::Broken(true))));
     let (_, commands, _) = fixture.next_batch().await;
     assert_eq!(commands.len(), 1);
-    assert!(fixture.batches.try_recv().is_err(), "the second one must not arrive");
+    assert!(fixture.batches.try_recv().is_err(), "the duplicate must not arrive");
 }

@@ -1,4 +1,4 @@
-//! Every call reaches only the node that it is meant for.
+//! Tests that a node accepts only the RPCs that are addressed to it.
 
 use jeton_core::reply::Reply;
 use jeton_storage::data_dir::Incarnation;
@@ -10,7 +10,8 @@ use crate::peer::client::forward::LinkBroken;
 use crate::peer::handler::{CallError, ForwardSink};
 use crate::types::errors::ProposeError;
 
-/// Makes every call, and returns the error of each.
+/// Sends each kind of RPC to `target`, and expects all to fail. Returns each RPC's name and error
+/// message.
 async fn collect_rpc_errors(
     peers: &Peers,
     target: NodeId,
@@ -19,18 +20,22 @@ async fn collect_rpc_errors(
     let mut errors = Vec::new();
     let mut record = |call: &str, error: String| errors.push((call.to_owned(), error));
     let mut network = peers.clone().new_client(target, member).await;
+
     let vote = VoteRequest::new(Vote::new(9, CLIENT), None);
     record("vote", network.vote(vote.clone(), rpc_option()).await.unwrap_err().to_string());
     record("pre-vote", network.pre_vote(vote, rpc_option()).await.unwrap_err().to_string());
+
     let beat = network.append_entries(append(0, 1), rpc_option()).await;
     record("heartbeat", beat.unwrap_err().to_string());
     let pipeline = network.stream_append(futures::stream::iter([append(0, 1)]), rpc_option()).await;
     record("append", pipeline.err().unwrap().to_string());
+
     let transfer = TransferLeaderRequest::new(leader_vote(), target, None);
     record(
         "transfer",
         network.transfer_leader(transfer, rpc_option()).await.unwrap_err().to_string(),
     );
+
     let deadline = Instant::now() + TEST_TIMEOUT;
     let index = peers.read_index(target, member, None, deadline).await;
     record("read index", index.unwrap_err().to_string());
@@ -81,11 +86,12 @@ async fn every_rpc_from_another_cluster_is_refused() {
         assert!(error.contains("this node belongs to cluster 0707"), "{call}: {error}");
         assert!(error.contains("two clusters are mixed up"), "{call}: {error}");
     }
+
     let (sender, mut broken) = mpsc::unbounded_channel();
     let link = foreign_peers.forward(SERVER, &fixture.member(), Arc::new(NoReplySink(sender)));
     timeout(TEST_TIMEOUT, broken.recv()).await.unwrap().unwrap();
     assert_eq!(link.send(vec![]).await, Err(LinkBroken));
-    assert!(fixture.batches.try_recv().is_err(), "nothing of it reached the node");
+    assert!(fixture.batches.try_recv().is_err(), "no command may reach the node");
     assert!(fixture.raft.appended.borrow().is_empty());
 }
 
@@ -103,6 +109,7 @@ async fn starting_node_rejects_rpcs_until_it_runs() {
     for (call, error) in collect_rpc_errors(&peers(), SERVER, &fixture.member()).await {
         assert!(error.contains("the node is starting"), "{call}: {error}");
     }
+
     fixture.server.run(RunningNode::with_raft(fixture.handler.clone(), fixture.raft.clone()));
     let deadline = Instant::now() + TEST_TIMEOUT;
     peers().read_index(SERVER, &fixture.member(), None, deadline).await.unwrap();
@@ -117,7 +124,7 @@ async fn read_index_and_report_responses_round_trip() {
     let confirmed = peers.read_index(SERVER, &member, None, deadline).await.unwrap();
     assert_eq!((confirmed.index, confirmed.term, confirmed.stamp), (77, 5, UnixMs(1234)));
 
-    for (read, expected) in [("a question", "a question"), ("nobody knows", "")] {
+    for (read, expected) in [("a read", "a read"), ("unservable read", "")] {
         let actual = peers.read(SERVER, &member, read.into(), deadline).await.unwrap();
         assert_eq!(actual, expected);
     }

@@ -1,4 +1,4 @@
-//! Transfers of base files.
+//! Tests of snapshot (base file) transfers between peers.
 
 use jeton_storage::background;
 use openraft::errors::{ReplicationClosed, StreamingError};
@@ -55,8 +55,10 @@ async fn snapshot_is_received_verified_installed_and_cleaned_up() {
     let (snapshot, content) = write_base_file(&disk);
     let stale_file = incoming().join("of-another-transfer.part");
     fixture.handler.disk.create_new(&stale_file).unwrap();
+
     let response = send(&fixture, &disk, &snapshot).await.unwrap();
     assert_eq!(response.vote, leader_vote());
+
     let installed = fixture.raft.installed.lock();
     let (meta, received) = installed.first().unwrap();
     assert_eq!(*meta, snapshot.meta);
@@ -64,13 +66,15 @@ async fn snapshot_is_received_verified_installed_and_cleaned_up() {
     assert!(fixture.handler.disk.list(&incoming()).unwrap().is_empty());
 }
 
-/// Consensus skips a file that contains no more than its log. The end of that log may not be on
-/// disk yet.
+/// openraft ignores a snapshot whose entries are already in its log, but those entries may not be
+/// fsynced yet.
 #[tokio::test]
 async fn snapshot_is_acknowledged_only_after_log_fsync() {
     let fixture = TestServer::running(0).await;
     let disk = MemDisk::new();
     let (snapshot, _) = write_base_file(&disk);
+
+    // The snapshot ends at index 41, so the transfer must not finish while only 40 is fsynced.
     fixture.handler.synced.send_replace(40);
     let mut sent = std::pin::pin!(send(&fixture, &disk, &snapshot));
     while fixture.raft.installed.lock().is_empty() {
@@ -79,12 +83,14 @@ async fn snapshot_is_acknowledged_only_after_log_fsync() {
     }
     let early = timeout(Duration::from_millis(200), &mut sent).await;
     assert!(early.is_err(), "{early:?}");
+
     fixture.handler.synced.send_replace(41);
     sent.await.unwrap();
 }
 
-/// Bytes that have already arrived are not sent again. Here the part that has arrived differs from
-/// the sender's file, so the installed file shows where each byte came from.
+/// Bytes that the receiver already has are not sent again. The test fills the receiver's partial
+/// file with different bytes than the sender's file, so the installed file shows where each byte
+/// came from.
 #[tokio::test]
 async fn transfer_resumes_at_received_offset() {
     const RECEIVED_BYTES: usize = 5 * 1024 * 1024 + 3;
@@ -93,17 +99,18 @@ async fn transfer_resumes_at_received_offset() {
     let (snapshot, content) = write_base_file(&disk);
     let file = fixture.handler.disk.create_new(&partial_path(&snapshot)).unwrap();
     file.write_at(&vec![0xEE; RECEIVED_BYTES], 0).unwrap();
+
     send(&fixture, &disk, &snapshot).await.unwrap();
     let installed = fixture.raft.installed.lock();
     let received = &installed.first().unwrap().1;
     assert_eq!(received.len(), FILE_BYTES);
     assert!(
         received[..RECEIVED_BYTES].iter().all(|byte| *byte == 0xEE),
-        "sent again from the start"
+        "the bytes that had already arrived must not be sent again"
     );
     assert!(
         received[RECEIVED_BYTES..] == content[RECEIVED_BYTES..],
-        "the rest must be the sender's"
+        "the remaining bytes must come from the sender's file"
     );
 }
 
@@ -114,6 +121,8 @@ async fn interrupted_transfer_keeps_received_data() {
     let peers = peers();
     let disk = MemDisk::new();
     let (snapshot, content) = write_base_file(&disk);
+
+    // Send only the first 4 MiB of the file.
     let mut client = peers.raft_client(SERVER, &fixture.address, Lane::Bulk).unwrap();
     let (sender, body) = mpsc::channel(16);
     let name = send_snapshot::snapshot_name(&snapshot, CLIENT);
@@ -126,6 +135,8 @@ async fn interrupted_transfer_keeps_received_data() {
         let data = Bytes::copy_from_slice(chunk);
         sender.send(step(Step::Chunk(pb::SnapshotChunk { offset, data }))).await.unwrap();
     }
+
+    // Wait until the receiver has acknowledged them, and then disconnect.
     let request = peers.request_to(ReceiverStream::new(body), SERVER);
     let mut responses = client.snapshot(request).await.unwrap().into_inner();
     let mut received = Vec::new();
@@ -138,8 +149,8 @@ async fn interrupted_transfer_keeps_received_data() {
     }
     assert_eq!(received.first(), Some(&0));
     drop((sender, responses));
-    // Another transfer is possible as soon as the receiver has noticed the break. Until then it is
-    // refused.
+
+    // The receiver refuses a new transfer until it has noticed the disconnect, so retry.
     let deadline = Instant::now() + TEST_TIMEOUT;
     while let Err(error) = send(&fixture, &disk, &snapshot).await {
         assert!(error.to_string().contains("another base file is arriving"), "{error}");
@@ -155,6 +166,7 @@ async fn snapshot_exceeding_free_space_is_refused_and_partial_file_removed() {
     let sender = MemDisk::new();
     let disk = &fixture.handler.disk;
     let (snapshot, content) = write_base_file(&sender);
+
     // Half of the file has arrived, and the disk has one byte too few for the rest.
     disk.create_new(&partial_path(&snapshot))
         .unwrap()
@@ -163,7 +175,8 @@ async fn snapshot_exceeding_free_space_is_refused_and_partial_file_removed() {
     disk.limit(Some(FILE_BYTES as u64 - 1));
     let error = send(&fixture, &sender, &snapshot).await.unwrap_err();
     assert!(error.to_string().contains("are free"), "{error}");
-    assert_eq!(disk.used(), 0, "its part must go as well");
+    assert_eq!(disk.used(), 0, "the partial file must be removed");
+
     disk.limit(Some(FILE_BYTES as u64));
     send(&fixture, &sender, &snapshot).await.unwrap();
     assert!(fixture.raft.installed.lock().first().unwrap().1 == content);
@@ -185,11 +198,13 @@ async fn failed_fsync_discards_partial_file() {
 /// The fsync of a large file may take longer than the sender's stall timeout.
 #[tokio::test]
 async fn receiver_sends_keepalives_during_fsync() {
+    // Hold back the final fsync until the test runs it.
     let (deferred, mut syncs) = mpsc::unbounded_channel::<background::Work>();
     background::simulate(move |name, work| match name {
         "base-sync" => deferred.send(work).unwrap(),
         _ => work(),
     });
+
     let fixture = TestServer::running(0).await;
     let peers = peers();
     let (snapshot, _) = write_base_file(&MemDisk::new());
@@ -197,16 +212,18 @@ async fn receiver_sends_keepalives_during_fsync() {
     let chunk = pb::SnapshotChunk { offset: 0, data: Bytes::from_static(b"a") };
     let steps = [Step::Begin(begin), Step::Chunk(chunk), Step::End(pb::SnapshotEnd {})];
     let body = steps.map(|step| pb::SnapshotRequest { step: Some(step) });
+
     let mut client = peers.raft_client(SERVER, &fixture.address, Lane::Bulk).unwrap();
     let request = peers.request_to(futures::stream::iter(body), SERVER);
     let mut responses = client.snapshot(request).await.unwrap().into_inner();
     let mut next = async || {
         let response =
-            timeout(TEST_TIMEOUT, responses.message()).await.expect("news").unwrap().unwrap();
+            timeout(TEST_TIMEOUT, responses.message()).await.expect("progress").unwrap().unwrap();
         response.progress.unwrap()
     };
+
     while next().await != Progress::Installing(true) {}
-    syncs.try_recv().expect("the sync is still to be done")();
+    syncs.try_recv().expect("the fsync must still be pending")();
     while !matches!(next().await, Progress::Done(_)) {}
 }
 
@@ -215,13 +232,15 @@ async fn a_file_that_fails_its_verification_is_thrown_away_and_never_installed()
     let fixture = TestServer::running(0).await;
     let disk = MemDisk::new();
     let (snapshot, content) = write_base_file(&disk);
+
     *fixture.handler.verify_result.lock() = Err("the digest differs".to_owned());
     let error = send(&fixture, &disk, &snapshot).await.unwrap_err();
     assert!(matches!(error, StreamingError::Unreachable(_)), "openraft must back off");
     assert!(error.to_string().contains("the digest differs"), "{error}");
     assert!(fixture.raft.installed.lock().is_empty());
     assert!(fixture.handler.disk.list(&incoming()).unwrap().is_empty());
-    // So the next transfer starts over.
+
+    // The partial file was removed, so the next transfer starts from the beginning.
     *fixture.handler.verify_result.lock() = Ok(());
     send(&fixture, &disk, &snapshot).await.unwrap();
     assert!(fixture.raft.installed.lock().first().unwrap().1 == content);
@@ -233,6 +252,7 @@ async fn invalid_message_sequence_aborts_transfer() {
     let peers = peers();
     let (snapshot, _) = write_base_file(&MemDisk::new());
     let mut client = peers.raft_client(SERVER, &fixture.address, Lane::Bulk).unwrap();
+
     let begin = |name: &str| {
         let begin = snapshot_begin_to_pb(&leader_vote(), &snapshot.meta, name.to_owned(), 100);
         pb::SnapshotRequest { step: Some(Step::Begin(begin)) }
@@ -241,13 +261,15 @@ async fn invalid_message_sequence_aborts_transfer() {
         step: Some(Step::Chunk(pb::SnapshotChunk { offset, data: Bytes::from(vec![1; bytes]) })),
     };
     let end = || pb::SnapshotRequest { step: Some(Step::End(pb::SnapshotEnd {})) };
+
     let cases = [
         (vec![begin("a"), chunk(0, 10), chunk(20, 10)], "does not follow"),
         (vec![begin("b"), chunk(0, 101)], "more bytes than were announced"),
         (vec![begin("c"), chunk(0, 10), end()], "before all bytes"),
-        (vec![begin("../d"), chunk(0, 10)], "no valid name"),
-        (vec![chunk(0, 10)], "without a beginning"),
+        (vec![begin("../d"), chunk(0, 10)], "invalid name"),
+        (vec![chunk(0, 10)], "no Begin message"),
     ];
+
     for (messages, expected) in cases {
         let deadline = Instant::now() + TEST_TIMEOUT;
         let error = loop {
@@ -266,6 +288,7 @@ async fn invalid_message_sequence_aborts_transfer() {
         };
         assert!(error.message().contains(expected), "{expected}: {error}");
     }
+
     assert!(fixture.raft.installed.lock().is_empty());
 }
 
@@ -273,7 +296,7 @@ async fn last_error(mut responses: tonic::Streaming<pb::SnapshotResponse>) -> to
     loop {
         match timeout(TEST_TIMEOUT, responses.message()).await.unwrap() {
             Ok(Some(_)) => {}
-            Ok(None) => panic!("the transfer ended in peace"),
+            Ok(None) => panic!("the transfer ended without an error"),
             Err(status) => return status,
         }
     }

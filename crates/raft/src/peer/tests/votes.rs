@@ -11,7 +11,9 @@ async fn each_query_returns_the_current_vote() {
     let query =
         async || timeout(TEST_TIMEOUT, peers.confirms_vote(SERVER, &member, &vote)).await.unwrap();
     let confirms = async || query().await.unwrap();
-    assert_eq!(confirms().await, Some(true), "it has no vote");
+    assert_eq!(confirms().await, Some(true), "a member without a vote confirms any leader");
+
+    // The leader's vote has term 3, so only the vote of term 4 is newer.
     for (persisted, expected) in [
         (Vote::new(2, 9), true),
         (Vote::new_committed(3, CLIENT), true),
@@ -22,8 +24,9 @@ async fn each_query_returns_the_current_vote() {
         let confirmed = tokio::join!(confirms(), confirms(), confirms());
         assert_eq!(confirmed, (Some(expected), Some(expected), Some(expected)), "{persisted}");
     }
+
     fixture.stop().await;
-    assert!(query().await.is_err(), "nobody is there");
+    assert!(query().await.is_err(), "the server has stopped");
 }
 
 /// A cancelled query stays in the queue, so that no other caller receives its response.
@@ -35,11 +38,14 @@ async fn cancelled_query_does_not_shift_later_responses() {
     let vote = leader_vote();
     let query = |limit| timeout(limit, peers.confirms_vote(SERVER, &member, &vote));
     fixture.server.run(RunningNode::with_raft(fixture.handler.clone(), fixture.raft.clone()));
+
     for round in 0..50 {
         let newer = round % 2 == 0;
         *fixture.handler.vote.lock() = Some(Vote::new(if newer { 4 } else { 2 }, SERVER));
+
+        // A timeout of zero cancels the query right after it was queued.
         drop(query(Duration::ZERO).await);
         let confirmed = query(TEST_TIMEOUT).await.unwrap().unwrap();
-        assert_eq!(confirmed, Some(!newer), "turn {round}");
+        assert_eq!(confirmed, Some(!newer), "round {round}");
     }
 }

@@ -1,7 +1,8 @@
-//! Delays the reply to an end, such as a revocation, until the local checks of all nodes see it.
+//! Delays the reply to a revocation, or to any other write that invalidates something, until the
+//! local checks of all nodes see that write.
 //!
-//! Only a node that has applied an end may wait for it, because only then does it know the setting
-//! and the members at that position. Usually that is the leader.
+//! Only a node that has applied the write may do the waiting, because only such a node knows the
+//! local check setting and the members at the write's position. Usually that is the leader.
 
 use std::time::Duration;
 
@@ -18,23 +19,26 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{LOCAL_CHECK_WINDOW, LocalChecks};
 
-/// Longest wait for the members. A clock that runs 5 % slow takes 1.053 s for
-/// [`LOCAL_CHECK_WINDOW`].
+/// The longest time that a revocation waits for the members to apply it. It exceeds
+/// [`LOCAL_CHECK_WINDOW`] to allow for clock drift: if a member's clock runs 5 % slow, its window
+/// lasts 1.053 s.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_millis(1_100);
-/// Delay per query in flight before the next query, which limits the load on an unresponsive
-/// member.
+/// The delay between two queries to the members grows by this much for each query that is still in
+/// flight. This limits the load on an unresponsive member.
 const QUERY_BACKOFF_STEP: Duration = Duration::from_millis(2);
 
 fn propagation_timeout() -> Duration {
     if Fault::ShortWait.is_planted() { LOCAL_CHECK_WINDOW } else { PROPAGATION_TIMEOUT }
 }
 
+/// Raises the watched position to `to`, and notifies the receivers only if it has increased.
 fn advance_position(known: &watch::Sender<Position>, to: Position) {
     known.send_if_modified(|known| std::mem::replace(known, to.max(*known)) < to);
 }
 
 impl LocalChecks {
-    /// The position that a reply from this node's own state must [wait](Self::wait) for, if any.
+    /// Returns the position that all local checks must see before `reply` may be sent, or `None` if
+    /// there is nothing to [wait](Self::wait) for. The reply must come from this node's own state.
     pub(crate) fn awaited_by(&self, operation: &Operation, reply: &Reply) -> Option<Position> {
         self.position_to_await(|is_local| invalidation_position(operation, reply, is_local))
     }
@@ -47,8 +51,9 @@ impl LocalChecks {
         }
     }
 
-    /// Returns the position to wait for, if any. `end` returns the position of the revocation,
-    /// given a predicate for the record kinds that are checked locally.
+    /// Returns the position that a revocation must wait for, if any. `revocation_position` receives
+    /// a predicate that selects the record kinds that are checked locally. It returns the
+    /// revocation's position if local checks are affected.
     fn position_to_await(
         &self,
         end: impl Fn(&dyn Fn(&RecordKind) -> bool) -> Option<Position>,
@@ -57,10 +62,13 @@ impl LocalChecks {
         let setting = &checks.setting;
         let for_current_setting =
             setting.is_on.then(|| end(&|kind| setting.covers(Some(kind)))).flatten();
-        // Until other nodes apply this setting, they use an earlier one that may cover any kind.
+
+        // If the setting has just changed, other nodes may still use the earlier setting, which may
+        // cover any kind. So wait until they have applied the change.
         let is_new = checks.changed_at.is_some_and(|at| at.elapsed() < propagation_timeout())
             && !Fault::ForgottenSetting.is_planted();
         let for_earlier_setting = (is_new && end(&|_| true).is_some()).then_some(setting.changed);
+
         for_current_setting
             .max(for_earlier_setting)
             .filter(|position| *position > *self.visible_position.borrow())
@@ -70,17 +78,20 @@ impl LocalChecks {
     pub(crate) async fn wait(&self, position: Position) {
         advance_position(&self.awaited_position, position);
         let mut visible = self.visible_position.subscribe();
-        // After the timeout, all earlier rounds have expired.
+        // A timeout is as good as a confirmation: by then, no node serves checks based on a read
+        // index from before the revocation.
         let _ = timeout(propagation_timeout(), visible.wait_for(|known| *known >= position)).await;
     }
 
-    /// Queries the members on behalf of all waiting revocations. Queries outlive cancelled callers,
-    /// so that a retry doesn't restart the wait.
+    /// Asks the members whether they have applied the awaited position, on behalf of all waiting
+    /// revocations. A query continues if its caller is cancelled, so that the caller's retry
+    /// doesn't have to wait from the start.
     pub(crate) async fn run_member_queries(&self) {
         let mut wanted = self.awaited_position.subscribe();
         let mut in_flight = FuturesUnordered::new();
         let mut queried = Position(0);
         let mut last_sent = Instant::now();
+
         loop {
             let delay = QUERY_BACKOFF_STEP * in_flight.len() as u32;
             let next = async {
@@ -89,6 +100,7 @@ impl LocalChecks {
                 }
                 wanted.wait_for(|wanted| *wanted > queried).await.map(|wanted| *wanted)
             };
+
             tokio::select! {
                 biased;
                 Some(()) = in_flight.next() => {}
@@ -108,26 +120,33 @@ impl LocalChecks {
         let members = progress.members();
         let deadline = start + propagation_timeout();
         let removed_at = progress.checks.borrow().removed_at;
+
         let others = members.nodes().filter(|(node, _)| **node != self.replica.id());
         let times = others.map(|(node, member)| async move {
-            // Only a confirmation shortens the wait: an unreachable member may still have callers.
+            // Without a confirmation, wait for the full timeout: an unreachable member may still
+            // serve local checks to its callers.
             if !self.reads.wait_for_member(*node, member, position, deadline).await {
                 sleep_until(deadline).await;
             }
             (start.elapsed().min(propagation_timeout()), *node)
         });
+
+        // Attribute the wait to the slowest member.
         if let Some((elapsed, slowest)) = join_all(times).await.into_iter().max() {
             let mut waits = self.waits.lock();
             let (count, time) = waits.by_member.entry(slowest).or_default();
             (*count, *time) = (*count + 1, *time + elapsed);
             waits.latest = Some((slowest, elapsed));
         }
-        // A removed member serves checks until its last round before the removal has expired.
+
+        // A member that was just removed is not queried, but it may serve local checks until the
+        // window of its last round has expired.
         if let Some(removed_at) = removed_at.filter(|at| at.elapsed() < propagation_timeout())
             && !Fault::ForgottenMember.is_planted()
         {
             sleep_until(removed_at + propagation_timeout()).await;
         }
+
         advance_position(&self.visible_position, position);
     }
 }
