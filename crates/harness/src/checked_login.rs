@@ -1,5 +1,5 @@
-//! A login that resource servers check at every node. Once a call that ends it has returned, no
-//! check may find it active, whether or not the nodes check locally.
+//! Tests that a logout is visible at every node at once. After the logout call has returned, no
+//! node may report the login as active, whether or not local checks are enabled.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use jeton_client::{
 
 /// Timeout for one call, long enough to span elections.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longer than the test, so that nothing ends by itself.
+/// Lifetime of the test's records. It is longer than the test, so that no record expires.
 const RECORD_LIFETIME: Duration = Duration::from_secs(3_600);
-/// A kind of records that local checks cover.
+/// The record kind of web sessions. With local checks, nodes read this kind from their own state.
 const RECORD_KIND: &str = "web/session";
 /// The credentials that are checked for each login.
 const CREDENTIALS: [&str; 3] = ["access token", "session", "web session"];
@@ -54,7 +54,7 @@ impl LogoutMethod {
         Self::DeleteRecord,
     ];
 
-    /// Returns which of the [`CREDENTIALS`] stay active.
+    /// Returns, for each of the [`CREDENTIALS`], whether it stays active after this kind of logout.
     fn surviving_credentials(self) -> [bool; 3] {
         match self {
             Self::DenyJti => [false, true, true],
@@ -69,7 +69,8 @@ impl LogoutMethod {
     }
 }
 
-/// A user's access token, session and web session. The user's name also serves as all their ids.
+/// A user's access token, session and web session. The user's name is also used as the client id,
+/// session id, `jti` and record key.
 pub struct CheckedLogin {
     tenant: &'static str,
     name: String,
@@ -88,21 +89,27 @@ impl CheckedLogin {
         let store = client.tenant(tenant)?;
         let name = &*format!("checked-{number}");
         let record = |kind| NewRecord::new(kind, digest(name)).lifetime(RECORD_LIFETIME);
+
         let session = store.create_session(NewSession::new(name, name), CALL_TIMEOUT);
         try_join(session, store.put_record(record("code"), CALL_TIMEOUT)).await?;
+
+        // Redeem the code and spend the first token, so that presenting either of them again can
+        // revoke the family.
         let new = NewFamily::new(name, name).session(name).grace(Duration::ZERO);
         let code = Consumption::new("code", digest(name));
         let issued = store.create_family(new.code(code), CALL_TIMEOUT).await?;
         store.rotate(&issued.token, RotateContext::new(name), CALL_TIMEOUT).await?;
+
+        // The web session is bound to the family, and is revoked with it.
         store
             .put_record(record(RECORD_KIND).subject(name).family_root(issued.family), CALL_TIMEOUT)
             .await?;
         Ok(Self { tenant, name: name.to_owned(), method, issued })
     }
 
-    /// Ends the login through all `enders` concurrently, so that most calls are duplicates. As soon
-    /// as the first call returns, checks the login at all `nodes`. Returns the number of responses
-    /// that arrived within `timeout`.
+    /// Sends the logout through all `logout_clients` concurrently, so that most calls are
+    /// duplicates. As soon as one call succeeds, checks the login at all `nodes`. Returns the
+    /// number of checks that got a response within `timeout`.
     ///
     /// # Errors
     /// Fails if a response is incorrect, or with a [`jeton_client::Error`] if no call to end the
@@ -114,9 +121,11 @@ impl CheckedLogin {
         timeout: Duration,
     ) -> Result<usize> {
         select_ok(enders.iter().map(|ender| self.end(ender).boxed_local())).await?;
+
         let nodes = nodes.iter().map(|node| node.tenant(self.tenant));
         let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
         let responses = join_all(nodes.iter().map(|node| self.check(node, timeout))).await;
+
         let Self { name, method, .. } = self;
         for (node, responses) in (1..).zip(&responses) {
             for ((credential, is_spared), response) in
@@ -129,6 +138,7 @@ impl CheckedLogin {
                 );
             }
         }
+
         Ok(responses.iter().flatten().flatten().count())
     }
 
@@ -136,6 +146,7 @@ impl CheckedLogin {
         let store = client.tenant(self.tenant)?;
         let name = &*self.name;
         let issued = &self.issued;
+
         match self.method {
             LogoutMethod::RevokeFamily => {
                 _ = store.revoke_family(issued.family, None, CALL_TIMEOUT).await?
@@ -148,7 +159,8 @@ impl CheckedLogin {
                     || store.rotate(&issued.token, RotateContext::new(name), CALL_TIMEOUT);
                 let mut reuse = present().await?;
                 // After all nodes restart, the cluster may use a clock that is behind. A request
-                // that waited through the outage then seems older than the rotation.
+                // that waited through the outage then seems older than the rotation, and is treated
+                // as a replay. Retry until the cluster treats it as reuse.
                 for _ in 0..CALL_TIMEOUT.as_secs() {
                     let Rotation::Replayed(_) = reuse else { break };
                     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -157,6 +169,7 @@ impl CheckedLogin {
                 ensure!(matches!(reuse, Rotation::Refused(_)), "a spent token gets {reuse:?}");
             }
             LogoutMethod::Cap => {
+                // A second family with a cap of one evicts the first family.
                 let scope = CapScope::Subject;
                 let policy = CapPolicy::EvictOldest;
                 let new = NewFamily::new(name, name).cap(FamilyCap { max: 1, scope, policy });
@@ -204,17 +217,20 @@ impl CheckedLogin {
             position: Some(self.issued.position),
             ..Claims::default()
         }];
+
         let (token, session, record) = join3(
             node.check_access(&claims, consistency, timeout),
             node.get_session(name, consistency, timeout),
             node.get_record(RECORD_KIND, digest(name), consistency, timeout),
         )
         .await;
+
         let responses = [
             token.map(|read| read.value == [Access::Active]),
             session.map(|read| read.value.dead.is_none()),
             record.map(|_| true),
         ];
+        // A refusal means that the credential is inactive. Any other error means no response.
         responses.map(|response| response.map_or_else(|error| error.refusal().map(|_| false), Some))
     }
 }

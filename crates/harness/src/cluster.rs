@@ -44,17 +44,18 @@ const AUDIT_LOG: &str = "audit.jsonl";
 /// Settings of a cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterSpec {
-    /// The `jeton` binary; see [`Cluster::upgrade`] for nodes that run another one.
+    /// Path of the `jeton` binary. [`Cluster::upgrade`] restarts a node with a different binary.
     pub binary: PathBuf,
     /// Number of nodes.
     pub nodes: usize,
-    /// Directory for data and logs; `None`: a temporary directory that is removed with the cluster.
+    /// Directory for data and logs. With `None`, the cluster creates a temporary directory, and
+    /// removes it when dropped.
     pub dir: Option<PathBuf>,
     /// Number of nodes that bootstrap the cluster; `None` means all. With 0, the nodes wait for
     /// `cluster init`.
     pub bootstrap_expect: Option<usize>,
-    /// Size of a log segment in bytes; `None`: the nodes' default. Each segment is filled with
-    /// zeros before it is used.
+    /// Size of a log segment in bytes, or `None` for the default. A node fills each segment with
+    /// zeros before using it, so large segments slow down its start.
     pub log_segment_bytes: Option<u64>,
     /// More flags for `jeton server`, the same for all nodes.
     pub flags: Vec<OsString>,
@@ -67,9 +68,9 @@ pub struct ClusterSpec {
     pub tls: bool,
     /// Whether each node writes an audit log: see [`Cluster::audit_log`].
     pub audited: bool,
-    /// The host of each node. Nodes without one are on loopback.
+    /// The host of each node, by index. Nodes beyond the end of this list run on loopback.
     pub hosts: Vec<Host>,
-    /// Where the first node listens for clients; `None`: at a free port, like the others.
+    /// The client address of the first node. With `None`, it gets a free port like all other nodes.
     pub first_client_address: Option<SocketAddr>,
     /// Simulated round-trip times between the nodes. If set, the nodes use `timing = "regions"`.
     pub round_trips: Option<RoundTrips>,
@@ -128,6 +129,7 @@ impl ClusterSpec {
                     _ => bail!("the setting {key} names no node: use 1 to {}", self.nodes),
                 },
             };
+
             let flag = format!("--{}=", name.replace('_', "-"));
             args.retain(|arg| !arg.to_string_lossy().starts_with(&flag));
             args.push(format!("{flag}{value}").into());
@@ -147,7 +149,7 @@ pub struct Cluster {
     relays: Option<Relays>,
 }
 
-/// Changes a client's configuration so that it can call the nodes.
+/// A function that adds what the nodes require, such as TLS settings, to a client's configuration.
 type ClientConfigurator = Box<dyn Fn(Config) -> Config + Send + Sync>;
 
 #[derive(Debug)]
@@ -157,7 +159,7 @@ struct Node {
     client_address: SocketAddr,
     peer_address: SocketAddr,
     process: Process,
-    /// A client for this node only. Set after its first response.
+    /// A client that calls only this node. It is `None` until the first successful connection.
     client: Option<Client>,
 }
 
@@ -168,6 +170,8 @@ impl Cluster {
             Some(dir) => (dir.clone(), None),
             None => Scratch::new().map(|scratch| (scratch.path().to_owned(), Some(scratch)))?,
         };
+
+        // Allocate all addresses first, because each node is started with the list of all peers.
         let mut addresses = Vec::new();
         for node in 0..spec.nodes {
             let given = spec.first_client_address.filter(|_| node == 0);
@@ -176,23 +180,27 @@ impl Cluster {
                 allocate_address(&spec, node)?,
             ));
         }
+
         let peers: Vec<String> = addresses.iter().map(|(_, peer)| peer.to_string()).collect();
         let expect = spec.bootstrap_expect.unwrap_or(spec.nodes);
         let pki = if spec.tls { Some(Pki::new(&dir)?) } else { None };
         let relays = spec.round_trips.clone().map(Relays::new);
         let mut cluster =
             Self { spec, nodes: Vec::new(), dir, temporary, pki, configure_client: None, relays };
+
         for (client, peer) in addresses {
             cluster.start_node(client, peer, expect, &peers)?;
         }
         Ok(cluster)
     }
 
-    /// Starts one more node, which waits to be added. Returns its index.
+    /// Starts an additional node, and returns its index. The node is not a member until
+    /// [`Cluster::join`] adds it.
     pub fn grow(&mut self) -> Result<usize> {
         let peers: Vec<String> =
             self.nodes.iter().map(|node| node.peer_address.to_string()).collect();
         let new = self.nodes.len();
+        // With a `bootstrap_expect` of 0, the node doesn't try to form a cluster.
         self.start_node(
             allocate_address(&self.spec, new)?,
             allocate_address(&self.spec, new)?,
@@ -205,7 +213,7 @@ impl Cluster {
     /// Partitions `node` from its peers by holding back their messages. Clients can still reach the
     /// node. `None` heals the partition.
     pub fn cut_off(&self, node: Option<usize>) -> Result<()> {
-        self.relays.as_ref().context("the nodes have no distances")?.cut_off.send_replace(node);
+        self.relays.as_ref().context("a partition needs simulated round trips")?.cut_off.send_replace(node);
         Ok(())
     }
 
@@ -222,11 +230,13 @@ impl Cluster {
             .with_context(|| format!("can't make {}", node_dir.display()))?;
         let host = node_host(&self.spec, self.nodes.len());
         let data_dir = host.data_dir.unwrap_or_else(|| node_dir.join("data"));
+
         // With relays, the relay owns the peer address, so the node listens on another port.
         let listen = match self.relays {
             Some(_) => allocate_address(&self.spec, self.nodes.len())?,
             None => peer_address,
         };
+
         let mut args = server_args(&self.spec, expect, &node_dir, client_address, listen, peers);
         if self.relays.is_some() {
             args.extend([
@@ -242,6 +252,7 @@ impl Cluster {
             args.extend(["--audit-log".into(), node_dir.join(AUDIT_LOG).into()]);
         }
         self.spec.apply_settings(self.nodes.len(), &mut args)?;
+
         let binary = self.spec.binary.clone();
         let log = node_dir.join("log");
         let network = host.network.clone();
@@ -249,6 +260,7 @@ impl Cluster {
         if let Some(relays) = &mut self.relays {
             relays.add(peer_address, listen, host.network.as_deref(), process.latest_pid())?;
         }
+
         let client = None;
         self.nodes.push(Node { name, data_dir, client_address, peer_address, process, client });
         Ok(())
@@ -259,7 +271,7 @@ impl Cluster {
         self.dir.join(&self.nodes[node].name).join(AUDIT_LOG)
     }
 
-    /// The file with the certificate authority of a cluster with TLS.
+    /// Returns the path of the CA certificate, or `None` if the cluster doesn't use TLS.
     pub fn authorities(&self) -> Option<&Path> {
         self.pki.as_ref().map(Pki::authorities)
     }
@@ -302,18 +314,19 @@ impl Cluster {
         &self.nodes[node].name
     }
 
-    /// Returns the client that is pinned to `node`. Fails if the node has never been ready.
+    /// Returns a client that calls only `node`. Fails if the node has never been ready.
     pub fn client(&self, node: usize) -> Result<&Client> {
         let node = &self.nodes[node];
         node.client.as_ref().with_context(|| format!("{} was never ready", node.name))
     }
 
-    /// Returns one client per node, each pinned to its node.
+    /// Returns one client per node. Each client calls only its own node, and never fails over.
     pub fn pinned(&self) -> Result<Vec<Client>> {
         (0..self.len()).map(|node| self.client(node).cloned()).collect()
     }
 
-    /// Connects as many clients as there are nodes. Each uses all nodes, as applications do.
+    /// Connects as many clients as there are nodes. Each client may call any node, as an
+    /// application's client does.
     pub async fn callers(&self) -> Result<Vec<Client>> {
         let mut clients = Vec::new();
         for _ in 0..self.len() {
@@ -332,7 +345,8 @@ impl Cluster {
         }
     }
 
-    /// Changes how clients connect from now on, after the nodes' settings have changed.
+    /// Sets a function that adjusts the configuration of all future clients, and drops the cached
+    /// clients. Call it after changing node settings that affect how clients connect.
     pub fn set_client_configurator(
         &mut self,
         configure_client: impl Fn(Config) -> Config + Send + Sync + 'static,
@@ -377,6 +391,7 @@ impl Cluster {
                 Ok(ClusterStatus { not_ready: Some(reason), .. }) => last_error = reason,
                 Err(error) => last_error = format!("{error:#}"),
             }
+
             let node = &mut self.nodes[node];
             if !node.process.is_running() {
                 bail!("{} ended by itself:\n{}", node.name, node.process.log_tail(20));
@@ -389,6 +404,7 @@ impl Cluster {
         }
     }
 
+    /// Tries to connect the client of `node`, unless it is connected already.
     async fn connect(&mut self, node: usize) {
         let config = self.config(vec![self.nodes[node].client_address.to_string()]);
         let node = &mut self.nodes[node];
@@ -402,6 +418,8 @@ impl Cluster {
     pub async fn leader(&self, timeout: Duration) -> Result<usize> {
         let deadline = Instant::now() + timeout;
         loop {
+            // Count how many nodes report each leader id. A node that knows no leader counts for id
+            // 0.
             let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
             let mut index_by_id: BTreeMap<u64, usize> = BTreeMap::new();
             for node in 0..self.nodes.len() {
@@ -410,10 +428,12 @@ impl Cluster {
                     *votes.entry(status.leader_id.unwrap_or_default()).or_default() += 1;
                 }
             }
+
             let majority = votes.iter().find(|(_, votes)| **votes * 2 > self.nodes.len());
             if let Some(index) = majority.and_then(|(leader, _)| index_by_id.get(leader)) {
                 return Ok(*index);
             }
+
             if Instant::now() > deadline {
                 bail!("no leader that a majority agrees on within {timeout:?}");
             }
@@ -426,15 +446,17 @@ impl Cluster {
         self.nodes[node].process.kill().await.map(drop)
     }
 
-    /// Sends SIGKILL to these nodes at once. Returns how each has ended.
+    /// Sends SIGKILL to all of `nodes` at the same time. Returns their exit statuses.
     pub async fn kill_together(&mut self, nodes: &[usize]) -> Result<Vec<ExitStatus>> {
         let chosen = self.nodes.iter_mut().enumerate().filter(|(node, _)| nodes.contains(node));
-        // When they are first polled, all send their signals before any of them waits.
+        // Each future sends its signal when it is first polled, so all signals are sent before any
+        // exit is awaited.
         let kills = chosen.map(|(_, node)| node.process.kill());
         futures::future::try_join_all(kills).await
     }
 
-    /// Sends SIGTERM to one node and waits until it ends.
+    /// Sends SIGTERM to a node and waits for it to exit. Fails unless it exits successfully within
+    /// `timeout`.
     pub async fn stop(&mut self, node: usize, timeout: Duration) -> Result<()> {
         let name = self.nodes[node].name.clone();
         let status = self.nodes[node].process.stop(timeout).await?;
@@ -460,6 +482,7 @@ impl Cluster {
         let deadline = Instant::now() + JOIN_TIMEOUT;
         let client = Client::connect(self.config(self.endpoints())).await?;
         let address = self.peer_address(node);
+
         let id = loop {
             match client.admin().add_member(&address, voter, JOIN_TIMEOUT).await {
                 Ok(id) => break id,
@@ -467,6 +490,8 @@ impl Cluster {
                 // The new node may not listen yet, or the response was lost.
                 Err(_) => sleep(POLL_INTERVAL).await,
             }
+
+            // If only the response was lost, the node already lists itself as a member.
             self.connect(node).await;
             if let Ok(status) = self.status(node).await
                 && status.members.iter().any(|member| member.node_id == status.node_id)
@@ -474,12 +499,13 @@ impl Cluster {
                 break status.node_id;
             }
         };
+
         self.wait_node_ready(node, Instant::now() + JOIN_TIMEOUT).await?;
         Ok(id)
     }
 
-    /// Replaces a stopped node, whose id was `id`, by a new one with an empty directory. Returns
-    /// the new one's id.
+    /// Removes the stopped node with the member id `id`, deletes its data, and adds it again as a
+    /// new voter. Returns its new member id.
     pub async fn replace(&mut self, node: usize, id: u64) -> Result<u64> {
         self.remove_and_wipe(node, id).await?;
         self.restart(node)?;
@@ -490,18 +516,22 @@ impl Cluster {
     pub async fn remove_and_wipe(&mut self, node: usize, id: u64) -> Result<()> {
         let client = Client::connect(self.config(self.endpoints())).await?;
         let deadline = Instant::now() + JOIN_TIMEOUT;
+
         loop {
             let removed = client.admin().remove_member(id, JOIN_TIMEOUT).await;
-            // After a lost response, the list of members shows what happened.
+            // The removal may have succeeded even if its response was lost, so check the member
+            // list.
             let status = client.admin().status(JOIN_TIMEOUT).await?;
             if status.members.iter().all(|member| member.node_id != id) {
                 break;
             }
+
             if Instant::now() > deadline {
                 removed?;
             }
             sleep(POLL_INTERVAL).await;
         }
+
         let data = self.data_dir(node);
         std::fs::remove_dir_all(&data).with_context(|| format!("can't empty {}", data.display()))
     }
@@ -521,17 +551,18 @@ impl Cluster {
         Ok(())
     }
 
-    /// Sets the offset of a node's wall clock in milliseconds; 0 makes it correct again. The node
-    /// applies the offset at its next reading, and keeps it over restarts.
+    /// Sets the offset of a node's wall clock in milliseconds; 0 restores the real time. The offset
+    /// applies from the next time that the node reads its clock, and survives restarts.
     pub fn set_clock(&self, node: usize, offset_ms: i64) -> Result<()> {
         if !self.spec.adjustable_clocks {
             bail!("this cluster's clocks can't be changed: see ClusterSpec::adjustable_clocks");
         }
+
         let node_dir = self.dir.join(&self.nodes[node].name);
-        // Replace the file, so that readers see either the old or the new number.
+        // Replace the file atomically, so that the node reads either the old or the new offset.
         let mut file = tempfile::NamedTempFile::new_in(&node_dir).context("can't make a file")?;
         write!(file, "{offset_ms}").context("can't write an offset")?;
-        file.persist(clock_file(&node_dir)).context("can't put an offset in its place")?;
+        file.persist(clock_file(&node_dir)).context("can't replace the clock offset file")?;
         Ok(())
     }
 
@@ -559,12 +590,12 @@ impl Cluster {
         (0..self.len()).map(|node| disk_bytes(&self.data_dir(node))).collect()
     }
 
-    /// CPU time of all nodes, including earlier processes.
+    /// Returns the total CPU time of all nodes, including the time used before restarts.
     pub fn cpu_time(&self) -> Duration {
         self.nodes.iter().map(|node| node.process.cpu_time()).sum()
     }
 
-    /// Returns the CPU time of each of `nodes`, including earlier processes.
+    /// Returns the CPU time of each of `nodes`, including the time used before restarts.
     pub fn cpu_times(&self, nodes: &[usize]) -> Vec<Duration> {
         nodes.iter().map(|node| self.nodes[*node].process.cpu_time()).collect()
     }
@@ -584,7 +615,7 @@ fn allocate_address(spec: &ClusterSpec, node: usize) -> Result<SocketAddr> {
     Ok(SocketAddr::new(node_host(spec, node).ip, free_address()?.port()))
 }
 
-/// The file with the clock offset of the node in this directory.
+/// Returns the path of the file from which the node in `node_dir` reads its clock offset.
 fn clock_file(node_dir: &Path) -> PathBuf {
     node_dir.join("clock")
 }
@@ -605,12 +636,15 @@ fn server_args(
     if spec.adjustable_clocks {
         args.extend(["--chaos-clock-offset-file".into(), clock_file(node_dir).into()]);
     }
+
+    // A segment size in `spec.flags` takes precedence over `spec.log_segment_bytes`.
     const SEGMENT_FLAG: &str = "--log-segment-bytes";
     if let Some(bytes) =
         spec.log_segment_bytes.filter(|_| !spec.flags.iter().any(|flag| flag == SEGMENT_FLAG))
     {
         args.extend([SEGMENT_FLAG.into(), bytes.to_string().into()]);
     }
+
     args.extend(spec.flags.iter().cloned());
     args
 }

@@ -27,10 +27,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// `timing = "regions"` allows for 200 ms between voters. A learner may be further away.
+/// The longest round trip that can be simulated. It exceeds the 200 ms that `timing = "regions"`
+/// supports between voters, because a learner may be further away.
 const ROUND_TRIP_MAX_MS: u64 = 300;
-/// The size of a relay's reads, and the maximum number of chunks in flight.
+/// The size of a relay's read buffer.
 const CHUNK_BYTES: usize = 64 * 1024;
+/// The maximum number of chunks that a relay buffers in each direction of a connection.
 const CHUNKS_IN_FLIGHT_MAX: usize = 1_024;
 /// Timers round up to a millisecond, so on average they fire half a millisecond late.
 const MEAN_TIMER_DELAY: Duration = Duration::from_micros(500);
@@ -54,6 +56,8 @@ impl FromStr for RoundTrips {
             }
         };
         let pairs = text.split(',').map(pair).collect::<Result<Vec<_>, _>>()?;
+
+        // There are n * (n - 1) / 2 pairs of n regions, so the list's length determines n.
         let regions = (2..=5).find(|regions| regions * (regions - 1) / 2 == pairs.len());
         let usage =
             "name a round trip for each pair of regions: 1, 3, 6 or 10 numbers, such as 65,80,140";
@@ -73,6 +77,8 @@ impl RoundTrips {
         let b = b % self.regions;
         let low = a.min(b);
         let high = a.max(b);
+
+        // `pairs` is the lower triangle of the matrix of round trips, stored row by row.
         if low == high { Duration::ZERO } else { self.pairs[high * (high - 1) / 2 + low] }
     }
 }
@@ -90,7 +96,7 @@ fn enter_network(_namespace: &File) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "network namespaces need Linux"))
 }
 
-/// The relays of a cluster. They end when this is dropped.
+/// The TCP proxies that delay the peer traffic of a cluster. Dropping this value stops them.
 pub(crate) struct Relays {
     round_trips: RoundTrips,
     /// The process id of each node.
@@ -110,8 +116,8 @@ impl Relays {
         }
     }
 
-    /// Starts the next node's relay in `network`. It forwards from `relay_address` to
-    /// `node_address`.
+    /// Starts the relay of a newly started node, inside the network namespace `network`. The relay
+    /// listens at `relay_address` and forwards to `node_address`.
     pub fn add(
         &mut self,
         relay_address: SocketAddr,
@@ -126,10 +132,13 @@ impl Relays {
         let relay =
             Relay { node: self.shutdown_senders.len(), node_address, round_trips, pids, cut_off };
         self.pids.lock().push(pid);
+
         let (shutdown_tx, shutdown_rx) = oneshot::channel();
         let (bound_tx, bound_rx) = std::sync::mpsc::channel();
         self.shutdown_senders.push(shutdown_tx);
-        // A dedicated thread can enter the network namespace, and busy callers don't delay it.
+
+        // The relay gets its own thread, because a network namespace is entered per thread, and so
+        // that a busy workload doesn't add latency.
         std::thread::Builder::new().name("relay".to_owned()).spawn(move || {
             let listen = || {
                 network.as_ref().map(enter_network).transpose()?;
@@ -141,11 +150,12 @@ impl Relays {
                 Ok((listener, runtime)) => {
                     drop(bound_tx.send(Ok(())));
                     runtime.spawn(relay.serve(listener));
-                    // Nothing is ever sent: the sender is dropped.
+                    // Run until `Relays` is dropped, which closes this channel.
                     let _ = runtime.block_on(shutdown_rx);
                 }
             }
         })?;
+
         bound_rx.recv()?.with_context(|| format!("can't start a relay at {relay_address}"))
     }
 }
@@ -170,6 +180,7 @@ impl Relay {
     }
 
     async fn connect(self, caller: TcpStream) -> io::Result<()> {
+        // The delay depends on the source node, so find the process that owns the connection.
         let ports = (caller.peer_addr()?.port(), caller.local_addr()?.port());
         let pids: Vec<u32> =
             self.pids.lock().iter().map(|pid| pid.load(Ordering::Relaxed)).collect();
@@ -178,10 +189,12 @@ impl Relay {
         // If no node owns the connection, it has already been closed.
         let Some(from) = tokio::task::spawn_blocking(find).await? else { return Ok(()) };
         let round_trip = self.round_trips.between(from, self.node);
+
         // Simulate the TCP handshake.
         sleep(round_trip).await;
         let node = TcpStream::connect(self.node_address).await?;
         caller.set_nodelay(true).and(node.set_nodelay(true))?;
+
         let (requests, to_caller) = caller.into_split();
         let (responses, to_node) = node.into_split();
         let delay = (round_trip / 2).saturating_sub(MEAN_TIMER_DELAY);
@@ -194,7 +207,8 @@ impl Relay {
     }
 }
 
-/// Whether a process has the connection from one port to another.
+/// Returns whether process `pid` owns a TCP connection from local port `from` to remote port `to`,
+/// or `None` if its entries in `/proc` can't be read.
 fn has_connection(pid: u32, (from, to): (u16, u16)) -> Option<bool> {
     let table = std::fs::read_to_string(format!("/proc/{pid}/net/tcp")).ok()?;
     let from = format!(":{from:04X}");
@@ -207,6 +221,9 @@ fn has_connection(pid: u32, (from, to): (u16, u16)) -> Option<bool> {
             (local.ends_with(&from) && remote.ends_with(&to)).then(|| format!("socket:[{inode}]"))
         })
         .collect();
+
+    // The table covers the whole network namespace, so look for one of the matching sockets among
+    // the process's file descriptors.
     let files = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
     let mut targets = files.filter_map(|file| std::fs::read_link(file.path()).ok());
     Some(targets.any(|target| sockets.iter().any(|socket| target == Path::new(socket))))
@@ -224,6 +241,7 @@ struct Link {
 async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) -> io::Result<()> {
     let Link { delay, ends, mut cut_off } = link;
     let (chunk_tx, mut chunk_rx) = mpsc::channel(CHUNKS_IN_FLIGHT_MAX);
+
     let read = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = from.read(&mut buffer).await
@@ -232,17 +250,21 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) ->
         }
         Ok(())
     };
+
     let write = async move {
         while let Some((due, bytes)) = chunk_rx.recv().await {
             if due > Instant::now() {
                 sleep_until(due).await;
             }
+
+            // Hold the chunk back while either end of the link is partitioned.
             let is_connected = |cut: &Option<usize>| cut.is_none_or(|node| !ends.contains(&node));
             cut_off.wait_for(is_connected).await.map_err(io::Error::other)?;
             to.write_all(&bytes).await?;
         }
         to.shutdown().await
     };
+
     tokio::try_join!(read, write).map(drop)
 }
 

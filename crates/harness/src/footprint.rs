@@ -26,7 +26,7 @@ impl Memory {
         Self::parse(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?)
     }
 
-    /// `VmRSS` and `VmHWM` of proc_pid_status(5).
+    /// Parses the fields `VmRSS` and `VmHWM` of `/proc/<pid>/status`; see proc_pid_status(5).
     fn parse(status: &str) -> Option<Self> {
         let bytes = |name: &str| {
             let line =
@@ -38,8 +38,8 @@ impl Memory {
     }
 }
 
-/// Disk space of all files below a directory. Holes take no space. Files that disappear during the
-/// count are ignored, because their owner may be running.
+/// Returns the disk space allocated to all files below `dir`, which excludes holes in sparse files.
+/// Files that disappear during the scan are ignored, because a running node may delete them.
 pub fn disk_bytes(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
     let mut folders = vec![dir.to_owned()];
@@ -49,6 +49,7 @@ pub fn disk_bytes(dir: &Path) -> Result<u64> {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             entries => entries.with_context(list_error)?,
         };
+
         for entry in entries {
             let path = entry.with_context(list_error)?.path();
             match std::fs::symlink_metadata(&path) {
@@ -56,7 +57,7 @@ pub fn disk_bytes(dir: &Path) -> Result<u64> {
                 Ok(entry) => bytes += allocated_bytes(&entry),
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => {
-                    return Err(error).with_context(|| format!("can't look at {}", path.display()));
+                    return Err(error).with_context(|| format!("can't stat {}", path.display()));
                 }
             }
         }
@@ -79,7 +80,8 @@ mod tests {
         let status = "Name:\tVmRSS: 1 kB\nVmPeak:\t  9 kB\nVmHWM:\t  2048 kB\nVmRSS:\t 1024 kB\n";
         let memory = Memory { now_bytes: 1 << 20, peak_bytes: 2 << 20 };
         assert_eq!(Memory::parse(status), Some(memory));
-        assert_eq!(Memory::parse("Name:\tkthreadd\n"), None, "kernel threads have none");
+        assert_eq!(Memory::parse("Name:\tkthreadd\n"), None, "a kernel thread has no RSS");
+
         let current = Memory::from_pid(std::process::id()).unwrap();
         assert!(current.now_bytes > 0 && current.peak_bytes >= current.now_bytes);
     }
@@ -88,12 +90,15 @@ mod tests {
     fn disk_usage_excludes_holes_in_sparse_files() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("below")).unwrap();
+
         let mut full = tempfile::NamedTempFile::new_in(dir.path().join("below")).unwrap();
         full.write_all(&[1; 100_000]).unwrap();
-        // Some file systems only allocate space when they write back.
+        // Some file systems allocate blocks only when they flush the data, so force an fsync.
         full.as_file().sync_all().unwrap();
+
         let hole = tempfile::NamedTempFile::new_in(dir.path()).unwrap();
         hole.as_file().set_len(1 << 30).unwrap();
+
         let bytes = disk_bytes(dir.path()).unwrap();
         assert!((100_000..1 << 20).contains(&bytes), "{bytes}");
         assert_eq!(disk_bytes(&dir.path().join("none")).unwrap(), 0);

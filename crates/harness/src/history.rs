@@ -1,7 +1,8 @@
 //! The history that callers observed: every operation with its start time, end time and response.
 //!
-//! Times are ticks of one clock that all callers share. If one call returned before another
-//! started, its tick is smaller. Responses contain positions, which show the cluster's order.
+//! Times are ticks of one clock that all callers share. If one call returned before another was
+//! invoked, the first call's end tick is smaller than the second call's start tick. Responses
+//! contain positions, which show the order in which the cluster applied the writes.
 
 mod codes;
 mod locks;
@@ -49,7 +50,7 @@ impl Call {
 /// A caller that presents a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Caller {
-    /// The owner, who received the newest token and presents it, or retries.
+    /// The legitimate client. It presents the newest token that it has received, or retries a call.
     Owner,
     /// A thief with a spent token, after the grace period.
     Thief,
@@ -66,7 +67,7 @@ pub struct Roots {
     pub device: Option<DeviceId>,
 }
 
-/// An acknowledged creation.
+/// The creation of a family, as acknowledged by the cluster.
 #[derive(Debug, Clone)]
 pub struct Creation {
     /// The roots through which the family may be revoked.
@@ -82,7 +83,7 @@ pub struct Creation {
 pub struct Rotation {
     /// Generation of the token that was presented.
     pub presented: Generation,
-    /// Whether the owner or a thief presented it.
+    /// Whether the owner or a thief presented the token.
     pub caller: Caller,
     /// The start and end of the call.
     pub call: Call,
@@ -93,11 +94,11 @@ pub struct Rotation {
 /// The response to a rotation.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ObservedRotation {
-    /// This call's own successor became the newest token.
+    /// This call rotated the token, and its successor became the family's newest token.
     Rotated(Successor),
     /// The response contained an earlier call's successor.
     Replayed(Successor),
-    /// A newer token than the successor exists.
+    /// The presented token's successor has been rotated too, so the caller got no token.
     Superseded {
         /// Generation of the newest token at that time.
         head: Generation,
@@ -114,7 +115,7 @@ pub enum ObservedRotation {
         /// Position of the revocation.
         position: Position,
     },
-    /// Any other refusal, as text. A healthy cluster never gives one to these workloads.
+    /// Any other refusal, as text. The workloads never get such a refusal from a correct cluster.
     Refused(String),
     /// It is unknown whether the rotation happened.
     Unknown,
@@ -135,7 +136,7 @@ impl ObservedRotation {
 pub struct Successor {
     /// The successor's generation.
     pub generation: Generation,
-    /// Digest of its secret, which distinguishes successors.
+    /// Digest of the token's secret. It distinguishes two successors of the same generation.
     pub digest: SecretDigest,
     /// Position of the rotation that created it.
     pub position: Position,
@@ -162,7 +163,8 @@ pub enum Target {
 }
 
 impl Target {
-    /// Returns whether the target covers a family with these roots that predates the revocation.
+    /// Returns whether revoking this target revokes the family `key` with `roots`, assuming that
+    /// the family was created before the revocation.
     pub fn covers(&self, key: &FamilyKey, roots: &Roots) -> bool {
         match self {
             Self::Family(target) | Self::Token(target) => target == key,
@@ -170,7 +172,8 @@ impl Target {
         }
     }
 
-    /// Returns whether the target covers everything created earlier with these roots.
+    /// Returns whether this target is a cutoff that revokes everything created earlier under
+    /// `roots` in `family_tenant`.
     pub fn covers_all_of(&self, family_tenant: &TenantId, roots: &Roots) -> bool {
         match self {
             Self::Family(_) | Self::Token(_) => false,
@@ -200,14 +203,14 @@ pub struct Revocation {
     pub target: Target,
     /// The start and end of the call.
     pub call: Call,
-    /// Position at which it took effect; `None` if its outcome is unknown.
+    /// The position at which the revocation took effect, or `None` if its outcome is unknown.
     pub acknowledged: Option<Position>,
 }
 
 /// Everything that callers saw of one family.
 #[derive(Debug, Clone, Default)]
 pub struct FamilyHistory {
-    /// `None` if its creation was never acknowledged.
+    /// The family's creation, or `None` if the cluster never acknowledged it.
     pub creation: Option<Creation>,
     /// Rotations, in the order of their responses.
     pub rotations: Vec<Rotation>,
@@ -220,11 +223,11 @@ pub struct History {
     pub families: BTreeMap<FamilyKey, FamilyHistory>,
     /// Revocations, in the order of their responses.
     pub revocations: Vec<Revocation>,
-    /// Codes, in the order in which they were finished.
+    /// The history of each authorization code, in the order in which callers finished with them.
     pub codes: Vec<CodeHistory>,
-    /// Holds of locks, in the order in which they ended.
+    /// The periods in which callers held locks, ordered by their end.
     pub holds: Vec<Hold>,
-    /// Writes that locks guard, in the order of their responses.
+    /// The writes to records that are protected by a lock, in the order of their responses.
     pub guarded: Vec<GuardedWrite>,
     /// The propagation delays of acknowledged revocations to local views.
     pub view_delays: Vec<ViewDelay>,
@@ -268,6 +271,7 @@ pub struct NodeView {
     pub node: String,
     /// The state that the node reports for each family in the history.
     pub families: HashMap<FamilyKey, ObservedFamily>,
-    /// Digests of its state by position, in hexadecimal.
+    /// The digests of the node's state in hexadecimal, keyed by the position at which each was
+    /// computed.
     pub digests: BTreeMap<Position, String>,
 }

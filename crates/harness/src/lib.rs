@@ -1,5 +1,5 @@
-//! Black-box tests for Jeton: real node processes, workloads that record what callers saw, and a
-//! check of these records.
+//! Black-box tests for Jeton: real node processes, workloads that record a history of their calls,
+//! and checkers for that history.
 //!
 //! The harness drives nodes as any program would, through `jeton-client` and signals. It never
 //! links the server, so its results apply to the real binary. [`chaos`] combines all parts with

@@ -30,7 +30,7 @@ use serde::Serialize;
 
 use crate::tick::Tick;
 
-/// Highest number of operations on one object.
+/// The maximum number of operations in a history that the checker can decide.
 pub const OPERATIONS_MAX: usize = 512;
 /// Number of visited states after which the search gives up.
 const VISITED_STATES_MAX: usize = 4_000_000;
@@ -40,8 +40,8 @@ pub trait Operation: Clone + fmt::Display + Serialize {
     /// State of the object between two operations. The default is its initial state.
     type Object: Clone + Default + Eq + Hash;
 
-    /// Returns all states that the operation may lead to, or none if its response is impossible in
-    /// this state.
+    /// Applies the operation to the state `object`, and returns all possible next states. The
+    /// result is empty if the recorded response is impossible in that state.
     fn apply(&self, object: &Self::Object) -> Vec<Self::Object>;
 
     /// Returns this operation without its response, or `None` if it is read-only and its outcome
@@ -52,9 +52,9 @@ pub trait Operation: Clone + fmt::Display + Serialize {
 /// An operation as its caller saw it. Its times are [`Tick`]s.
 #[derive(Debug, Clone, Serialize)]
 pub struct Call<O> {
-    /// Number of the caller.
+    /// The index of the caller that made the call.
     pub caller: usize,
-    /// Tick of the call.
+    /// The tick at which the call was invoked.
     pub invoked: u64,
     /// Tick of the response, or `None` if the outcome is unknown.
     pub returned: Option<u64>,
@@ -67,7 +67,7 @@ pub struct Call<O> {
 pub enum Linearizability<O> {
     /// An order exists that explains all responses.
     Linearizable,
-    /// No such order exists. Contains the shortest part of the history that shows it.
+    /// No sequential order explains the responses. Contains the shortest counterexample.
     Contradiction(History<O>),
     /// The search took too much memory, or the history is too long.
     Undecided,
@@ -122,7 +122,8 @@ impl<O: Operation> Recording<O> {
     /// Returns all calls so far, ordered by invocation.
     pub fn history(&self) -> History<O> {
         let calls = self.calls.lock();
-        // Sort plain numbers, so that the sort isn't monomorphized for each operation type.
+        // Sort pairs of tick and index instead of the calls, so that the sort isn't compiled again
+        // for each operation type.
         let mut order: Vec<(u64, usize)> =
             calls.iter().enumerate().map(|(index, call)| (call.invoked, index)).collect();
         order.sort_unstable();
@@ -130,21 +131,23 @@ impl<O: Operation> Recording<O> {
     }
 }
 
-/// Checks the operations on one object.
+/// Checks whether the history of one object is linearizable.
 pub fn check<O: Operation>(history: &History<O>) -> Linearizability<O> {
     let verdict = search(history);
     export::write(history, &verdict);
     verdict
 }
 
+/// Decides whether `history` is linearizable. If it isn't, shrinks it to a short counterexample.
 fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
     match is_linearizable(&history.0) {
         Some(true) => return Linearizability::Linearizable,
         None => return Linearizability::Undecided,
         Some(false) => {}
     }
-    // If a prefix is not linearizable, neither is any longer prefix. So binary search finds the
-    // shortest.
+
+    // If a prefix is not linearizable, neither is any longer prefix. So a binary search finds the
+    // shortest prefix that is not linearizable.
     let mut ends: Vec<u64> = history.0.iter().filter_map(|call| call.returned).collect();
     ends.sort_unstable();
     let linearizable_prefixes =
@@ -152,6 +155,7 @@ fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
     let mut shortest = ends
         .get(linearizable_prefixes)
         .map_or_else(|| history.0.clone(), |end| prefix_until(&history.0, *end));
+
     // Also drop each read-only operation that the counterexample doesn't need.
     for index in (0..shortest.len()).rev() {
         let mut without = shortest.clone();
@@ -162,10 +166,12 @@ fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
             shortest = without;
         }
     }
+
     Linearizability::Contradiction(History(shortest))
 }
 
-/// Returns the history as it was known at tick `end`.
+/// Returns the history as it was known at tick `end`. Writes that were still in flight get an
+/// unknown outcome, and reads that were still in flight are omitted.
 fn prefix_until<O: Operation>(calls: &[Call<O>], end: u64) -> Vec<Call<O>> {
     let seen =
         calls.iter().take_while(|call| call.invoked < end).filter_map(|call| match call.returned {
@@ -184,9 +190,11 @@ fn is_linearizable<O: Operation>(calls: &[Call<O>]) -> Option<bool> {
     if calls.len() > OPERATIONS_MAX {
         return None;
     }
+
     let completed = calls.iter().filter(|call| call.returned.is_some()).count();
     let mut search = Search { calls, visited: HashSet::new() };
     let found = search.linearize(AppliedSet::default(), &O::Object::default(), completed);
+    // A failed search is conclusive only if it didn't stop at the limit of visited states.
     (found || search.visited.len() < VISITED_STATES_MAX).then_some(found)
 }
 
@@ -205,6 +213,7 @@ impl AppliedSet {
     }
 }
 
+/// A depth-first search for a sequential order of the calls.
 struct Search<'h, O: Operation> {
     /// All calls, in the order of their start.
     calls: &'h [Call<O>],
@@ -212,16 +221,18 @@ struct Search<'h, O: Operation> {
 }
 
 impl<O: Operation> Search<'_, O> {
-    /// Returns whether the `remaining` completed operations can be linearized after those in
-    /// `done`.
+    /// Returns whether the calls that are not yet in `applied` can be linearized, starting from the
+    /// state `object`. `remaining` counts those that have a response, and so must take effect.
     fn linearize(&mut self, done: AppliedSet, object: &O::Object, remaining: usize) -> bool {
         if remaining == 0 {
             return true;
         }
+
         let calls = self.calls;
         let open = || calls.iter().enumerate().filter(|(index, _)| !done.contains(*index));
-        // An operation called after this tick can't come next.
+        // A call can take effect next only if it was invoked before any pending call returned.
         let first_end = open().filter_map(|(_, call)| call.returned).min().unwrap_or(u64::MAX);
+
         for (index, call) in open().take_while(|(_, call)| call.invoked < first_end) {
             let remaining = remaining - usize::from(call.returned.is_some());
             for next in call.operation.apply(object) {

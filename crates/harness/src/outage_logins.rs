@@ -1,6 +1,6 @@
-//! Tests logins that are mid-refresh when an outage begins, where the outage is longer than their
-//! grace. Their apps keep the old token and retry with a new request id. No app may be logged out,
-//! and every thief must still be caught.
+//! Tests refreshes that are interrupted by an outage which lasts longer than the grace. The apps
+//! keep their old tokens, and retry with new request ids after the outage. No legitimate app may be
+//! logged out, and the reuse of stolen tokens must still be detected.
 //!
 //! The caller causes the outage, and calls the methods in the order of their declaration.
 
@@ -13,7 +13,8 @@ use tokio::time::sleep;
 
 /// Minimum time by which the outage exceeds the grace.
 const OUTAGE_MARGIN: Duration = Duration::from_secs(3);
-/// Number of logins in each group of honest apps.
+/// The number of legitimate apps whose response is lost, and also the number whose refresh is in
+/// flight during the outage.
 const APPS_PER_GROUP: usize = 6;
 /// Timeout for an app's refresh during the outage.
 const APP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -32,12 +33,14 @@ pub struct OutageLogins {
     in_flight: Vec<RefreshToken>,
     /// Spent tokens that must be refused despite the outage, each with the reason.
     stolen: [(RefreshToken, &'static str); 2],
-    /// A spent token that a thief presents after the restarted grace has ended.
+    /// A spent token that a thief presents long after the outage. The grace restarts when the
+    /// cluster recovers, and has expired again by then.
     stolen_late: RefreshToken,
 }
 
 impl OutageLogins {
-    /// Creates the logins, and spends tokens. The outage must begin right afterwards.
+    /// Creates the families, and rotates the tokens that must be spent before the outage. The
+    /// caller must start the outage immediately afterwards.
     pub async fn new(tenant: Tenant, grace: Duration) -> Result<Self> {
         let response_lost =
             try_join_all((0..APPS_PER_GROUP).map(|_| log_in(&tenant, grace))).await?;
@@ -46,8 +49,11 @@ impl OutageLogins {
         let stolen_late = log_in(&tenant, grace).await?;
         let superseded = log_in(&tenant, grace).await?;
         let successor = refresh(&tenant, &superseded).await?;
+
+        // Discard the successors, as if the responses had been lost.
         let spent = response_lost.iter().chain([&strict, &stolen_late, &successor]);
         try_join_all(spent.map(|token| refresh(&tenant, token))).await?;
+
         let stolen = [(strict, "without a grace"), (superseded, "after its successor's use")];
         Ok(Self { tenant, grace, response_lost, in_flight, stolen, stolen_late })
     }
@@ -63,20 +69,23 @@ impl OutageLogins {
         Ok(())
     }
 
-    /// Retries the refreshes: one group while the cluster recovers, and the other afterwards.
+    /// Retries the `in_flight` refreshes while the cluster recovers, and then those whose response
+    /// was lost. Fails if a retry is refused, or a stolen token is accepted.
     pub async fn retry(&mut self) -> Result<()> {
         let tenant = &self.tenant;
         for tokens in [&mut self.in_flight, &mut self.response_lost] {
             let successors = try_join_all(tokens.iter().map(|token| refresh(tenant, token))).await;
             *tokens = successors.context("a retry after an outage has failed")?;
         }
+
         for (token, when) in &self.stolen {
             catch_thief(tenant, token, when).await?;
         }
         Ok(())
     }
 
-    /// Returns how long the cluster must serve before it refuses all previously spent tokens.
+    /// Returns how long the cluster must be available after the outage until the grace of every
+    /// token spent before it has expired.
     pub fn max_grace(&self) -> Duration {
         self.grace * 2 + Duration::from_secs(1)
     }
@@ -105,8 +114,9 @@ async fn refresh(tenant: &Tenant, token: &RefreshToken) -> Result<RefreshToken> 
 
 async fn catch_thief(tenant: &Tenant, token: &RefreshToken, when: &str) -> Result<()> {
     let response = tenant.rotate(token, RotateContext::new(CLIENT), CALL_TIMEOUT).await?;
-    // If the client library has repeated the call, the first attempt has revoked the family.
+    // `Revoked` also counts: if the client library retried the call, its first attempt may have
+    // detected the reuse and revoked the family.
     let is_caught = matches!(response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
-    ensure!(is_caught, "after an outage, a stolen token is excused {when}: {response:?}");
+    ensure!(is_caught, "after an outage, a token's reuse is not detected {when}: {response:?}");
     Ok(())
 }

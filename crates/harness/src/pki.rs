@@ -8,10 +8,10 @@ use std::time::Duration;
 use anyhow::Result;
 use jeton_pki::{Authority, CA_CERTIFICATE_FILE, Purpose};
 
-/// Longer than any test.
+/// The validity period of test certificates, which is longer than any test.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 
-/// The authority of a test cluster.
+/// The certificate authority of a test cluster.
 pub struct Pki {
     authority: Authority,
     authorities: PathBuf,
@@ -41,10 +41,12 @@ impl Pki {
     pub fn issue_for_node(&self, name: &str, node_dir: &Path) -> Result<Vec<OsString>> {
         let names = [name, "localhost", "127.0.0.1"].map(str::to_owned);
         let issued = self.authority.issue(Purpose::Node, &names, CERTIFICATE_LIFETIME)?;
+
         let certificate = node_dir.join("cert.pem");
         let key = node_dir.join("key.pem");
         jeton_pki::write(&certificate, &issued.certificate, true, "")?;
         jeton_pki::write(&key, &issued.key, true, "")?;
+
         let mut flags = Vec::new();
         for port in ["client", "peer"] {
             flags.extend([format!("--{port}-tls").into(), "require".into()]);

@@ -27,9 +27,10 @@ use crate::linear::subject::Subject;
 use crate::linear::watch::Watch;
 use crate::linear::{Linearizability, Operation, Recording, check};
 
-/// How many kinds of objects there are.
+/// The number of object kinds: family, lock, record, session, subject and watch.
 pub const OBJECT_KINDS: usize = 6;
-/// The kind whose reads are not linearizable with local checks.
+/// The object kind that selects sessions. Reads of sessions are not linearizable when local checks
+/// are enabled.
 pub const SESSION_KIND: usize = 3;
 /// Timeout for one call, long enough to span elections.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,7 +38,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const CALLERS: usize = 6;
 /// Number of calls that each caller makes.
 const CALLS_PER_CALLER: usize = 12;
-/// Longer than the test, so that nothing ends by itself.
+/// A duration that is longer than the test, so that nothing expires while it runs.
 const LONG_LIFETIME: Duration = Duration::from_secs(3_600);
 
 /// The clients and pacing of a run.
@@ -65,7 +66,7 @@ pub async fn exercise_object(kind: usize, setup: Setup<'_>, object: u64) -> Resu
     }
 }
 
-/// One caller of an object.
+/// One of the concurrent callers that operate on the object under test.
 struct Caller<'p, O> {
     setup: Setup<'p>,
     /// The recorded history of the object.
@@ -96,7 +97,9 @@ impl<'p, O: Operation> Caller<'p, O> {
         }
     }
 
-    /// Awaits and records a call. `request` is the operation without its response.
+    /// Awaits `call` and records it in the history. `to_operation` converts the response to an
+    /// operation of the model, or returns `None` if the response is unexpected. If the outcome is
+    /// unknown, `request` is recorded instead.
     async fn call<T>(
         &self,
         request: &O,
@@ -109,13 +112,15 @@ impl<'p, O: Operation> Caller<'p, O> {
             Ok(response) => Ok(response),
             Err(Error::Refused(refusal)) => Err(refusal),
             Err(error) => {
-                // If its outcome is known, the call did not happen, or changes nothing.
+                // A failed call with a known outcome had no effect, so it is left out of the
+                // history.
                 if error.outcome_unknown() {
                     recording.record_unknown(self.number, invoked, request);
                 }
                 return Ok(());
             }
         };
+
         let refusal = response.as_ref().err().cloned();
         match to_operation(response) {
             Some(operation) => recording.record_completed(self.number, invoked, operation),
@@ -146,6 +151,7 @@ async fn run_callers<O: Operation>(
             Ok(())
         })
     });
+
     for caller in join_all(callers).await {
         caller?;
     }
@@ -166,7 +172,7 @@ fn check_history<O: Operation>(recording: &Recording<O>, object: u64) -> Result<
 
 fn token_digest(token: &RefreshToken) -> SecretDigest {
     let text = token.expose();
-    let native = NativeToken::parse(text.expose()).expect("it is a native token");
+    let native = NativeToken::parse(text.expose()).expect("the test only creates native tokens");
     native.presented().0.digest
 }
 
@@ -175,7 +181,9 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
     let first = setup.tenants[0].create_family(new, CALL_TIMEOUT).await?;
     let first_generation = first.generation.0;
     let tokens = Mutex::new(vec![first.token]);
+
     run_callers(setup, object, async |caller: &mut Caller<'_, Family>| {
+        // Usually pick the newest token, and sometimes one of its two predecessors.
         let (index, token) = {
             let tokens = tokens.lock();
             let back = [0, 0, 0, 1, 2][caller.rng.random_range(0..5)];
@@ -183,6 +191,7 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
             (index as u64, tokens[index].clone())
         };
         let timeout = caller.pick_timeout();
+
         match caller.rng.random_range(0..100) {
             0..60 => {
                 let request = Family::Rotate { presented: index, answer: None };
@@ -196,6 +205,7 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
                         }
                         digest
                     };
+
                     let answer = match rotation.ok()? {
                         Rotation::Rotated(issued) => RotateOutcome::Rotated(keep(issued)),
                         Rotation::Replayed(issued) => RotateOutcome::Replayed(keep(issued)),
@@ -236,6 +246,7 @@ async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
         let tenant = caller.tenant();
         let timeout = caller.pick_timeout();
         let number = |holder: &jeton_client::HolderId| holder.as_str().parse::<u32>().ok();
+
         if caller.rng.random_bool(0.4) {
             let read = tenant.get_lock(name.as_str(), Consistency::Linearizable, timeout);
             let response =
@@ -248,10 +259,13 @@ async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
                 };
             return caller.call(&Lock::Look { held: None }, read, response).await;
         }
+
+        // Otherwise acquire the lock under a unique holder name, hold it briefly, and release it.
         let holder = holders.fetch_add(1, Ordering::Relaxed);
         let new = NewLease::new(name.as_str())
             .holder(holder.to_string().as_str())
             .ttl(LONG_LIFETIME / 60);
+
         let recording = caller.recording;
         let invoked = caller.recording.invoke();
         let lease = match tenant.acquire(new, timeout).await {
@@ -267,7 +281,8 @@ async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
                 return Ok(());
             }
             Err(_) => {
-                // The lock may have been granted. If so, it is released at an unknown time.
+                // The cluster may have granted the lock although the call failed. The lock is then
+                // released at an unknown time, so record both operations with unknown outcomes.
                 recording.record_unknown(
                     caller.number,
                     invoked,
@@ -281,8 +296,10 @@ async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
                 return Ok(());
             }
         };
+
         let answer = Some(AcquireOutcome::Granted(lease.fence().0));
         recording.record_completed(caller.number, invoked, Lock::Acquire { holder, answer });
+
         caller.sleep_randomly().await;
         let request = Lock::Release { holder, held: None };
         let to_operation =
@@ -323,6 +340,7 @@ async fn exercise_record(setup: Setup<'_>, object: u64) -> Result<usize> {
     run_callers(setup, object, async |caller: &mut Caller<'_, Record>| {
         let tenant = caller.tenant();
         let timeout = caller.pick_timeout();
+
         match caller.rng.random_range(0..100) {
             0..45 => {
                 let value = values.fetch_add(1, Ordering::Relaxed);
@@ -336,6 +354,7 @@ async fn exercise_record(setup: Setup<'_>, object: u64) -> Result<usize> {
                     PutCondition::Absent => new.create_only(),
                     PutCondition::Version(version) => new.at_version(version),
                 };
+
                 let request = Record::Put { when, value, answer: None };
                 let to_operation = |put: Result<jeton_client::Updated, Refusal>| {
                     Some(Record::Put {
@@ -389,13 +408,14 @@ async fn exercise_session(setup: Setup<'_>, object: u64) -> Result<usize> {
     run_callers(setup, object, async |caller: &mut Caller<'_, Session>| {
         let tenant = caller.tenant();
         let timeout = caller.pick_timeout();
+
         match caller.rng.random_range(0..100) {
             0..20 => {
                 let new = NewSession::new(name.as_str(), "alice");
                 let to_operation =
                     |creation: Result<jeton_client::SessionMade, Refusal>| match creation {
-                        // A retry gets `Revoked` if another caller has ended the session in
-                        // between.
+                        // `Revoked` also means that this call created the session: another caller
+                        // ended the session between the first attempt and a retry.
                         Ok(_) | Err(Refusal::Revoked(_)) => {
                             Some(Session::Create { made: Some(true) })
                         }
@@ -450,6 +470,7 @@ async fn exercise_subject(setup: Setup<'_>, object: u64) -> Result<usize> {
             let index = caller.rng.random_range(0..known.len().max(1));
             known.get(index).copied()
         };
+
         match (known_login, caller.rng.random_range(0..100)) {
             (None, _) | (_, 0..20) => {
                 let login = logins.fetch_add(1, Ordering::Relaxed);
@@ -457,7 +478,8 @@ async fn exercise_subject(setup: Setup<'_>, object: u64) -> Result<usize> {
                 let to_operation = |issued: Result<jeton_client::Issued, Refusal>| {
                     match issued {
                         Ok(issued) => known.lock().push((login, issued.family)),
-                        // A retry was answered after a logout.
+                        // The first attempt created the family, and a logout revoked it before the
+                        // retry.
                         Err(Refusal::Revoked(_)) => {}
                         Err(_) => return None,
                     }
@@ -485,20 +507,25 @@ async fn exercise_subject(setup: Setup<'_>, object: u64) -> Result<usize> {
     .await
 }
 
-/// Two callers revoke users one after the other; a watcher at each node receives them.
+/// Runs two callers that revoke a series of users, and one watcher per node. Checks that all
+/// watchers receive the revocations in one valid order, and returns the number of calls.
 async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
     let recording = Recording::<Watch>::default();
     let revoked = AtomicU32::new(0);
     let Setup { tenants, max_delay } = setup;
     let prefix = format!("watched-{object}-");
     let finished_at = Mutex::new(None);
+
     let watch = |tenant: &Tenant| {
         tenant.watch(Begin::Now, Duration::from_millis(50), Duration::from_secs(2))
     };
     let mut watchers: Vec<_> = tenants.iter().map(watch).collect();
+
+    // Wait until all watchers are up to date, so that none misses the first revocation.
     for watcher in &mut watchers {
         while !matches!(watcher.next().await, Notice::Fresh { .. }) {}
     }
+
     let receive = watchers.into_iter().enumerate().map(async |(caller, mut watcher)| {
         let mut place = 0;
         let mut invoked = recording.invoke();
@@ -508,6 +535,8 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
                     let Change::Cutoff { subject: Some(subject), .. } = change else { return None };
                     subject.as_str().strip_prefix(&prefix)?.parse::<u32>().ok()
                 }),
+                // The watcher is up to date as of a time after the last revocation, so it must have
+                // received all of them.
                 Notice::Fresh { sent, .. }
                     if finished_at.lock().is_some_and(|finished_at| finished_at < sent) =>
                 {
@@ -519,14 +548,16 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
                     return Ok(());
                 }
                 Notice::Fresh { .. } => continue,
-                Notice::Snapshot { .. } => bail!("object {object}: a watcher lost its place"),
+                Notice::Snapshot { .. } => bail!("object {object}: a watcher could not resume"),
             };
+
             for subject in subjects.map(Some) {
                 recording.record_completed(caller, invoked, Watch::Receive { place, subject });
                 (place, invoked) = (place + 1, recording.invoke());
             }
         }
     });
+
     let revoke = (0..2).map(async |caller: usize| {
         for nth in 0..CALLS_PER_CALLER {
             sleep(max_delay / 2).await;
@@ -534,8 +565,10 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
             let tenant = &tenants[(caller + nth) % tenants.len()];
             let invoked = recording.invoke();
             let cut = Cut::of_subject(format!("{prefix}{subject}").as_str());
+            // The offset distinguishes the revokers from the watchers in the history.
             let caller = caller + 10;
             let request = Watch::Revoke { subject };
+
             match tenant.revoke_where(cut, CALL_TIMEOUT).await {
                 Ok(_) | Err(Error::Refused(_)) => {
                     recording.record_completed(caller, invoked, request)
@@ -551,6 +584,7 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
         join_all(revoke).await;
         *finished_at.lock() = Some(Instant::now());
     };
+
     let (received, ()) = join(join_all(receive), revoke).await;
     received.into_iter().collect::<Result<Vec<()>>>()?;
     check_history(&recording, object)

@@ -1,7 +1,7 @@
 //! Finds unused loopback ports.
 //!
-//! They are below the range that the kernel uses for outgoing connections. So a restarted node
-//! finds its port still free.
+//! The ports are below the kernel's ephemeral range, so no outgoing connection can take the port of
+//! a node while that node restarts.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,16 +12,18 @@ use anyhow::{Result, bail};
 const FIRST_PORT: u32 = 15_000;
 const PORT_COUNT: u32 = 16_000;
 
-/// Number of ports that this process has tried. Processes start at different ports, so that they
-/// find a free one soon.
+/// The number of ports that this process has tried so far. The next search continues after them.
 static PORTS_TRIED: AtomicU32 = AtomicU32::new(0);
 
-/// One socket for each address that this process was given. Nothing is sent over them: they keep
-/// other processes from taking an address before a node listens there.
+/// A UDP socket for each address that [`free_address`] has returned. The sockets carry no traffic.
+/// They act as locks, so that other test processes don't pick an address before its node listens
+/// there.
 static RESERVED: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
 
-/// Returns a loopback address that is free now. No process gets it again while this one runs.
+/// Returns a free loopback address, and reserves it against all other callers of this function
+/// until this process exits.
 pub fn free_address() -> Result<SocketAddr> {
+    // Each process starts its search at a different port, which makes collisions rare.
     let start = std::process::id().wrapping_mul(331);
     for _ in 0..PORT_COUNT {
         let step = PORTS_TRIED.fetch_add(1, Ordering::Relaxed);
@@ -34,6 +36,7 @@ pub fn free_address() -> Result<SocketAddr> {
     bail!("no free loopback port between {FIRST_PORT} and {}", FIRST_PORT + PORT_COUNT)
 }
 
+/// Reserves `address` if both its UDP port and its TCP port are free. Returns whether they were.
 fn reserve(address: SocketAddr) -> bool {
     let Ok(reservation) = UdpSocket::bind(address) else { return false };
     let free = TcpListener::bind(address).is_ok();
@@ -52,11 +55,13 @@ mod tests {
         let a = free_address().unwrap();
         let b = free_address().unwrap();
         assert_ne!(a, b);
+
         let first = TcpListener::bind(a).unwrap();
         let second = TcpListener::bind(b).unwrap();
         assert_eq!(first.local_addr().unwrap(), a);
         assert_eq!(second.local_addr().unwrap(), b);
     }
+
     #[test]
     fn address_is_reserved_before_anything_listens_on_it() {
         let address = free_address().unwrap();

@@ -1,9 +1,8 @@
 //! Starts, signals and measures one real process.
 //!
-//! Signals only go to processes that were started here, by their own id. No process outlives its
-//! handle, because dropping it kills the process. If this program itself is killed, nothing is
-//! dropped. Then a node ends when the other end of its standard input is closed
-//! ([`ENDS_WITH_STDIN`]).
+//! Signals are sent only to child processes that this module started, by process id. Dropping a
+//! [`Process`] kills its child. If the harness itself is killed, no destructor runs. A node then
+//! exits because its standard input is closed: see [`ENDS_WITH_STDIN`].
 
 use std::ffi::OsString;
 use std::fs::OpenOptions;
@@ -17,7 +16,8 @@ use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
 
-/// Set for every process. It makes a node of this release end when its standard input is closed.
+/// The environment variable that makes a node of this release exit when its standard input is
+/// closed. The harness sets it for every process that it starts.
 pub const ENDS_WITH_STDIN: &str = "JETON_ENDS_WITH_STDIN";
 
 /// How long `drop` waits for a killed process to exit, and how often it polls. A process in the
@@ -43,9 +43,10 @@ pub struct ProcessSpec {
 pub struct Process {
     spec: ProcessSpec,
     child: Option<Child>,
-    /// Stored apart from the child, because waiting for the child would close it.
+    /// Keeps the child's standard input open. It is stored separately, because `Child::wait` would
+    /// close it.
     _stdin: Option<ChildStdin>,
-    /// CPU time of earlier runs, read just before they ended.
+    /// The CPU time of the runs that have exited, each read just before its exit.
     cpu_before: Duration,
     /// The process id of the latest run.
     latest_pid: Arc<AtomicU32>,
@@ -67,12 +68,14 @@ impl Process {
         if self.is_running() {
             bail!("{} still runs as {:?}", self.spec.binary.display(), self.pid());
         }
+
         let log = OpenOptions::new()
             .create(true)
             .append(true)
             .open(&self.spec.log)
             .with_context(|| format!("can't open log {}", self.spec.log.display()))?;
         let errors = log.try_clone().context("can't share the log between output and errors")?;
+
         let mut command = match &self.spec.network {
             None => Command::new(&self.spec.binary),
             // `nsenter` execs the program, so the process id stays the same.
@@ -85,12 +88,14 @@ impl Process {
                 enter
             }
         };
-        // Only the flags may configure a node, so remove its environment variables.
+
+        // Don't inherit any `JETON_` variables, so that only the flags configure the node.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("JETON_") {
                 command.env_remove(name);
             }
         }
+
         let mut child = command
             .args(&self.spec.args)
             .env(ENDS_WITH_STDIN, "1")
@@ -100,6 +105,7 @@ impl Process {
             .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("can't start {}", self.spec.binary.display()))?;
+
         self._stdin = child.stdin.take();
         self.latest_pid.store(child.id().unwrap_or_default(), Ordering::Relaxed);
         self.child = Some(child);
@@ -123,7 +129,7 @@ impl Process {
 
     /// Returns the path of the running executable.
     pub fn program(&self) -> Result<PathBuf> {
-        let pid = self.pid().context("the process does not run")?;
+        let pid = self.pid().context("the process is not running")?;
         std::fs::read_link(format!("/proc/{pid}/exe")).context("no such process")
     }
 
@@ -143,14 +149,16 @@ impl Process {
         self.signal(Signal::STOP).context("can't send SIGSTOP")
     }
 
-    /// Returns whether any thread has yet to stop after [`Process::freeze`], because it is waiting
-    /// for a CPU or a disk.
+    /// Returns whether any thread has not stopped yet after [`Process::freeze`]. A thread stops
+    /// late if it is waiting for a CPU or a disk.
     pub fn is_freezing(&self) -> bool {
         let Some(pid) = self.pid() else { return false };
         let threads =
             std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
         let mut states =
             threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok());
+        // R is running, S is sleeping, and D is waiting for the disk. A stopped thread is in state
+        // T.
         states.any(|status| {
             ["R", "S", "D"].iter().any(|state| status.contains(&format!("State:\t{state}")))
         })
@@ -168,14 +176,14 @@ impl Process {
 
     fn signal(&self, signal: Signal) -> Result<()> {
         let id = self.pid().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-        let pid = id.context("the process does not run")?;
+        let pid = id.context("the process is not running")?;
         kill_process(pid, signal).context("no such process")
     }
 
     /// Sends SIGTERM and waits for the process to shut down. After the timeout it kills the
     /// process and returns an error.
     pub async fn stop(&mut self, timeout: Duration) -> Result<ExitStatus> {
-        // A process that has ended by itself has no id any more.
+        // A child that has already exited has no process id, and needs no signal.
         if self.child()?.id().is_some() {
             self.signal(Signal::TERM).context("can't send SIGTERM")?;
         }
@@ -202,11 +210,11 @@ impl Process {
     }
 
     fn child(&mut self) -> Result<&mut Child> {
-        self.child.as_mut().context("the process does not run")
+        self.child.as_mut().context("the process is not running")
     }
 
-    /// Waits until the process has ended. The handle keeps the child until then. So if the caller
-    /// stops waiting and drops the handle, the process is still killed.
+    /// Waits for the process to exit. The child stays in `self` meanwhile, so that `drop` still
+    /// kills it if this future is cancelled.
     async fn wait(&mut self) -> Result<ExitStatus> {
         let cpu = self.cpu_time();
         let status = self.child()?.wait().await.context("can't wait for the process")?;
@@ -221,14 +229,14 @@ impl Process {
         self.cpu_before + now
     }
 
-    /// The last lines of its log, for error messages.
+    /// Returns the last `lines_max` lines of the process's log, for error messages.
     pub fn log_tail(&self, lines_max: usize) -> String {
         let text = std::fs::read_to_string(&self.spec.log).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(lines_max)..].join("\n")
     }
 
-    /// Path of its log.
+    /// Returns the path of the process's log file.
     pub fn log(&self) -> &Path {
         &self.spec.log
     }
@@ -238,8 +246,8 @@ impl Process {
 pub fn is_in_memory(dir: &Path) -> Result<bool> {
     const TMPFS: i64 = 0x0102_1994;
     const RAMFS: i64 = 0x8584_58f6;
-    let kind = rustix::fs::statfs(dir).context("can't ask for the file system")?.f_type;
-    // `f_type` has another width on other machines.
+    let kind = rustix::fs::statfs(dir).context("can't read the file system type")?.f_type;
+    // The integer type of `f_type` depends on the platform.
     #[allow(clippy::useless_conversion)]
     Ok([TMPFS, RAMFS].contains(&i64::from(kind)))
 }
@@ -249,8 +257,9 @@ impl Drop for Process {
     /// runs.
     fn drop(&mut self) {
         let Some(child) = &mut self.child else { return };
-        // An error means that it has already ended.
+        // An error only means that the process has already exited.
         let _ = child.start_kill();
+
         let mut remaining = EXIT_TIMEOUT;
         while matches!(child.try_wait(), Ok(None)) && !remaining.is_zero() {
             std::thread::sleep(EXIT_POLL_INTERVAL);
@@ -303,9 +312,11 @@ mod tests {
         assert!(process.is_running());
         let first = process.pid();
         assert!(process.restart().is_err(), "a running process is not started twice");
+
         let status = process.kill().await.unwrap();
         assert!(!status.success());
         assert!(!process.is_running());
+
         process.restart().unwrap();
         assert!(process.is_running());
         assert_ne!(process.pid(), first);
@@ -318,7 +329,7 @@ mod tests {
         let process = Process::start(spec).unwrap();
         let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
         while !process.log_tail(1).contains("up") {
-            assert!(tokio::time::Instant::now() < deadline, "never came up");
+            assert!(tokio::time::Instant::now() < deadline, "the script did not start in time");
             tokio::task::yield_now().await;
         }
         process
@@ -330,11 +341,14 @@ mod tests {
         let mut process =
             start_script(dir.path(), "trap '' TERM; echo up; while :; do :; done").await;
         let pid = process.pid().unwrap();
+
+        // Start to stop the process, and cancel the stop by dropping its future.
         {
             let stopped = std::pin::pin!(process.stop(Duration::from_secs(600)));
             assert!(futures::poll!(stopped).is_pending(), "the process ignores SIGTERM");
         }
         assert!(Path::new(&format!("/proc/{pid}")).exists());
+
         drop(process);
         assert!(!Path::new(&format!("/proc/{pid}")).exists());
     }
@@ -344,6 +358,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let script = "trap 'kill $!; echo bye; exit 0' TERM; sleep 60 & echo up; wait";
         let mut process = start_script(dir.path(), script).await;
+
         let status = process.stop(Duration::from_secs(10)).await.unwrap();
         assert!(status.success());
         assert_eq!(process.log_tail(2), "up\nbye");

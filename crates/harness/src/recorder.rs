@@ -1,7 +1,7 @@
-//! Records what callers see while a workload runs.
+//! Records the calls and responses of a workload in a [`History`].
 //!
-//! It uses one lock around plain vectors. This is fast enough for some ten thousand events a
-//! second, and keeps the order of events reliable.
+//! One mutex protects the whole history. This is fast enough for tens of thousands of events per
+//! second, and keeps the events in a well-defined order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::history::{
 };
 use jeton_core::ids::{Generation, Position};
 
-/// Collects what callers see. Clones are cheap and share one history.
+/// Records the calls of a workload. Clones are cheap and share one history.
 #[derive(Debug, Clone, Default)]
 pub struct Recorder(Arc<Shared>);
 
@@ -26,15 +26,16 @@ struct Shared {
     gap: Mutex<Gap>,
 }
 
-/// Measures the time without a successful write.
+/// Measures the longest period in which no write succeeded.
 #[derive(Debug, Default)]
 struct Gap {
-    /// Time of the last success; `None` while nothing is measured.
+    /// The time of the last successful write, or the start of the measurement if that is later.
+    /// `None` while no measurement is running.
     since: Option<Instant>,
     longest: Duration,
 }
 
-/// Counters at one moment.
+/// A snapshot of the recorder's counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Finished calls, including those with an unknown outcome.
@@ -43,7 +44,7 @@ pub struct Totals {
     pub created: u64,
     /// Rotations that created a successor.
     pub rotated: u64,
-    /// Rotations that returned an earlier one's successor.
+    /// Refreshes that returned the successor created by an earlier rotation.
     pub replayed: u64,
     /// Stolen tokens that were detected.
     pub reused: u64,
@@ -66,7 +67,8 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Whether every kind of event that a drill checks has occurred, except kills.
+    /// Returns whether every kind of event that a drill checks has occurred at least once. Node
+    /// kills are not considered.
     #[must_use]
     pub fn covers_all_events(&self) -> bool {
         let Self {
@@ -78,13 +80,13 @@ impl Totals {
     }
 }
 
-/// The start of a call. Callers keep it until the response arrives.
+/// The start time of a call. The caller passes it back to the [`Recorder`] with the response.
 #[derive(Debug, Clone, Copy)]
 #[must_use]
 pub struct Invocation(Tick);
 
 impl Recorder {
-    /// Must be called before the first attempt of an operation.
+    /// Returns the start time of a new call. Call this before the operation's first attempt.
     pub fn invoke(&self) -> Invocation {
         Invocation(Tick::now())
     }
@@ -108,6 +110,7 @@ impl Recorder {
         seen: ObservedRotation,
     ) {
         let call = self.finish_call(invoked);
+
         let mut totals = self.0.totals.lock();
         match &seen {
             ObservedRotation::Rotated(_) => totals.rotated += 1,
@@ -118,14 +121,17 @@ impl Recorder {
             ObservedRotation::Superseded { .. } | ObservedRotation::Refused(_) => {}
         }
         drop(totals);
+
         if matches!(seen, ObservedRotation::Rotated(_)) {
             self.record_success();
         }
+
         let rotation = Rotation { presented, caller, call, seen };
         self.0.history.lock().families.entry(key.clone()).or_default().rotations.push(rotation);
     }
 
-    /// Records a revocation. `acknowledged` is its position; `None`: its outcome is unknown.
+    /// Records a revocation. `acknowledged` is the position at which it took effect, or `None` if
+    /// its outcome is unknown.
     pub fn revocation(&self, invoked: Invocation, target: Target, acknowledged: Option<Position>) {
         let call = self.finish_call(invoked);
         match acknowledged {
@@ -138,7 +144,8 @@ impl Recorder {
         self.0.history.lock().revocations.push(Revocation { target, call, acknowledged });
     }
 
-    /// Records an attempt to redeem a code.
+    /// Counts an attempt to redeem an authorization code, and returns the entry for its
+    /// [`CodeHistory`].
     pub fn redemption(
         &self,
         invoked: Invocation,
@@ -153,7 +160,7 @@ impl Recorder {
         Redemption { by, call, seen }
     }
 
-    /// Records everything that happened to a code.
+    /// Records all attempts to redeem one authorization code.
     pub fn code(&self, code: CodeHistory) {
         self.0.history.lock().codes.push(code);
     }
@@ -164,7 +171,7 @@ impl Recorder {
         self.0.history.lock().holds.push(hold);
     }
 
-    /// Records a write that a lock guards, or its refusal.
+    /// Records an accepted or refused write to a record that is protected by a lock.
     pub fn guarded(&self, write: GuardedWrite) {
         match write.written {
             Some(_) => self.record_success(),
@@ -173,7 +180,7 @@ impl Recorder {
         self.0.history.lock().guarded.push(write);
     }
 
-    /// Records how a revocation reached a local view, or that it did not.
+    /// Records how long a revocation took to reach a local view, or that it never arrived.
     pub fn view_delay(&self, delay: ViewDelay) {
         if let Some(after) = delay.denied_after {
             let mut totals = self.0.totals.lock();
@@ -188,7 +195,8 @@ impl Recorder {
         self.0.gap.lock().since = Some(Instant::now());
     }
 
-    /// Stops measuring. Returns the longest gap since the recorder was created.
+    /// Stops the measurement. Returns the longest time without a successful write, over all
+    /// measurements of this recorder.
     pub fn gap_end(&self) -> Duration {
         let mut gap = self.0.gap.lock();
         if let Some(since) = gap.since.take() {
@@ -237,6 +245,8 @@ mod tests {
     fn calls_are_ordered_and_counted() {
         let recorder = Recorder::default();
         let key = FamilyKey { tenant: TenantId::new("t").unwrap(), family: FamilyId([1; 16]) };
+
+        // The call that is invoked first returns last.
         let first = recorder.invoke();
         let second = recorder.invoke();
         recorder.rotation(second, &key, Generation(0), Caller::Owner, ObservedRotation::Unknown);
@@ -247,8 +257,10 @@ mod tests {
             Caller::Thief,
             ObservedRotation::Reused { revoked: true },
         );
+
         let totals = recorder.totals();
         assert_eq!((totals.unknown, totals.reused, totals.rotated), (1, 1, 0));
+
         let history = recorder.take();
         let rotations = &history.families[&key].rotations;
         assert_eq!(rotations.len(), 2);
@@ -264,6 +276,8 @@ mod tests {
             let invoked = recorder.invoke();
             recorder.revocation(invoked, Target::Family(key.clone()), Some(Position(1)));
         };
+
+        // Time before the start of the measurement doesn't count.
         tokio::time::advance(Duration::from_secs(60)).await;
         recorder.gap_start();
         tokio::time::advance(Duration::from_millis(700)).await;
@@ -271,6 +285,8 @@ mod tests {
         tokio::time::advance(Duration::from_millis(20)).await;
         revoke();
         assert_eq!(recorder.gap_end(), Duration::from_millis(700));
+
+        // Time after the end of the measurement doesn't count either.
         tokio::time::advance(Duration::from_secs(5)).await;
         assert_eq!(recorder.gap_end(), Duration::from_millis(700));
     }

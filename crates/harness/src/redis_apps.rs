@@ -1,4 +1,5 @@
-//! Apps that share keys by the Redis protocol: sessions, a counter, one-time values and a lock.
+//! A workload of concurrent apps that use the Redis protocol for sessions, a shared counter,
+//! one-time codes and a lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
@@ -20,11 +21,12 @@ const ROUNDS: usize = 6;
 const RELEASE_SCRIPT: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] \
                        then return redis.call('DEL', KEYS[1]) end return 0";
 
-/// Runs the apps on fresh keys whose names contain `object`. `rounds` tracks the progress of the
-/// fastest app. Returns the number of commands.
+/// Runs the apps on new keys, whose names contain `run_id`. Stores the round of the fastest app in
+/// `rounds`, so that the caller can follow the progress. Returns the number of commands sent.
 ///
 /// # Errors
-/// If an acknowledged write is lost, a value was taken twice, or the lock had two holders.
+/// Fails if an acknowledged write is lost, a one-time code is consumed twice, or the lock has two
+/// holders.
 pub async fn run(
     nodes: &[String],
     tenant: &str,
@@ -36,15 +38,19 @@ pub async fn run(
     let shared = Shared { nodes, tenant, object, rounds, holders, journal };
     let mut reader = App::new(&shared, APPS).redis;
     let journal = &shared.journal;
-    // A `SET` with an unknown outcome may still arrive after the value was taken.
+
+    // Store one code per round. A `SET` with an unknown outcome may arrive after an app has
+    // consumed the code, so such a code may legitimately be consumed twice.
     let mut maybe_set_twice = BTreeSet::new();
     for round in 0..ROUNDS {
         while reader.send(&["SET", &shared.code_key(round), "once"]).await?.is_none() {
             maybe_set_twice.insert(round);
         }
     }
+
     let apps = try_join_all((0..APPS).map(|number| App::new(&shared, number).work())).await?;
 
+    // Every acknowledged session must be readable, and no code may be consumed twice.
     let mut increments = 0;
     let mut unknown_increments = 0;
     let mut maybe_won = BTreeSet::new();
@@ -58,8 +64,10 @@ pub async fn run(
                 journal.recent_commands(&session)
             );
         }
+
         increments += result.increments;
         unknown_increments += result.unknown_increments;
+
         for code in result.won {
             let other = winners.insert(code, number);
             ensure!(
@@ -70,6 +78,8 @@ pub async fn run(
         }
         maybe_won.extend(result.maybe_won);
     }
+
+    // The counter must include all acknowledged increments, and may include unknown ones.
     let hits = reader.read(&shared.counter_key()).await?;
     let hits: i64 = hits.and_then(|hits| hits.parse().ok()).unwrap_or_default();
     ensure!(
@@ -78,14 +88,17 @@ pub async fn run(
          ones{}",
         journal.recent_commands(&shared.counter_key())
     );
+
+    // Every code must have been consumed by some app.
     for code in 0..ROUNDS {
         let is_won = winners.contains_key(&code) || maybe_won.contains(&code);
         ensure!(
             is_won,
-            "nobody got code {code}{}",
+            "no app consumed code {code}{}",
             journal.recent_commands(&shared.code_key(code))
         );
     }
+
     Ok(journal.commands())
 }
 
@@ -95,7 +108,7 @@ struct Shared<'s> {
     tenant: &'s str,
     object: u64,
     rounds: &'s AtomicUsize,
-    /// Apps that think they hold the lock.
+    /// The number of apps that currently believe they hold the lock. It must never exceed one.
     holders: AtomicUsize,
     journal: Journal,
 }
@@ -124,7 +137,8 @@ struct AppResult {
     /// Increments whose outcome is unknown.
     unknown_increments: i64,
     won: BTreeSet<usize>,
-    /// One-time values that the app may have consumed.
+    /// The rounds in which the app may have consumed the code, because its `GETDEL` had an unknown
+    /// outcome.
     maybe_won: BTreeSet<usize>,
 }
 
@@ -134,7 +148,8 @@ impl<'s> App<'s> {
         Self { shared, number, redis }
     }
 
-    /// Holds the lock for a moment.
+    /// Acquires the shared lock with the value `token`, checks that no other app holds it, and
+    /// releases it.
     async fn lock(&mut self, token: &str) -> Result<()> {
         let name = format!("lock:{}", self.shared.object);
         let mut may_hold_lock = false;
@@ -149,6 +164,7 @@ impl<'s> App<'s> {
                 break;
             }
         }
+
         let others = self.shared.holders.fetch_add(1, SeqCst);
         ensure!(
             others == 0,
@@ -157,6 +173,7 @@ impl<'s> App<'s> {
         );
         tokio::task::yield_now().await;
         self.shared.holders.fetch_sub(1, SeqCst);
+
         while self.redis.send(&["EVAL", RELEASE_SCRIPT, "1", &name, token]).await?.is_none() {}
         Ok(())
     }
@@ -172,15 +189,18 @@ impl<'s> App<'s> {
             {
                 result.sessions.push(session.clone());
             }
+
             match self.redis.send(&["INCR", &shared.counter_key()]).await? {
                 Some(_) => result.increments += 1,
                 None => result.unknown_increments += 1,
             }
+
             match self.redis.send(&["GETDEL", &shared.code_key(round)]).await? {
                 Some(RedisAnswer::Text(_)) => drop(result.won.insert(round)),
                 Some(_) => {}
                 None => drop(result.maybe_won.insert(round)),
             }
+
             self.lock(&session).await?;
         }
         Ok(result)

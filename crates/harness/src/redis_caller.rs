@@ -50,7 +50,8 @@ pub(crate) struct RedisCaller<'c> {
     nodes: &'c [String],
     tenant: &'c str,
     journal: &'c Journal,
-    /// Number of connections so far, each to the next node.
+    /// Increases with each connection attempt. Modulo the number of nodes, it selects the next
+    /// node.
     connect_attempts: usize,
     connection: Option<RedisConnection>,
 }
@@ -61,17 +62,20 @@ impl<'c> RedisCaller<'c> {
         Self { nodes, tenant, journal, connect_attempts: number, connection: None }
     }
 
-    /// Sends a command until a node accepts it. `None`: its outcome is unknown.
+    /// Sends a command, and retries at the next node after errors that guarantee it had no effect.
+    /// Returns the reply, or `None` if the outcome is unknown. Fails on any other error reply.
     pub async fn send(&mut self, args: &[&str]) -> Result<Option<RedisAnswer>> {
         loop {
             let Some(connection) = &mut self.connection else {
                 self.connection = self.connect().await;
                 continue;
             };
+
             let invoked = Tick::now();
             let reply =
                 connection.ask(&[args.to_vec()]).await.ok().and_then(|mut replies| replies.pop());
             self.journal.add(Call::since(invoked), args, reply.as_ref());
+
             match reply {
                 Some(RedisAnswer::Error(error)) => {
                     let error = error.to_string();
@@ -79,7 +83,7 @@ impl<'c> RedisCaller<'c> {
                         return Ok(None);
                     }
                     if !RETRYABLE_ERRORS.iter().any(|prefix| error.starts_with(prefix)) {
-                        bail!("{args:?} was answered {error:?}");
+                        bail!("{args:?} failed with {error:?}");
                     }
                     self.connection = None;
                 }
@@ -101,11 +105,13 @@ impl<'c> RedisCaller<'c> {
                 return Some(new);
             }
         }
+
         // Back off before trying the next node.
         sleep(Duration::from_millis(10)).await;
         None
     }
 
+    /// Returns the value of `key`. Retries the `GET` until it gets a reply.
     pub async fn read(&mut self, key: &str) -> Result<Option<String>> {
         loop {
             match self.send(&["GET", key]).await? {

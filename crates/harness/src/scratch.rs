@@ -1,4 +1,5 @@
-//! Temporary directories. If their owner can't remove them, the next process does.
+//! Temporary directories that don't leak. If a process is killed before it removes its directory,
+//! the next process that creates one removes it.
 //!
 //! ```text
 //! jeton-XXXXXX/
@@ -7,10 +8,12 @@
 //! └── …
 //! ```
 //!
-//! Only directories that certainly belong to this module are removed: they contain an `owner` file
-//! of this user, whose lock is free. The file gets its name after it is locked, so a directory is
-//! never taken from a process that is just creating it. Nodes that still run in such a directory
-//! are killed first. Their command line contains the directory's name, which is random.
+//! A directory counts as abandoned only if it belongs to the current user, and contains an empty
+//! `owner` file that is not locked. The file is locked first and renamed to `owner` afterwards, so
+//! a directory that is still being created never looks abandoned.
+//!
+//! Nodes that still run in an abandoned directory are killed before it is removed. They are
+//! recognised by the directory's random name in their command line.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -23,13 +26,14 @@ use tempfile::TempDir;
 
 /// Name prefix of all scratch directories.
 const DIR_PREFIX: &str = "jeton-";
-/// The lock file that a directory's owner holds.
+/// The name of the file that a process keeps locked while it uses the directory.
 const OWNER_FILE: &str = "owner";
 /// Timeout for killed nodes to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A temporary directory. It is removed when it is dropped, or when the next one is created.
+/// A temporary directory that is removed on drop. If the process is killed instead, the next
+/// [`Scratch::new`] removes the directory.
 #[derive(Debug)]
 pub struct Scratch {
     dir: TempDir,
@@ -47,9 +51,11 @@ impl Scratch {
         remove_abandoned(parent);
         let dir = tempfile::Builder::new().prefix(DIR_PREFIX).tempdir_in(parent);
         let dir = dir.context("can't make a temporary directory")?;
+
+        // Lock the file before renaming it, so that no other process sees it unlocked.
         let locked = tempfile::NamedTempFile::new_in(dir.path()).context("can't make a file")?;
         locked.as_file().try_lock().context("can't lock a new file")?;
-        let owner = locked.persist(dir.path().join(OWNER_FILE)).context("can't name a file")?;
+        let owner = locked.persist(dir.path().join(OWNER_FILE)).context("can't rename the lock file")?;
         Ok(Self { dir, owner })
     }
 
@@ -66,12 +72,13 @@ impl Scratch {
     }
 }
 
-/// Removes directories without an owner. Skips those that can't be read or removed.
+/// Removes the scratch directories in `parent` whose process has exited. Skips any that can't be
+/// read or removed.
 fn remove_abandoned(parent: &Path) {
     let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
     let ours = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DIR_PREFIX));
     for dir in ours.map(|entry| entry.path()) {
-        // Skip links, which could lead anywhere.
+        // Skip symbolic links, which could point outside `parent`, and other users' directories.
         let is_dir = dir
             .symlink_metadata()
             .is_ok_and(|metadata| metadata.is_dir() && is_owned_by_user(&metadata));
@@ -80,10 +87,12 @@ fn remove_abandoned(parent: &Path) {
         if !is_dir {
             continue;
         }
+
+        // An owner file with content marks a directory that must be kept.
         let is_abandoned =
             owner.try_lock().is_ok() && owner.metadata().is_ok_and(|metadata| metadata.len() == 0);
         if is_abandoned && kill_nodes(&dir) {
-            // Another process may be removing it too.
+            // Ignore errors, because another process may be removing the same directory.
             let _ = std::fs::remove_dir_all(&dir);
         }
     }
@@ -94,7 +103,7 @@ fn is_owned_by_user(metadata: &std::fs::Metadata) -> bool {
     metadata.uid() == rustix::process::getuid().as_raw()
 }
 
-/// Kills the nodes with data in this directory. Returns whether all have ended.
+/// Kills the nodes whose data is below `dir`. Returns whether all exited within [`EXIT_TIMEOUT`].
 fn kill_nodes(dir: &Path) -> bool {
     let mut remaining = EXIT_TIMEOUT;
     loop {
@@ -102,10 +111,12 @@ fn kill_nodes(dir: &Path) -> bool {
         if nodes.is_empty() {
             return true;
         }
+
         for pid in nodes.iter().filter_map(|pid| Pid::from_raw(*pid)) {
-            // It may have just ended.
+            // Ignore errors, because the process may have exited since it was listed.
             let _ = kill_process(pid, Signal::KILL);
         }
+
         if remaining.is_zero() {
             return false;
         }
@@ -120,7 +131,7 @@ fn find_node_pids(dir: &Path) -> Vec<i32> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let nodes = processes.filter_map(|process| {
         let pid: i32 = process.file_name().to_str()?.parse().ok()?;
-        // A process that has ended has no command line, even if it was not reaped yet.
+        // A zombie process has an empty command line, so it doesn't count as a running node.
         let line = std::fs::read_to_string(process.path().join("cmdline")).ok()?;
         let args: Vec<&str> = line.split('\0').collect();
         let is_data_dir_flag =
@@ -141,7 +152,7 @@ mod tests {
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
     }
 
-    /// Leaves a directory as a killed process does: the lock is free and the files exist.
+    /// Simulates a killed owner: releases the directory's lock without removing its files.
     fn abandoned(scratch: Scratch) -> PathBuf {
         scratch.dir.keep()
     }
@@ -154,6 +165,8 @@ mod tests {
         std::fs::create_dir(killed.path().join("node-1")).unwrap();
         let leftover = abandoned(killed);
         assert!(leftover.join(OWNER_FILE).exists());
+
+        // Unrelated directories and symbolic links must survive the cleanup.
         for other in ["jeton-of-another", "else"] {
             std::fs::create_dir(parent.path().join(other)).unwrap();
         }
@@ -162,6 +175,7 @@ mod tests {
         let next = Scratch::new_in(parent.path()).unwrap();
         assert!(!leftover.exists());
         assert!(alive.path().exists() && next.path().exists());
+
         drop((alive, next));
         let mut rest = names(parent.path());
         rest.sort();
@@ -188,9 +202,11 @@ mod tests {
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        // Wait until the program runs. Before that, the new process still has our files open, and
-        // with them the lock.
+
+        // Wait until the child has called exec. Until then it shares this process's open files, and
+        // so keeps the owner file locked.
         node.stdout.take().unwrap().read_exact(&mut [0]).await.unwrap();
+
         let leftover = abandoned(killed);
         drop(Scratch::new_in(parent.path()).unwrap());
         assert!(!leftover.exists());

@@ -1,7 +1,7 @@
 //! After a run, queries every node for every family and for its digests.
 //!
-//! Each node is queried alone. Its response must be at least as new as the newest acknowledged
-//! position, so it must include everything that was acknowledged.
+//! Each node is queried directly, for a state at or after the highest acknowledged position. So its
+//! responses must reflect every acknowledged write.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -20,12 +20,13 @@ use crate::history::{EndReason, FamilyKey, History, NodeView, ObservedFamily};
 const CONCURRENCY: usize = 256;
 /// Timeout for one query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for the nodes to report a digest at a common position. They compute one every second.
+/// Timeout for all nodes to report a state digest at the same position. Each node computes a digest
+/// once per second.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(20);
 const DIGEST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Queries every node for everything. `newest` contains the tokens that their owners consider
-/// valid.
+/// Queries every node for the state of each family in `history`, and for its state digests. Also
+/// validates `newest_tokens`, the latest token that each family's owner received.
 pub async fn survey(
     cluster: &Cluster,
     history: &History,
@@ -41,6 +42,7 @@ pub async fn survey(
             .with_context(|| format!("{name} did not answer"))?;
         nodes.push(NodeView { node: name.to_owned(), families, digests: BTreeMap::new() });
     }
+
     wait_for_digests(cluster, &mut nodes, position).await?;
     Ok(nodes)
 }
@@ -82,11 +84,13 @@ async fn query_family(
         }
         Err(error) => return Err(error),
     };
+
     let head = family.generation;
     let dead = family.dead.map(|refusal| match refusal {
         Refusal::Revoked(by) => EndReason::Revoked { cause: by.cause, position: by.position },
         other => EndReason::Other(format!("{other:?}")),
     });
+
     let newest_valid = match token {
         Some(token) if dead.is_none() => {
             let check = Check::new().consistency(at_least);
@@ -95,11 +99,12 @@ async fn query_family(
         }
         _ => None,
     };
+
     Ok(ObservedFamily::Present { head, dead, newest_valid })
 }
 
-/// Collects digests until all nodes have reported one at the same position, after all positions
-/// that callers saw. If this never happens, the check reports it.
+/// Polls the nodes' state digests until all have reported one at the same position beyond `after`.
+/// A timeout is not an error here, because the history checker reports a missing common position.
 async fn wait_for_digests(
     cluster: &Cluster,
     nodes: &mut [NodeView],

@@ -6,7 +6,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-/// A moment in microseconds since 1970. No two are equal, and a later one is always larger.
+/// A timestamp in microseconds since the Unix epoch. [`Tick::now`] returns strictly increasing
+/// values.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Tick(pub u64);
 
@@ -17,6 +18,7 @@ impl Tick {
         static LAST: AtomicU64 = AtomicU64::new(0);
         let wall = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         let wall = wall.unwrap_or_default().as_micros() as u64;
+        // Follow the wall clock forwards, but never repeat a value or go backwards.
         LAST.fetch_max(wall, SeqCst);
         Self(LAST.fetch_add(1, SeqCst))
     }
@@ -27,7 +29,7 @@ impl Tick {
     }
 }
 
-/// The time of the day in UTC.
+/// Formats the tick as the time of day in UTC.
 impl fmt::Display for Tick {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.0 / 1_000_000 % 86_400;

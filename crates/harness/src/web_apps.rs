@@ -27,13 +27,14 @@ use crate::history::web::{Access, Ending, LoginHistory, LoginKind, LoginUse, Obs
 use crate::history::{Call, Tick};
 use crate::redis_caller::{Journal, RedisCaller};
 
-/// The field in which Redis sessions name their user: the nodes' setting `redis_subjects`.
+/// The JSON field of a Redis session that contains the user's id. The nodes must list it in their
+/// setting `redis_subjects`.
 pub const USER_FIELD: &str = "userId";
 /// The kind of the records that store web sessions.
 const RECORD_KIND: &str = "web/session";
 /// Timeout for one call, long enough to span elections.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longer than the test, so that nothing ends by itself.
+/// Lifetime of the sessions. It is longer than the test, so that no session expires.
 const SESSION_LIFETIME: Duration = Duration::from_secs(3_600);
 /// Maximum time between a request's read and its save, in milliseconds.
 const WORK_MS_MAX: u64 = 60;
@@ -43,17 +44,18 @@ const REQUESTS_PER_LOGIN: usize = 3;
 /// A simulated web application, and its connections to the cluster.
 #[derive(Clone, Copy)]
 pub struct WebApp<'a> {
-    /// A client for each node, and any others.
+    /// The clients through which the application calls the cluster: at least one for each node.
     pub clients: &'a [Client],
-    /// The addresses of the nodes; `None` if they don't read [`USER_FIELD`].
+    /// The nodes' addresses for Redis connections. `None` skips Redis sessions, for nodes that are
+    /// not configured to read [`USER_FIELD`].
     pub redis_nodes: Option<&'a [String]>,
     /// The tenant of the users.
     pub tenant: &'a str,
 }
 
 impl WebApp<'_> {
-    /// Runs the scenario for two new users, whose names contain `object`. Returns the number of
-    /// calls.
+    /// Creates logins for two new users, whose names contain `run_id`, and logs one user out while
+    /// requests use all logins. Returns the number of calls.
     ///
     /// # Errors
     /// Fails if an ended login becomes active again, or an unrelated login ends.
@@ -62,6 +64,8 @@ impl WebApp<'_> {
         let ending = [Ending::Logout, Ending::Revocation, Ending::Erasure][rng.random_range(0..3)];
         let user = format!("visitor-{object}");
         let journal = Journal::default();
+
+        // Both users get the same kinds of logins. The neighbour's logins must all stay active.
         let neighbour = format!("{user}-neighbour");
         let mut kinds = vec![LoginKind::WebSession, LoginKind::WebSession, LoginKind::Family];
         kinds.extend(self.redis_nodes.map(|_| LoginKind::RedisSession));
@@ -72,6 +76,7 @@ impl WebApp<'_> {
         });
         let mut logins = try_join_all(logins).await?;
 
+        // Log out after a random delay, concurrently with the requests.
         let first = logins[0].history.name.clone();
         let (ended, is_over) = watch::channel(false);
         let end = async {
@@ -87,11 +92,14 @@ impl WebApp<'_> {
         let mut calls = 1;
         let mut violations = Vec::new();
         for Login { user: owner, mut history, .. } in logins {
+            // A plain logout ends only the first session. The other endings cover all of the user's
+            // logins.
             let is_ended = owner == user && (ending != Ending::Logout || history.name == first);
             history.ended = is_ended.then_some((ending, call));
             calls += 1 + history.uses.len();
             violations.extend(check_login(&history).violations.iter().map(ToString::to_string));
         }
+
         ensure!(violations.is_empty(), "{}", violations.join("\n"));
         Ok(calls)
     }
@@ -101,7 +109,8 @@ impl WebApp<'_> {
         self.clients[client % self.clients.len()].tenant(self.tenant)
     }
 
-    /// Ends the web session `name`, or all logins of `user`. Tries until that is acknowledged.
+    /// Deletes the web session `name`, or revokes or erases `user`, depending on `ending`. Retries
+    /// with the next client until the cluster acknowledges the call.
     async fn end(&self, ending: Ending, user: &str, name: &str, mut client: usize) -> Result<Call> {
         let invoked = Tick::now();
         loop {
@@ -119,6 +128,7 @@ impl WebApp<'_> {
                     admin.erase_subject(self.tenant, user, CALL_TIMEOUT).await.map(drop)
                 }
             };
+
             match result {
                 Ok(()) => return Ok(Call::since(invoked)),
                 Err(Error::Refused(refusal)) => {
@@ -140,7 +150,7 @@ struct Login<'a> {
     redis: RedisCaller<'a>,
     /// The family's id, if the login is a family.
     family: FamilyId,
-    /// The version that was read last, if it is a web session.
+    /// The latest known version of the record, if the login is a web session.
     version: u64,
 }
 
@@ -161,6 +171,7 @@ impl<'a> Login<'a> {
         let redis = RedisCaller::new(nodes, app.tenant, journal, first);
         let family = FamilyId([0; 16]);
         let mut login = Self { app, user, history, rng, redis, family, version: 0 };
+
         let tenant = app.tenant(first)?;
         match kind {
             LoginKind::WebSession => {
@@ -181,6 +192,7 @@ impl<'a> Login<'a> {
         Ok(login)
     }
 
+    /// Simulates requests that read and save the login, and finally reads it through every client.
     async fn serve(&mut self, mut is_over: watch::Receiver<bool>) -> Result<()> {
         let clients = self.app.clients.len();
         for request in 1..=REQUESTS_PER_LOGIN {
@@ -188,7 +200,9 @@ impl<'a> Login<'a> {
             if self.access(Access::Read, client).await? != ObservedLogin::Active {
                 break;
             }
+
             sleep(Duration::from_millis(self.rng.random_range(0..WORK_MS_MAX))).await;
+            // Delay the save until after the logout, which the save must not undo.
             if request == REQUESTS_PER_LOGIN || self.rng.random_bool(0.5) {
                 is_over.wait_for(|is_over| *is_over).await?;
             }
@@ -196,6 +210,7 @@ impl<'a> Login<'a> {
                 self.access(Access::Save, client + 1).await?;
             }
         }
+
         is_over.wait_for(|is_over| *is_over).await?;
         for client in 0..clients {
             while self.access(Access::Read, client).await? == ObservedLogin::Unknown {
@@ -205,12 +220,14 @@ impl<'a> Login<'a> {
         Ok(())
     }
 
-    /// Makes one call, and records it.
+    /// Reads or saves the login through the client with this index, and records the result in the
+    /// history.
     async fn access(&mut self, access: Access, client: usize) -> Result<ObservedLogin> {
         let tenant = self.app.tenant(client)?;
         let key = digest(&self.history.name);
         let invoked = Tick::now();
         let consistency = Consistency::Linearizable;
+
         let seen = match (self.history.kind, access) {
             (LoginKind::WebSession, Access::Read) => {
                 let read = tenant.get_record(RECORD_KIND, key, consistency, CALL_TIMEOUT).await;
@@ -239,6 +256,7 @@ impl<'a> Login<'a> {
             }
             (LoginKind::RedisSession, Access::Save) => self.set().await?,
         };
+
         self.history.uses.push(LoginUse { call: Call::since(invoked), access, seen });
         Ok(seen)
     }
@@ -253,7 +271,7 @@ impl<'a> Login<'a> {
         let lifetime = SESSION_LIFETIME.as_secs().to_string();
         match self.redis.send(&["SET", &self.history.name, &value, "EX", &lifetime]).await? {
             Some(RedisAnswer::Ok) => Ok(ObservedLogin::Accepted),
-            Some(other) => bail!("SET {} was answered {other:?}", self.history.name),
+            Some(other) => bail!("SET {} got the reply {other:?}", self.history.name),
             None => Ok(ObservedLogin::Unknown),
         }
     }

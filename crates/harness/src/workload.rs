@@ -11,8 +11,9 @@
 //!            └─ drill: SIGKILL to the leader, restart                              ┘
 //! ```
 //!
-//! Each family is owned by one caller, which knows the correct responses. The owner also simulates
-//! the thefts and stampedes of its families.
+//! Each family is owned by one caller, which knows the correct responses. That caller also
+//! simulates thefts of the family's tokens, and stampedes: many concurrent refreshes with the same
+//! token.
 
 mod caller;
 mod calls;
@@ -48,7 +49,7 @@ use resource::ResourceServer;
 
 /// Number of families that are created concurrently during setup.
 const SETUP_CONCURRENCY: usize = 64;
-/// Number of concurrent stampedes.
+/// The maximum number of stampedes (bursts of refreshes with one token) that run at the same time.
 const CONCURRENT_STAMPEDES_MAX: usize = 2;
 
 /// A user of the workload.
@@ -59,12 +60,13 @@ pub(crate) struct User {
     subject: SubjectId,
 }
 
-/// Shared by all parts of a workload.
+/// The state that all tasks of a running workload share.
 pub struct Workload {
     plan: Plan,
     /// Clients that use all nodes.
     clients: Vec<Client>,
-    /// Clients that each use one node. Stampedes use all of them.
+    /// One client per node, which calls only that node. A burst of concurrent refreshes is spread
+    /// over all of them.
     pinned: Vec<Client>,
     tenants: Vec<TenantId>,
     users: Vec<User>,
@@ -74,7 +76,8 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Creates a workload. Callers are spread over `clients`, stampedes over `pinned`.
+    /// Creates a workload. Ordinary calls use `clients`. Bursts of concurrent calls use
+    /// `pinned_clients`, each of which calls only one node.
     pub fn new(
         plan: Plan,
         clients: Vec<Client>,
@@ -89,6 +92,7 @@ impl Workload {
                 Ok(User { tenant: n % TENANTS.len(), subject })
             })
             .collect::<Result<Vec<_>>>()?;
+
         let stampedes = Semaphore::new(CONCURRENT_STAMPEDES_MAX);
         let stop = AtomicBool::new(false);
         Ok(Arc::new(Self { plan, clients, pinned, tenants, users, recorder, stop, stampedes }))
@@ -99,10 +103,12 @@ impl Workload {
         for tenant in &TENANTS {
             calls::create_tenant(&self.clients[0], tenant).await?;
         }
+
         let mut rng = StdRng::seed_from_u64(self.plan.seed);
         let specs: Vec<(usize, Roots)> = (0..self.plan.families)
             .map(|n| self.roots(&self.users[n % self.users.len()], &mut rng))
             .collect::<Result<_>>()?;
+
         let make = |(index, (tenant, roots)): (usize, (usize, Roots))| async move {
             let client = &self.clients[index % self.clients.len()];
             let family = self.create(client, tenant, roots).await;
@@ -114,6 +120,7 @@ impl Workload {
                 .buffer_unordered(SETUP_CONCURRENCY)
                 .collect()
                 .await;
+
         let mut shares: Vec<Vec<OwnedFamily>> =
             (0..self.plan.callers).map(|_| Vec::new()).collect();
         for (index, family) in created.into_iter().enumerate() {
@@ -134,9 +141,11 @@ impl Workload {
             tokio::spawn(codes::run(Arc::clone(&self))),
             tokio::spawn(locks::run(Arc::clone(&self))),
         ];
+
         let spawn_caller =
             |(number, share)| tokio::spawn(Caller::new(Arc::clone(&self), number, share).run());
         let callers: Vec<_> = shares.into_iter().enumerate().map(spawn_caller).collect();
+
         let mut newest = HashMap::new();
         for caller in callers {
             let family = caller.await.context("a caller panicked")?;
@@ -157,7 +166,8 @@ impl Workload {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Chooses roots for a new family of this user.
+    /// Picks a random client and device for a new family of `user`. Returns the index of the user's
+    /// tenant, and the roots.
     fn roots(&self, user: &User, rng: &mut StdRng) -> Result<(usize, Roots)> {
         let client = ClientId::new(["web", "mobile", "tv"][rng.random_range(0..3)])?;
         let device = DeviceId::new(["phone", "laptop"][rng.random_range(0..2)])?;
@@ -169,6 +179,7 @@ impl Workload {
         let invoked = self.recorder.invoke();
         let tenant_id = &self.tenants[tenant];
         let (token, position) = calls::create_family(client, tenant_id, &roots).await?;
+
         let key = FamilyKey { tenant: tenant_id.clone(), family: token.family() };
         self.recorder.created(invoked, key.clone(), roots.clone(), position);
         Ok(OwnedFamily { tenant, key, roots, token, spent: VecDeque::new() })

@@ -1,10 +1,12 @@
-//! A simple certificate authority in two files, for operators who have none. It issues certificates
-//! for nodes and clients. Keys are ECDSA over P-256, which all current TLS software supports.
+//! A minimal certificate authority (CA), for operators who don't have their own. It is stored as a
+//! certificate file and a key file, and issues certificates for nodes and clients. Keys are ECDSA
+//! over P-256, which all current TLS software supports.
 //!
-//! Each file is written under a temporary name and then renamed, and only its owner may read it. A
-//! crash leaves the old or the new file. Certificate and key are separate files, so a crash between
-//! them can leave a pair that does not match. A node that loads such a pair reports it and keeps
-//! the previous one. Running the same command again repairs it.
+//! Each file is written under a temporary name and then renamed, so a crash leaves either the old
+//! or the new content. Only the file's owner may read it. A certificate and its key are separate
+//! files, so a crash between the two writes can leave a mismatched pair. A node that loads such a
+//! pair reports the error and keeps its previous certificate. Running the same command again
+//! repairs the pair.
 
 #![forbid(unsafe_code)]
 
@@ -26,16 +28,18 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 use x509_parser::time::ASN1Time;
 use zeroize::Zeroizing;
 
-/// The authority's certificate, which all nodes and clients need.
+/// The file name of the CA certificate, which all nodes and clients need.
 pub const CA_CERTIFICATE_FILE: &str = "ca.pem";
-/// The authority's key. Anyone with this file can issue certificates for any name.
+/// The file name of the CA's private key. Anyone with this file can issue certificates for any
+/// name.
 pub const CA_KEY_FILE: &str = "ca-key.pem";
 /// The PEM label of a revocation list.
 const CRL_PEM_LABEL: &str = "X509 CRL";
 /// How far a certificate's validity is backdated, to allow for clock skew.
 const BACKDATE_MARGIN: Duration = Duration::from_secs(5 * 60);
 
-/// Longest lifetime, a hundred years: a certificate's dates have four digits for the year.
+/// The maximum validity period, about 100 years. The limit keeps expiry dates within the four-digit
+/// years of X.509.
 const LIFETIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
 
 /// Why a certificate can't be issued, read or written.
@@ -58,10 +62,10 @@ pub enum PkiError {
         /// Advice for the operator.
         advice: &'static str,
     },
-    /// A name that a certificate can't contain.
+    /// A requested name is not a valid DNS name, IP address or URI.
     #[error("\"{0}\" is not valid in a certificate: write a DNS name, an IP address or a URI")]
     Name(String),
-    /// The authority's files have the wrong content.
+    /// A certificate or key file has invalid content.
     #[error("{} {problem}", path.display())]
     Authority {
         /// The file.
@@ -79,7 +83,7 @@ fn invalid_file(path: &Path, problem: impl Into<String>) -> PkiError {
     PkiError::Authority { path: path.to_owned(), problem: problem.into() }
 }
 
-/// The use of a certificate.
+/// The role for which a certificate is issued. It determines the extended key usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     /// A node, which accepts connections and calls other nodes.
@@ -94,7 +98,7 @@ pub struct IssuedCertificate {
     pub certificate: String,
     /// Its private key.
     pub key: Zeroizing<String>,
-    /// End of its validity, in milliseconds since 1970.
+    /// The certificate's expiry time, in milliseconds since the Unix epoch.
     pub ends_at_unix_ms: u64,
 }
 
@@ -113,21 +117,24 @@ impl Authority {
     pub fn new(name: &str, lifetime: Duration) -> Result<(Self, IssuedCertificate), PkiError> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
+        // A path length of 0 forbids intermediate authorities.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         set_validity(&mut params, lifetime);
         let ends_at = params.not_after.unix_timestamp();
+
         let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?.pem();
         let text = Zeroizing::new(key.serialize_pem());
         let ends_at_unix_ms = expiry_unix_ms(&params);
         let issued =
             IssuedCertificate { certificate: certificate.clone(), key: text, ends_at_unix_ms };
+
         let issuer = Issuer::new(params, key);
         Ok((Self { certificate, issuer, ends_at }, issued))
     }
 
-    /// Reads the authority in a directory.
+    /// Loads the authority from its certificate and key files in `dir`.
     ///
     /// # Errors
     /// Fails if a file is unreadable or invalid, the key doesn't match, or the certificate has
@@ -137,21 +144,25 @@ impl Authority {
         let key_path = dir.join(CA_KEY_FILE);
         let certificate = read(&ca_path)?;
         let key = read(&key_path)?;
+
         let key = KeyPair::from_pem(&key);
         let key = key.map_err(|error| {
             invalid_file(&key_path, format!("contains no private key: {error}"))
         })?;
+
         let (_, pem) = parse_x509_pem(certificate.as_bytes())
             .map_err(|_| invalid_file(&ca_path, "contains no certificate"))?;
         let parsed = pem.parse_x509();
         let parsed =
             parsed.map_err(|error| invalid_file(&ca_path, format!("can't be read: {error}")))?;
+
         if parsed.public_key().subject_public_key.data.as_ref() != key.public_key_raw() {
             return Err(invalid_file(
                 &key_path,
                 format!("is not the key of {}", ca_path.display()),
             ));
         }
+
         let ends_at = parsed.validity().not_after.timestamp();
         if ends_at < ASN1Time::now().timestamp() {
             let ended = parsed.validity().not_after;
@@ -160,6 +171,7 @@ impl Authority {
                 format!("expired on {ended}: create a new authority"),
             ));
         }
+
         let issuer = Issuer::from_ca_cert_pem(&certificate, key)?;
         Ok(Self { certificate: certificate.to_string(), issuer, ends_at })
     }
@@ -177,11 +189,12 @@ impl Authority {
         Ok(pem.parse_x509().map_err(|_| damaged())?.subject().to_string())
     }
 
-    /// Issues a certificate with these names; the first one also becomes its common name. It never
-    /// outlives the authority.
+    /// Issues a certificate with `names` as its subject alternative names. The first name is also
+    /// the common name. The certificate expires after `lifetime`, or with the authority if that is
+    /// earlier.
     ///
     /// # Errors
-    /// [`PkiError::Name`] if a certificate can't contain a name.
+    /// Returns [`PkiError::Name`] if a name is not a valid DNS name, IP address or URI.
     pub fn issue(
         &self,
         purpose: Purpose,
@@ -195,6 +208,7 @@ impl Authority {
             params.distinguished_name = rcgen::DistinguishedName::new();
             params.distinguished_name.push(DnType::CommonName, first.as_str());
         }
+
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -204,11 +218,14 @@ impl Authority {
             }
             Purpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
+
         set_validity(&mut params, lifetime);
+        // A certificate must not outlive its authority.
         if params.not_after.unix_timestamp() > self.ends_at {
             let excess = self.ends_at - params.not_after.unix_timestamp();
             params.not_after -= Duration::from_secs(excess.unsigned_abs());
         }
+
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?.pem();
         let key = Zeroizing::new(key.serialize_pem());
@@ -220,7 +237,8 @@ impl Authority {
 /// in [`CA_CERTIFICATE_FILE`]. Returns the path of that file.
 ///
 /// # Errors
-/// [`PkiError`] names the unusable file.
+/// Fails if a file can't be read, parsed or written, or if another authority issued one of the
+/// certificates. The error names the file.
 pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError> {
     let authority = Authority::read(dir)?;
     let ca_path = dir.join(CA_CERTIFICATE_FILE);
@@ -231,6 +249,8 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
         reason_code: None,
         invalidity_date: None,
     };
+
+    // Split the CA file into the entries of this authority's CRL, and all other PEM text.
     let mut other_pem = String::new();
     let mut revoked_by_serial = BTreeMap::new();
     let begin = format!("-----BEGIN {CRL_PEM_LABEL}-----");
@@ -241,6 +261,7 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
             continue;
         };
         other_pem.push_str(before);
+
         let text = format!("{begin}{text}");
         let unreadable =
             || invalid_file(&ca_path, "contains a list of revoked certificates that can't be read");
@@ -252,12 +273,15 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
             other_pem.push_str(&text);
             continue;
         }
+
         for entry in list.iter_revoked_certificates() {
             let serial = entry.raw_serial();
             let revoked_at = entry.revocation_date.to_datetime();
             revoked_by_serial.insert(serial.to_vec(), revoked(serial, revoked_at));
         }
     }
+
+    // Add the new certificates. One that is already listed keeps its revocation time.
     for path in certificates {
         let text = read(path)?;
         let parsed = parse_x509_pem(text.as_bytes());
@@ -267,10 +291,13 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
             let problem = format!("was not issued by the authority in {}", dir.display());
             return Err(invalid_file(path, problem));
         }
+
         revoked_by_serial
             .entry(parsed.raw_serial().to_vec())
             .or_insert_with_key(|serial| revoked(serial, now));
     }
+
+    // Sign the new CRL, and replace the CA file.
     let list = CertificateRevocationListParams {
         this_update: now - BACKDATE_MARGIN,
         next_update: now + LIFETIME_MAX,
@@ -294,6 +321,7 @@ pub fn read_names(path: &Path) -> Result<Vec<String>, PkiError> {
     let (_, pem) = parse_x509_pem(text.as_bytes())
         .map_err(|_| invalid_file(path, "contains no certificate"))?;
     let parsed = pem.parse_x509().map_err(|_| invalid_file(path, "contains no certificate"))?;
+
     let names = parsed.subject_alternative_name().ok().flatten();
     let names = names.iter().flat_map(|names| &names.value.general_names);
     let names = names.filter_map(|name| match name {
@@ -318,11 +346,14 @@ pub fn write(path: &Path, text: &str, replace: bool, advice: &'static str) -> Re
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     let dir = dir.unwrap_or(Path::new("."));
     std::fs::create_dir_all(dir).map_err(failed)?;
+
+    // Write and fsync a temporary file, and then rename it into place.
     let mut file = tempfile::NamedTempFile::new_in(dir).map_err(failed)?;
     let owner_only = std::fs::Permissions::from_mode(0o600);
     file.as_file().set_permissions(owner_only).map_err(failed)?;
     file.write_all(text.as_bytes()).map_err(failed)?;
     file.as_file().sync_all().map_err(failed)?;
+
     if replace {
         return file.persist(path).map(drop).map_err(|error| failed(error.error));
     }
@@ -338,7 +369,7 @@ pub fn write(path: &Path, text: &str, replace: bool, advice: &'static str) -> Re
 /// Removes a file that is no longer needed.
 #[allow(clippy::disallowed_methods, reason = "a tool for operators has no seams")]
 pub fn remove(path: &Path) {
-    // A file that remains is harmless.
+    // Ignore errors, because a leftover file does no harm.
     let _ = std::fs::remove_file(path);
 }
 
@@ -347,15 +378,20 @@ fn read(path: &Path) -> Result<Zeroizing<String>, PkiError> {
     text.map(Zeroizing::new).map_err(|source| PkiError::File { path: path.to_owned(), source })
 }
 
+/// Parses a subject alternative name: an IP address, a URI, or a DNS name with an optional
+/// wildcard.
 fn parse_san(name: &str) -> Result<SanType, PkiError> {
     let invalid_name = || PkiError::Name(name.to_owned());
     if let Ok(ip) = name.trim_matches(['[', ']']).parse() {
         return Ok(SanType::IpAddress(ip));
     }
+
     let text = Ia5String::try_from(name).map_err(|_| invalid_name())?;
     if name.contains("://") {
         return Ok(SanType::URI(text));
     }
+
+    // DNS allows 63 bytes per label, and 253 for the whole name.
     let label = |label: &str| {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
         !label.is_empty() && label.len() < 64 && label.chars().all(is_allowed)
@@ -394,16 +430,21 @@ mod tests {
         write(&dir.path().join(CA_CERTIFICATE_FILE), &issued.certificate, false, "").unwrap();
         write(&dir.path().join(CA_KEY_FILE), &issued.key, false, "").unwrap();
         let authority = Authority::read(dir.path()).unwrap();
+
         let requested = names(&["node1.example", "spiffe://example/node", "127.0.0.1", "::1"]);
         let leaf = authority.issue(Purpose::Node, &requested, 100 * DAY).unwrap();
         let path = dir.path().join("new/node.pem");
         write(&path, &leaf.certificate, false, "").unwrap();
         assert_eq!(read_names(&path).unwrap(), requested);
+
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
+
         let (_, pem) = parse_x509_pem(leaf.certificate.as_bytes()).unwrap();
         let ends = pem.parse_x509().unwrap().validity().not_after.timestamp();
-        assert_eq!(ends, authority.ends_at, "no certificate outlives its authority");
+        assert_eq!(ends, authority.ends_at, "the certificate must expire with its authority");
+
+        // An existing file is overwritten only if `replace` is set.
         assert!(matches!(write(&path, "x", false, ""), Err(PkiError::Exists { .. })));
         write(&path, "x", true, "").unwrap();
     }
@@ -424,6 +465,7 @@ mod tests {
         let (_, other) = Authority::new("other", DAY).unwrap();
         write(&dir.path().join(CA_CERTIFICATE_FILE), &one.certificate, false, "").unwrap();
         write(&dir.path().join(CA_KEY_FILE), &other.key, false, "").unwrap();
+
         let error = Authority::read(dir.path()).map(drop).unwrap_err().to_string();
         assert!(error.contains("is not the key of"), "{error}");
     }

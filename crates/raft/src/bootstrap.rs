@@ -15,11 +15,14 @@
 //!  4 all accepted: raft.initialize(all)                  start consensus, wait for the leader
 //! ```
 //!
-//! Each directory is stamped with an identity once, and a cluster starts only after all its first
-//! members are stamped. So two clusters never share a member, whatever the flags, the network and
-//! the start order: **two attempts can block each other, but they can't cause a split brain**. No
-//! node removes a stamp. If an attempt is stuck, the operator empties the directories, which hold
-//! no data yet.
+//! A *probe* asks a node for its identity and its cluster. To *stamp* a data directory is to write
+//! the identity durably to its `STAMP` file.
+//!
+//! Each directory is stamped only once, and a cluster starts only after all its initial members are
+//! stamped. So two clusters never share a member, whatever the flags, the network and the start
+//! order: **two attempts can block each other, but they can't cause a split brain**. A node never
+//! removes its stamp. If an attempt is stuck, the operator empties the directories, which hold no
+//! data yet.
 //!
 //! What a crash leaves behind:
 //!
@@ -35,9 +38,9 @@
 //! | 4, after it | the initiator has a log | it is a member like any other |
 //! | later, and the log is lost | a stamp with an incarnation, no log | stops with an error |
 //!
-//! Between 3 and 4 each node marks its log and its stamp as having taken part in consensus. This
-//! mark distinguishes the last row from those before it: see [`jeton_storage::ownership`]. So a log
-//! that is empty here is new.
+//! Between steps 3 and 4, each node records in both its log and its stamp that it has taken part in
+//! consensus. That record distinguishes a lost log (the table's last row) from a log that was never
+//! written: see [`jeton_storage::ownership`]. So this module can treat an empty log as new.
 //!
 //! **Manual bootstrap.** Nodes started with `expect` 0 form no cluster on their own. The operator
 //! sends one of them an init request with the list of members (`cluster init`). That node becomes
@@ -53,10 +56,10 @@
 //! | 2, 3 | plan and stamp of C | continues with C at 3, refuses other requests |
 //! | 4 | the same, and a log | ignores the plan |
 //!
-//! If two nodes receive an init request at once, each needs to stamp both directories, and stamps
-//! its own first. So at most one succeeds. A node whose offer is refused keeps running and retries,
-//! so that its operator can read the reason. A node that accepts an offer before it has stamped its
-//! own directory takes the offered identity.
+//! If two nodes receive an init request at once, each needs both directories stamped with its own
+//! cluster id, and stamps its own directory first. So at most one of them succeeds. A node whose
+//! offer is refused keeps running and retries, so that its operator can read the reason. A node
+//! that accepts an offer before it has stamped its own directory takes the offered identity.
 //!
 //! **DNS discovery.** If `join` is one name that resolves to all nodes, or an SRV name, no node has
 //! a list. Each node resolves the name, probes the addresses and counts the responses. When all
@@ -64,15 +67,16 @@
 //! init request. No node proceeds while the name may resolve to more nodes, because unreachable
 //! nodes may already have a cluster.
 //!
-//! An offer repeats the boot id that its receiver returned to a probe. So an offer that was delayed
-//! until the receiver had lost its disk does not stamp the new disk.
+//! An offer contains the boot id from the receiver's probe response, and the boot id changes with
+//! each start. So if the receiver restarts with an empty disk while an offer is in flight, the old
+//! offer can't stamp the new disk.
 //!
-//! **An empty directory at a remembered address.** An empty node may find a formed cluster that has
-//! its address among the members. Then it has lost its disk, and with it the votes that it gave, so
-//! it stops with an error. The operator removes that member and adds the node as a new one. A node
-//! that finds a cluster which doesn't know it waits to be added. It also waits if the cluster has
-//! no leader, since the list of members there may be out of date. Waiting is always safe: an empty
-//! node votes for nobody.
+//! **An empty directory at a member's address.** An empty node may find an existing cluster that
+//! lists its address as a member. The node has then lost its disk, including its Raft votes, so it
+//! stops with an error. The operator removes that member and adds the node as a new one. If the
+//! cluster doesn't list the node, the node waits to be added. It also waits if the cluster has no
+//! leader, because the member list may then be out of date. Waiting is always safe, because an
+//! empty node never votes.
 //!
 //! **Node ids.** First members have the ids 1 to [`FIRST_MEMBERS_MAX`]. A node that is added later
 //! gets [`FIRST_MEMBERS_MAX`] + the index of an entry that the leader commits only for this purpose
@@ -116,17 +120,20 @@ use crate::types::{Member, NodeId};
 pub use join::{Invitation, JoinError, offer_membership};
 pub use start_progress::{InitError, Phase, StartProgress, StartState};
 
-/// Largest number of first members. The ids up to this number are reserved for them.
+/// The maximum number of initial members of a cluster. Node ids up to this number are reserved for
+/// them.
 pub const FIRST_MEMBERS_MAX: u64 = 100;
 
-/// How often waiting nodes probe the others.
+/// The interval at which a node without a cluster asks its peers for their identity and cluster.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// Timeout of one probe.
+/// Timeout for asking one peer for its identity and cluster.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout of an offer. It includes the time that the receiver needs to stamp its directory.
+/// Timeout for offering an identity to a node. It includes the time that the receiver needs to
+/// write the identity to disk.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Derives a node id from the log index of the entry committed for it. No index is committed twice.
+/// Returns the id of an added node, given the log index of the entry that was committed to reserve
+/// it. The id is unique, because no index is committed twice.
 pub fn node_id_at(index: u64) -> NodeId {
     FIRST_MEMBERS_MAX + index
 }
@@ -134,7 +141,7 @@ pub fn node_id_at(index: u64) -> NodeId {
 /// The bootstrap flags, which are identical on every node.
 #[derive(Debug, Clone, Default)]
 pub struct Flags {
-    /// Number of first members. With 0, the node waits for `cluster add` or `cluster init`.
+    /// The number of initial members. With 0, the node waits for `cluster add` or `cluster init`.
     pub expect: usize,
     /// The first members' peer addresses, including this node's, or one name that resolves to all
     /// of them.
@@ -142,7 +149,8 @@ pub struct Flags {
 }
 
 impl Flags {
-    /// Returns whether `join` is one DNS name for all first members, whatever it resolves to now.
+    /// Returns whether `join` is a single DNS name that stands for all initial members. This
+    /// depends only on the flags, not on what the name resolves to.
     fn uses_discovery(&self) -> bool {
         self.expect > 0 && resolver::uses_dns_discovery(self.expect, &self.join)
     }
@@ -153,8 +161,8 @@ impl Flags {
 pub struct BootstrapOutcome {
     /// The node's id and its cluster.
     pub identity: Identity,
-    /// `Some` on the initiator: it initialises consensus with these members, itself included.
-    /// `None`: the node starts consensus and waits for the others.
+    /// The members with which this node must initialise Raft, including itself. Only the node that
+    /// forms the cluster gets `Some`. Every other node starts Raft and waits to be contacted.
     pub first_members: Option<BTreeMap<NodeId, Member>>,
 }
 
@@ -170,27 +178,33 @@ pub async fn form(
     clock: Arc<dyn Clock>,
     progress: &Arc<StartProgress>,
 ) -> Result<BootstrapOutcome, BootstrapError> {
-    // A member ignores the flags, which may contain outdated addresses. It must never enter
-    // `Phase::Waiting`, because operators are advised that they can empty a waiting node's
-    // directory.
+    // A node that is already a member ignores the flags, which may contain outdated addresses. It
+    // must never report `Phase::Waiting`, because operators are advised that it is safe to empty a
+    // waiting node's directory.
     if let Some(identity) = join_handler.identity().filter(|_| join_handler.formed()) {
         progress.change(|state| {
             (state.phase, state.identity) = (Phase::Recovering, Some(identity));
         });
         return Ok(BootstrapOutcome { identity, first_members: None });
     }
+
     let first_members = first_members(&progress.flags, &join_handler.member().peer_addr)?;
     let uses_discovery = progress.flags.uses_discovery();
+    // With DNS discovery the members are not known yet, so the node waits as for `cluster init`.
     let expect = if uses_discovery { 0 } else { progress.flags.expect };
     join_handler.set_expected_members(expect, first_members.clone());
+
     let client = JoinClient::new(connector);
     let join_handler = Arc::clone(join_handler);
+
+    // Load the plan of a `cluster init` that a crash may have interrupted.
     let plan = Arc::clone(&join_handler).plan().await.map_err(BootstrapError::Plan)?;
     let identity = join_handler.identity();
     let forming = plan.as_ref().map(|plan| plan.members.clone());
     progress.change(|state| {
         (state.phase, state.identity, state.forming) = (Phase::Waiting, identity, forming);
     });
+
     let progress = Arc::clone(progress);
     Bootstrap { expect, first_members, plan, join_handler, client, resolver, clock, progress }
         .run()
@@ -211,15 +225,15 @@ pub enum BootstrapError {
     /// The flags contradict each other.
     #[error("{0}")]
     Config(String),
-    /// This node lost its disk.
+    /// This node's directory is empty, but a cluster lists its address as a member.
     #[error(
         "the data directory is empty, but {address} is node {node} of cluster {cluster}: its data \
          and votes are lost. Remove that member (jeton cluster remove {node}), then add this node \
          as a new one (jeton cluster add {address} --voter)"
     )]
     LostDisk { cluster: ClusterId, node: NodeId, address: String },
-    /// The initiator's log is lost. Its stamp exists, but isn't marked as having taken part in
-    /// consensus.
+    /// This node formed a cluster that is now running, but has lost its log. Its `STAMP` file
+    /// exists, but doesn't record that the node took part in consensus.
     #[error(
         "cluster {cluster} runs at {address}, and this node formed it, but its log is empty: its \
          data was lost. Empty the data directory, remove node 1 from the cluster and add this \
@@ -238,10 +252,10 @@ pub enum BootstrapError {
     /// The plan of `cluster init` can't be read or written.
     #[error("the file with the plan of the new cluster can't be read or written")]
     Plan(#[source] io::Error),
-    /// The directory can't be stamped.
+    /// The node's identity can't be written to the `STAMP` file of its data directory.
     #[error("the STAMP of the data directory can't be written")]
     Stamp(#[source] DataDirError),
-    /// The system refused a thread or a random number.
+    /// The operating system failed to start a thread or to provide random bytes.
     #[error("the operating system refused a thread or a random number")]
     Worker(#[source] io::Error),
 }
@@ -262,6 +276,7 @@ struct Bootstrap {
 
 impl Bootstrap {
     async fn run(&self) -> Result<BootstrapOutcome, BootstrapError> {
+        // The node already has an identity. If it was forming a cluster, it resumes the offers.
         if let Some(identity) = self.join_handler.identity() {
             let members = match &self.plan {
                 // Resume a `cluster init` that a crash interrupted.
@@ -269,6 +284,7 @@ impl Bootstrap {
                 None if self.is_initiator() && identity.node == 1 => &self.first_members,
                 None => return Ok(BootstrapOutcome { identity, first_members: None }),
             };
+
             let cluster = identity.cluster;
             let has_other_flags = self.expect > 0 && self.first_members != *members;
             if has_other_flags || with_members_digest(cluster, members) != cluster {
@@ -276,15 +292,20 @@ impl Bootstrap {
             }
             return self.offer_to_all(identity, members).await;
         }
+
         if !self.is_initiator() {
             return self.wait_for_identity().await;
         }
+
         if let Some(identity) = self.wait_for_first_members().await? {
             return Ok(BootstrapOutcome { identity, first_members: None });
         }
+
+        // Step 2: create the cluster id, and store this node's identity.
         let cluster = self.new_cluster(&self.first_members)?;
         let identity = self.stamp_own(Identity { cluster, node: 1 }).await?;
-        // An existing cluster may have stamped this node first.
+        // An existing cluster may have added this node in the meantime. The node then keeps that
+        // identity, and doesn't form a new cluster.
         if identity.cluster != cluster {
             return Ok(BootstrapOutcome { identity, first_members: None });
         }
@@ -313,28 +334,37 @@ impl Bootstrap {
         if !self.are_members_available(members).await? || !self.progress.commit_request(members) {
             return Ok(None);
         }
+
+        // Save the plan before the identity, so that the node can resume after a crash.
         let cluster = self.new_cluster(members)?;
         let plan = InitPlan { cluster, members: members.to_vec() };
         Arc::clone(&self.join_handler).save_plan(plan).await.map_err(BootstrapError::Plan)?;
         let node = node_id_in_list(members, &self.join_handler.member().peer_addr);
         let identity = self.stamp_own(Identity { cluster, node }).await?;
         self.progress.change(|state| state.identity = Some(identity));
+
+        // The node accepted another node's offer first, so it joins that cluster instead.
         if identity.cluster != cluster {
             self.progress.refuse_as_superseded(identity);
             return Ok(Some(BootstrapOutcome { identity, first_members: None }));
         }
+
         self.progress.change(|state| state.forming = Some(members.to_vec()));
         self.offer_to_all(identity, members).await.map(Some)
     }
 
-    /// Returns whether all members respond and none is stamped. If a member is stamped, drops the
-    /// init request and forgets the probe results, so that a corrected list can still succeed.
+    /// Returns whether all `members` respond, and none has an identity yet. If one of them can't
+    /// join, refuses the init request. A cluster that is found here is not remembered, so that a
+    /// request with a corrected list can still succeed.
     async fn are_members_available(&self, members: &[String]) -> Result<bool, BootstrapError> {
         let responses = self.probe_all(members).await;
         self.progress.record_absent(members, self.progress.state().missing);
+
+        // Fail if an existing cluster lists this node, which means that its disk was lost.
         for response in responses.iter().filter_map(|(_, response)| response.as_ref()) {
             self.existing_cluster(response)?;
         }
+
         let refusal = match self.join_handler.foreign_cluster() {
             Some(cluster) => Some(format!("cluster {cluster} exists already")),
             None => responses
@@ -345,11 +375,13 @@ impl Bootstrap {
             self.progress.refuse(message);
             return Ok(false);
         }
+
         Ok(responses.iter().all(|(_, response)| response.is_some()))
     }
 
-    /// Step 1: waits until all others reply and none is in a cluster. Returns this node's identity
-    /// if a cluster adds it meanwhile.
+    /// Waits until all other initial members respond and none belongs to a cluster (step 1), and
+    /// then returns `None`. If an existing cluster adds this node meanwhile, returns the assigned
+    /// identity.
     async fn wait_for_first_members(&self) -> Result<Option<Identity>, BootstrapError> {
         loop {
             let responded = self.probe_others(&self.first_members).await?;
@@ -373,16 +405,19 @@ impl Bootstrap {
                 stamped = self.poll_for_stamp() => stamped,
                 () = self.progress.wait_for_request() => None,
             };
+
             if let Some(identity) = stamped {
                 self.progress.refuse_as_superseded(identity);
                 return Ok(BootstrapOutcome { identity, first_members: None });
             }
+
             match self.progress.requested_members() {
                 Some(members) => {
                     if let Some(formed) = self.try_init(&members).await? {
                         return Ok(formed);
                     }
-                    // The nodes may have moved: resolve the names again.
+                    // Drop a request that came from DNS discovery, so that the next iteration
+                    // resolves the names again. The nodes' addresses may have changed.
                     self.progress.drop_unwanted_request();
                 }
                 None if self.expect > 0 => drop(self.probe_others(&self.first_members).await?),
@@ -391,6 +426,8 @@ impl Bootstrap {
         }
     }
 
+    /// Stores `identity` in the data directory, unless it already has one. Returns the stored
+    /// identity.
     async fn stamp_own(&self, identity: Identity) -> Result<Identity, BootstrapError> {
         let stamped = Arc::clone(&self.join_handler).stamp_initiator(identity).await;
         stamped.map_err(BootstrapError::Worker)?.map_err(BootstrapError::Stamp)
@@ -404,6 +441,7 @@ impl Bootstrap {
         let listed_count = found.nodes;
         let is_resolved = found.failures.is_empty();
         self.progress.change(|state| state.unresolved = found.failures.into_iter().collect());
+
         let found: Vec<_> = found.addresses.into_iter().collect();
         let responses = self.probe_all(&found).await;
         let own_address = &self.join_handler.member().peer_addr;
@@ -412,9 +450,12 @@ impl Bootstrap {
             self.record_existing_cluster(response)?;
             reachable.insert(response.member.peer_addr.clone());
         }
+
         if !flags.uses_discovery() || self.join_handler.foreign_cluster().is_some() {
             return Ok(());
         }
+
+        // Form a cluster only if exactly the expected number of nodes is reachable.
         let all_responded = is_resolved && responses.iter().all(|(_, response)| response.is_some());
         if reachable.len() > flags.expect {
             let reachable = reachable.into_iter().collect::<Vec<_>>().join(", ");
@@ -431,7 +472,8 @@ impl Bootstrap {
             ));
         } else if reachable.len() == flags.expect
             && reachable.first() == Some(own_address)
-            // If discovery found no node at all, not even this one, other nodes may still exist.
+            // Require that the name led to at least one node, possibly this one. Otherwise DNS may
+            // be hiding nodes that already exist.
             && (responses.iter().any(|(_, response)| response.is_some())
                 || found.contains(own_address))
         {
@@ -440,6 +482,8 @@ impl Bootstrap {
         Ok(())
     }
 
+    /// Waits up to [`PROBE_INTERVAL`] for this node to accept an offer, and returns its new
+    /// identity.
     async fn poll_for_stamp(&self) -> Option<Identity> {
         timeout(PROBE_INTERVAL, self.join_handler.stamped()).await.ok()
     }
@@ -467,6 +511,7 @@ impl Bootstrap {
             (address, response.ok())
         });
         let responses = futures::future::join_all(probes).await;
+
         let missing = responses.iter().filter(|(_, response)| response.is_none());
         let missing = missing.map(|(address, _)| (*address).clone()).collect();
         self.progress.change(|state| state.missing = missing);
@@ -479,13 +524,15 @@ impl Bootstrap {
         &self,
         response: &ProbeResponse,
     ) -> Result<Option<ClusterId>, BootstrapError> {
-        // If an offer has arrived meanwhile, the cluster lists this node legitimately.
+        // If this node has accepted an offer since the probe, it is expected to be in the member
+        // list, and has not lost its disk.
         let found =
             response.identity.filter(|_| response.formed && self.join_handler.identity().is_none());
         let Some(Identity { cluster, .. }) = found else { return Ok(None) };
+
         let own_address = &self.join_handler.member().peer_addr;
-        // A node without a leader may have been removed, and its list of members may be out of
-        // date.
+        // Trust the member list only if the probed node knows a leader. Otherwise that node may
+        // have been removed, and its list may be out of date.
         let remembered =
             response.view.members.iter().find(|(_, member)| member.peer_addr == *own_address);
         match remembered.filter(|_| response.view.leader.is_some()) {
@@ -502,6 +549,7 @@ impl Bootstrap {
     /// if the cluster already lists this node.
     fn record_existing_cluster(&self, response: &ProbeResponse) -> Result<(), BootstrapError> {
         let Some(cluster) = self.existing_cluster(response)? else { return Ok(()) };
+
         let own_address = &self.join_handler.member().peer_addr;
         let at = &response.member.peer_addr;
         self.progress.change(|state| state.foreign = Some((cluster, at.clone())));
@@ -516,7 +564,8 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Steps 3 and 4: offers each first member its identity until all have accepted.
+    /// Offers each initial member its identity, and retries until all have accepted (step 3).
+    /// Returns the members with which to initialise Raft (step 4).
     async fn offer_to_all(
         &self,
         identity: Identity,
@@ -539,6 +588,7 @@ impl Bootstrap {
                 }
                 sleep(PROBE_INTERVAL).await;
             };
+
             self.progress.change(|state| state.missing.retain(|missing| missing != address));
             members.insert(node, member);
         }
@@ -550,7 +600,8 @@ impl Bootstrap {
         self.progress.state().forming.is_some()
     }
 
-    /// Sends one offer. Returns `None` if the node is unreachable or asks for a retry.
+    /// Offers the identity `offered` to the node at `address`. Returns that node's addresses if it
+    /// accepts, or `None` if it is unreachable or asks for a retry.
     async fn offer(
         &self,
         offered: Identity,
@@ -560,12 +611,14 @@ impl Bootstrap {
         let response = match self.client.probe(address, PROBE_TIMEOUT).await {
             Ok(response) => response,
             Err(error) => {
-                // The progress reports which nodes are missing.
+                // Debug level is enough, because the startup status lists the unreachable nodes.
                 tracing::debug!(%error, "one of the first members does not answer yet");
                 self.progress.change(|state| state.missing = vec![address.to_owned()]);
                 return Ok(None);
             }
         };
+
+        // The cluster is already running, so this node formed it earlier and has lost its log.
         if response.formed
             && response.identity.is_some_and(|found| found.cluster == offered.cluster)
         {
@@ -573,6 +626,7 @@ impl Bootstrap {
             let address = address.to_owned();
             return Err(BootstrapError::LostLog { cluster, address });
         }
+
         let offer = Offer {
             purpose: Purpose::Bootstrap { expected: list.to_vec() },
             identity: offered,
@@ -580,6 +634,7 @@ impl Bootstrap {
             address: address.to_owned(),
             boot_id: response.boot_id,
         };
+
         match self.client.offer(&offer, OFFER_TIMEOUT).await {
             Ok(OfferResponse::Accepted) => Ok(Some(response.member)),
             Ok(OfferResponse::Refused(reason)) => Err(BootstrapError::Refused {
@@ -618,13 +673,17 @@ fn sorted_addresses(flags: &Flags, own_address: &str) -> Vec<String> {
     addresses
 }
 
+/// Validates the flags, and returns the sorted addresses of the initial members. With DNS discovery
+/// the list is empty.
 fn first_members(flags: &Flags, own_address: &str) -> Result<Vec<String>, BootstrapError> {
     if flags.uses_discovery() {
         return Ok(Vec::new());
     }
+
     let addresses = sorted_addresses(flags, own_address);
     let listed_count = addresses.len();
     let expect = flags.expect;
+
     if expect as u64 > FIRST_MEMBERS_MAX {
         let message = format!("a cluster starts with at most {FIRST_MEMBERS_MAX} nodes");
         return Err(BootstrapError::Config(message));
@@ -645,8 +704,8 @@ fn first_members(flags: &Flags, own_address: &str) -> Result<Vec<String>, Bootst
     Ok(addresses)
 }
 
-/// Returns why the node at `address` can't be a first member: it is already stamped, or advertises
-/// another address.
+/// Returns why the node at `address` can't be an initial member: it already has an identity, or
+/// advertises a different address. Returns `None` if the node is eligible.
 fn ineligibility_reason(address: &str, response: &ProbeResponse) -> Option<String> {
     let own_address = &response.member.peer_addr;
     if own_address != address {
@@ -659,14 +718,16 @@ fn ineligibility_reason(address: &str, response: &ProbeResponse) -> Option<Strin
     ))
 }
 
-/// Puts a digest of the first members' addresses into the last four bytes of a cluster id. So the
-/// initiator's stamp also shows which flags it began with.
+/// Replaces the last four bytes of a cluster id by a hash of the initial members' addresses. After
+/// a restart, the node that forms the cluster can then detect from its stored id whether `--join`
+/// changed.
 fn with_members_digest(cluster: ClusterId, first_members: &[String]) -> ClusterId {
     // 32-bit FNV-1a is enough to detect changed flags. It need not be cryptographic.
     let mut hash = 0x811c_9dc5_u32;
     for byte in first_members.iter().flat_map(|a| a.bytes().chain(std::iter::once(0))) {
         hash = (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
     }
+
     let mut bytes = cluster.0;
     bytes[12..].copy_from_slice(&hash.to_be_bytes());
     ClusterId(bytes)

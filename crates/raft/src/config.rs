@@ -16,32 +16,36 @@ use crate::types::command_id::CommandToSkip;
 pub struct NodeConfig {
     /// The directory for all data of this node. Created if it does not exist.
     pub data_dir: PathBuf,
-    /// Keys that encrypt the log and the state. Default: none, and both are plaintext.
+    /// The keys that encrypt the log and the state on disk. By default there are none, and the
+    /// files are not encrypted.
     pub encryption_keys: OperatorKeys,
     /// The address at which the node listens for peers.
     pub peer_listen: SocketAddr,
-    /// The address, `host:port`, at which peers reach this node. Identifies the node in a
-    /// bootstrap, so it must not change then.
+    /// The address, `host:port`, at which peers reach this node. It identifies the node while a new
+    /// cluster forms, so it must not change during that time.
     pub peer_addr: String,
     /// The address, `host:port`, at which clients reach this node.
     pub client_addr: String,
-    /// How many nodes a new cluster waits for. 1: this node alone. 0: join an existing one only.
+    /// The number of initial members of a new cluster. With 1, this node forms a cluster alone.
+    /// With 0, it never forms a cluster on its own.
     pub bootstrap_expect: usize,
     /// Peer addresses of the cluster, identical on every node and including this node's. May also
-    /// be one name that resolves to all of them, or an SRV name (`dns+srv://name`). A member
-    /// contacts these addresses when its own address has changed, or those of all other members
-    /// have.
+    /// be one name that resolves to all of them, or an SRV name (`dns+srv://name`). An existing
+    /// member uses these addresses to find the cluster again after its own address, or the
+    /// addresses of all other members, have changed.
     pub join: Vec<String>,
-    /// Other clusters that are allowed at the addresses in `join`. Finding them doesn't stop
-    /// logins.
+    /// Other clusters that may run at the addresses in `join`. A node normally refuses new logins
+    /// when it detects an older cluster there; the clusters in this list are exempt.
     pub other_clusters: Vec<ClusterId>,
-    /// Commands that this node must never apply, in addition to those of its earlier starts.
+    /// Commands that this node must never apply. They are added to the skipped commands that
+    /// earlier starts have saved in the data directory.
     pub skip_commands: Vec<CommandToSkip>,
     /// The heartbeat interval and election timeouts. Default [`Timers::LOCAL`].
     pub timers: Timers,
     /// Leadership moves to a healthy voter with the highest priority. Default 1.
     pub leader_priority: u32,
-    /// Largest allowed difference between this node's clock and the median. Default 2 s.
+    /// The largest allowed difference between this node's clock and the median of the voters'
+    /// clocks. Default 2 s.
     pub clock_skew_max: Duration,
     /// Approximate memory for the state. Rows that don't fit are read from disk when needed.
     /// Default 1 GiB.
@@ -50,48 +54,53 @@ pub struct NodeConfig {
     pub state_engine: StateEngine,
     /// Bytes of changes in memory that trigger a checkpoint. Default 16 MiB.
     pub checkpoint_bytes: usize,
-    /// Bytes of changes in memory at which applying waits for a checkpoint. Default 256 MiB.
+    /// When the changes held in memory reach this size, the node stops applying entries until a
+    /// checkpoint has been written. Default 256 MiB.
     pub overlay_bytes_max: usize,
-    /// Bytes of log since the last base that trigger a new one. Default 256 MiB.
+    /// The minimum growth of the log, in bytes since the last base file, that triggers a new base
+    /// file. Default 256 MiB.
     pub base_bytes_min: u64,
     /// Length of one log segment. Default 64 MiB.
     pub segment_bytes: u64,
-    /// How often the leader proposes a digest. Default 1 s; zero turns it off.
+    /// How often the leader makes all members compute a digest of their state, to detect
+    /// divergence. Default 1 s; zero disables it.
     pub digest_interval: Duration,
     /// How often the leader proposes a sweep. Default 1 s; zero turns it off.
     pub sweep_interval: Duration,
-    /// Rows that one step of a revocation's sweep examines. Default 250, 1 to 1,000.
+    /// The number of rows that one step examines when it sweeps a revocation by predicate. From 1
+    /// to 1,000; default 250.
     pub revocation_step_rows: u32,
     /// Threads of the separate runtime for consensus and peers. Default 1; 0 runs them on the
     /// caller's runtime.
     pub runtime_threads: usize,
-    /// Whether to record for [`crate::Node::times`] when entries were written and applied. Default:
-    /// no.
+    /// Whether to record when each entry was written and applied, as returned by
+    /// [`crate::Node::times`]. Default `false`.
     pub records_entry_times: bool,
 }
 
-/// A base file of this size takes seconds to read, so it gets an index file.
+/// The size from which a base file gets an index file, because reading it whole would take seconds.
 pub(crate) const LARGE_BASE_BYTES: u64 = 64 << 20;
 
 /// The default leader priority. It also applies to releases that have no such setting.
 pub(crate) const LEADER_PRIORITY_DEFAULT: u32 = 1;
 
-/// A leader that lost its quorum stops its heartbeats for this many times `election_max`. That is
-/// long enough for two elections, each after the last lease that it granted has expired.
+/// A leader that has lost its quorum suspends its heartbeats for this multiple of `election_max`.
+/// That gives the other voters time for two elections, including the wait for the leader lease to
+/// expire before each.
 const QUORUM_LOSS_PAUSE_ELECTIONS: u32 = 8;
 
 /// Minimum time that a node must be unable to serve before it reports itself as not ready. A load
 /// spike or a leader change shouldn't drain its clients.
 const READINESS_TIMEOUT_MIN: Duration = Duration::from_secs(3);
-/// The readiness timeout in multiples of `election_max`. Replacing an unresponsive leader takes
-/// two.
+/// The readiness timeout as a multiple of `election_max`. It exceeds the time to replace an
+/// unresponsive leader, which is up to twice `election_max`.
 const READINESS_TIMEOUT_ELECTIONS: u32 = 3;
 
 /// Raft's heartbeat interval and election timeouts. They must be the same on all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timers {
-    /// Interval of the leader's heartbeats. At least 10 ms, and twice the time of a round trip and
-    /// an fsync of the log.
+    /// The interval of the leader's heartbeats. It must be at least 10 ms, and at least twice as
+    /// long as a round trip plus an fsync of the log.
     pub heartbeat: Duration,
     /// Lower bound of the election timeout. A follower campaigns after it has had no heartbeat for
     /// `election_max` plus a random time between `election_min` and `election_max`. At least three
@@ -120,9 +129,9 @@ impl Timers {
         self.heartbeat / 2
     }
 
-    /// Returns the timeout (three heartbeats) after which followers replace their leader without
-    /// waiting for openraft's timers. Only [`Self::REGIONS`] has one: custom timers apply
-    /// unchanged.
+    /// Returns how long followers wait for a heartbeat before they start an election, bypassing
+    /// openraft's slower timers. This is three heartbeat intervals for [`Self::REGIONS`]. All other
+    /// timers return `None`, and rely on openraft's election timeout alone.
     pub(crate) fn failover_timeout(&self) -> Option<Duration> {
         (*self == Self::REGIONS).then_some(self.election_min)
     }
@@ -175,18 +184,20 @@ impl NodeConfig {
     /// Returns openraft's configuration. Each setting that differs from the default avoids a
     /// pitfall:
     ///
-    /// - `snapshot_policy` `Never`, `max_in_snapshot_log_to_keep` huge: this crate builds bases and
-    ///   purges logs, by bytes. The default keeps 1,000 entries even under `Never`.
-    /// - `replication_lag_threshold` huge: a lagging follower receives log as long as there is log.
-    /// - `enable_leader_restore` off: a restarted leader could serve an older state than clients
-    ///   have already seen.
-    /// - `enable_pre_vote` on: a node that was cut off doesn't depose a healthy leader.
-    /// - `install_snapshot_timeout` long: the transfer itself watches its progress.
-    /// - `enable_heartbeat` off: [`crate::leader::heartbeats`] explains why.
-    /// - `quorum_loss_probe_interval` long: a leader without a quorum stops its heartbeats.
-    ///   Otherwise the few nodes that still receive them would never vote for another. While a
-    ///   majority can elect a leader, no node needs these heartbeats, and the log is replicated all
-    ///   the same.
+    /// - `snapshot_policy` is `Never` and `max_in_snapshot_log_to_keep` is huge, because this crate
+    ///   compacts the log itself, based on its size in bytes. The default would keep only 1,000
+    ///   entries, even with `Never`.
+    /// - `replication_lag_threshold` is huge, so that a lagging follower receives entries instead
+    ///   of a snapshot for as long as the leader has them.
+    /// - `enable_leader_restore` is off, because a restarted leader could serve an older state than
+    ///   clients have already seen.
+    /// - `enable_pre_vote` is on, so that a partitioned node doesn't depose a healthy leader.
+    /// - `install_snapshot_timeout` is long, because the snapshot transfer detects stalls itself.
+    /// - `enable_heartbeat` is off: [`crate::leader::heartbeats`] explains why.
+    /// - `quorum_loss_probe_interval` is long, so that a leader without a quorum stops its
+    ///   heartbeats. Otherwise the few nodes that still receive them would never vote for another
+    ///   candidate. While a majority can elect a leader, no node needs these heartbeats, and log
+    ///   replication continues without them.
     pub(crate) fn openraft(&self, cluster: String) -> openraft::Config {
         let slowdown = if Fault::LateElection.is_planted() { 20 } else { 1 };
         openraft::Config {

@@ -27,8 +27,8 @@ use backlog::BacklogWatch;
 use stalls::Stalls;
 use status::Status;
 
-/// Collects what the other parts know about this node and its cluster, and exchanges it with the
-/// other members.
+/// Collects the health of this node's components, and exchanges health reports with the other
+/// members.
 pub(crate) struct HealthMonitor {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
@@ -38,17 +38,18 @@ pub(crate) struct HealthMonitor {
     membership: Arc<Membership>,
     introductions: Arc<Introductions>,
     names: Arc<MemberNames>,
-    /// How much of the time the host keeps this node from running.
+    /// The share of time in which the host didn't schedule this node.
     stalls: Stalls,
     backlog: BacklogWatch,
-    /// Other clusters found at the addresses of this one.
+    /// Problems that describe other clusters detected at the addresses in `--join`.
     other_clusters: Mutex<Vec<Trouble>>,
     /// Problems that the server layer has reported.
     server_troubles: Mutex<Vec<Trouble>>,
     describe: OnceLock<DescribeNode>,
 }
 
-/// Encodes what the server reports about this node to operators.
+/// A callback of the server layer, which encodes its description of this node for the cluster
+/// status.
 type DescribeNode = Box<dyn Fn(&Status) -> Bytes + Send + Sync>;
 
 impl HealthMonitor {
@@ -78,7 +79,8 @@ impl HealthMonitor {
         }
     }
 
-    /// Sets how the server describes this node. Later calls do nothing.
+    /// Sets the callback that encodes the server's description of this node. Only the first call
+    /// has an effect.
     pub(crate) fn describe_with(&self, describe: DescribeNode) {
         let _ = self.describe.set(describe);
     }

@@ -1,5 +1,6 @@
-//! Consensus for Jeton. A [`Node`] accepts commands, replicates them, applies them in the same
-//! order on every node, and finds points at which reads are safe.
+//! Consensus for Jeton. A [`Node`] accepts commands, replicates them with Raft, and applies them in
+//! the same order on every node. It also determines when the local state is fresh enough for a
+//! read.
 //!
 //! Only this crate uses openraft. `types` defines its generic types with our parameters, and
 //! nothing public here is generic.
@@ -11,7 +12,8 @@
 //!                                                                  └─► jeton_storage::state
 //! ```
 //!
-//! The modules below are layers, the lowest first. A module imports only from those before it.
+//! The modules below are listed as layers, the lowest first. A module imports only from modules
+//! that are listed before it.
 //!
 //! This crate must never evaluate a command itself: only `jeton_core` knows what commands mean.
 
@@ -50,7 +52,7 @@ mod read;
 // The write path: queueing, batching and forwarding commands.
 mod write;
 
-// Changes of the members, of their addresses and of their names.
+// Changes of the membership, and of members' addresses and certificate names.
 mod membership;
 
 // Sweeps, expiry of locks, levels, disk space and backups.

@@ -23,12 +23,13 @@ pub(crate) struct Membership {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
     connector: Arc<dyn Connector>,
-    /// Locked while the members change, and while the level is raised.
+    /// Serialises membership changes and level upgrades.
     change_lock: Mutex<()>,
-    /// Whether this node is a learner that awaits promotion. Persisted in the data directory; an
-    /// offer may change it.
+    /// Whether this node is a learner that is to be promoted once it has caught up. The flag is
+    /// stored in the data directory, and set by the leader's invitation to join.
     wants_vote: Arc<AtomicBool>,
-    /// The node's directory. Weak, since a stopping node releases it.
+    /// The data directory. The reference is weak, so that a stopping node can release the
+    /// directory.
     dir: Weak<DataDir>,
 }
 

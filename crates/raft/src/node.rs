@@ -1,18 +1,19 @@
 //! A node: starts, serves and stops consensus, storage and state machine together.
 //!
-//! Steps of a start, and what a crash after each leaves:
+//! A node starts in these steps, and may crash after any of them:
 //!
-//! 1. Lock the directory: nothing.
-//! 2. Form or join a cluster, and stamp the directory with it: a stamped, empty directory, with
-//!    which the same node begins again.
-//! 3. Open log and state: they complete or undo their own steps.
-//! 4. Mark log, state and stamp as having taken part (see [`jeton_storage::ownership`]). Save
-//!    the commands to skip (see [`crate::store::skipped_commands`]).
-//! 5. Apply the committed entries: the next start applies them again.
-//! 6. Initialise the membership, only on one node of a new cluster: repeatable.
+//! 1. Lock the data directory. A crash leaves nothing behind.
+//! 2. Form or join a cluster, and write the node's identity to the `STAMP` file. After a crash, the
+//!    node starts again with that identity and no data.
+//! 3. Open the log and the state. Each completes or undoes its own interrupted operations.
+//! 4. Record in the log, the state and the `STAMP` file that the node has taken part in consensus
+//!    (see [`jeton_storage::ownership`]). Save the commands to skip (see
+//!    [`crate::store::skipped_commands`]).
+//! 5. Apply the committed entries. After a crash, they are applied again.
+//! 6. On one node of a new cluster, initialise the membership. This step is safe to repeat.
 //!
-//! Public functions return boxed futures. The body of an `async fn` is compiled wherever it is
-//! awaited, with all of consensus behind it.
+//! Public functions return boxed futures to keep build times down. The body of an `async fn`, with
+//! all the consensus code that it calls, would be compiled again in every crate that awaits it.
 
 pub(crate) mod peer_handler;
 mod peer_port;
@@ -75,13 +76,13 @@ pub struct Node {
 
 struct Inner {
     parts: Arc<Parts>,
-    /// Everything that ends with the node, in this order.
+    /// The tasks and resources to release when the node stops. `None` once shutdown has begun.
     resources: Mutex<Option<NodeResources>>,
     runtime: Runtime,
 }
 
-/// The parts of a running node, from the lowest layer up. Only this module sees all of them: each
-/// part and each task receives the ones that it calls.
+/// The components of a running node, from the lowest layer up. Only this module has access to all
+/// of them; each component and task is given just the components that it calls.
 struct Parts {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
@@ -99,14 +100,15 @@ struct Parts {
 /// The tasks and resources of a running node.
 struct NodeResources {
     tasks: Vec<JoinHandle<()>>,
-    /// Sending or dropping it stops the peer server.
+    /// Stops the peer server when a value is sent, or when the sender is dropped.
     server: oneshot::Sender<()>,
     checkpointer: jeton_storage::state::Checkpointer,
     watch: Option<Arc<crate::store::apply_watch::ApplyWatchdog>>,
     data_dir: Arc<jeton_storage::data_dir::DataDir>,
 }
 
-/// The runtime of consensus and peers. It is separate, so that client load can't starve heartbeats.
+/// The Tokio runtime for Raft and the peer protocol. It is separate from the server's runtime, so
+/// that client load can't delay heartbeats.
 struct Runtime {
     handle: tokio::runtime::Handle,
     dedicated: Option<tokio::runtime::Runtime>,
@@ -117,6 +119,7 @@ impl Runtime {
         if threads == 0 {
             return Ok(Self { handle: tokio::runtime::Handle::current(), dedicated: None });
         }
+
         let dedicated = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(threads)
             .thread_name("jeton-raft")
@@ -128,14 +131,15 @@ impl Runtime {
 
 impl Drop for Runtime {
     fn drop(&mut self) {
-        // A plain drop would block, which is not allowed on another runtime.
+        // Dropping a runtime blocks, which Tokio doesn't allow in an async context.
         if let Some(dedicated) = self.dedicated.take() {
             dedicated.shutdown_background();
         }
     }
 }
 
-/// A node that is starting. Dropping it is like a crash, which is safe at every step.
+/// A node that is still starting. Dropping it aborts the start, which is as safe as a crash at any
+/// step.
 pub struct StartingNode {
     progress: Arc<StartProgress>,
     disk: Arc<dyn Disk>,
@@ -160,8 +164,8 @@ impl StartingNode {
         Arc::clone(&self.progress)
     }
 
-    /// Returns the disk for files with secrets in the data directory. It encrypts them if
-    /// encryption is enabled.
+    /// Returns the disk through which to write files with secrets into the data directory. It
+    /// encrypts those files if encryption is enabled.
     #[must_use]
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
@@ -186,8 +190,8 @@ impl StartingNode {
 
 impl Node {
     /// Starts a node. Returns when the node takes part in its cluster and has applied all entries
-    /// that it knows to be committed. With `bootstrap_expect` above 1, all first members must be
-    /// there.
+    /// that it knows to be committed. For a new cluster with `bootstrap_expect` above 1, this waits
+    /// until all initial members are running.
     ///
     /// # Errors
     /// [`StartError`] contains the reason and, where possible, the remedy.
@@ -195,8 +199,8 @@ impl Node {
         Box::pin(async move { Self::begin(config, seams).await?.started().await })
     }
 
-    /// Begins to start a node. Returns when it has its directory and its peer port.
-    /// [`Starting::progress`] reports what it waits for next.
+    /// Starts a node in the background. Returns as soon as it has opened its data directory and its
+    /// peer port. [`StartingNode::progress`] reports what the node is waiting for.
     ///
     /// # Errors
     /// [`StartError`] if the directory is in use or contains other data.
@@ -208,6 +212,7 @@ impl Node {
             let runtime = Runtime::new(config.runtime_threads).map_err(StartError::Thread)?;
             let opened = runtime.handle.spawn(start::open_node(config, seams)).await;
             let opened = opened.map_err(|join| StartError::Consensus(join.to_string()))??;
+
             let progress = Arc::clone(&opened.progress);
             let disk = Arc::clone(&opened.seams.disk);
             let task = runtime.handle.spawn(opened.finish());
@@ -247,11 +252,12 @@ impl Node {
         self.inner.parts.replica.id()
     }
 
-    /// Submits a command. `sink` receives the outcome once, under `tag`. The request's age is the
-    /// age that it states plus the time since `received`, when its caller's message arrived.
+    /// Submits a client's command. `sink` receives the outcome exactly once, together with `tag`.
+    /// `received` is the time at which the request arrived; the time since then is added to the age
+    /// that the request itself states.
     ///
-    /// A rotation is first checked against the local state. If that state decides the outcome, a
-    /// linearizable read serves it without a log entry. Identical rotations share one entry.
+    /// A rotation is first evaluated against the local state. If its outcome needs no write, it is
+    /// served by a linearizable read, without a log entry. Identical rotations share one entry.
     pub fn submit(
         &self,
         command: Command,
@@ -263,7 +269,8 @@ impl Node {
         self.inner.parts.writes.submit(command, Some(received), deadline, tag, sink);
     }
 
-    /// Submits an internal command, which has no queueing delay in a socket to account for.
+    /// Submits a command that the node itself has created. Unlike a client's request, it can't have
+    /// waited in a socket, so it needs no arrival time.
     pub fn submit_internal(&self, command: Command, deadline: Instant, sink: Arc<dyn ReplySink>) {
         self.inner.parts.writes.submit(command, None, deadline, 0, sink);
     }
@@ -273,7 +280,8 @@ impl Node {
     /// for something else, or that change the cluster without a command.
     ///
     /// # Errors
-    /// [`ProposeError`] if the caller may have given up.
+    /// Returns a [`ProposeError`] if the stall was so long that the caller may already have timed
+    /// out.
     pub fn write_deadline(
         &self,
         received: Instant,
@@ -283,10 +291,10 @@ impl Node {
         stalls.shorten_deadline(received, deadline, Instant::now())
     }
 
-    /// Proposes one command of the node itself, and waits for its reply.
+    /// Proposes a command that the node itself has created, and waits for its reply.
     ///
     /// # Errors
-    /// [`ProposeError`]: each variant defines whether it may have taken effect.
+    /// Returns a [`ProposeError`], whose variant shows whether the command may have taken effect.
     pub fn propose(
         &self,
         command: Command,
@@ -295,11 +303,11 @@ impl Node {
         Box::pin(self.inner.parts.writes.propose(command, deadline))
     }
 
-    /// Waits for a point of the requested consistency. [`Node::view`] then shows data that is at
-    /// least that fresh.
+    /// Waits until the local state is fresh enough for a read with `consistency`. A following call
+    /// of [`Node::view`] sees at least that state.
     ///
     /// # Errors
-    /// [`ReadError`] if it can't be reached before the deadline.
+    /// Returns a [`ReadError`] if the state isn't fresh enough before the deadline.
     pub fn read_point(
         &self,
         consistency: Consistency,
@@ -314,7 +322,7 @@ impl Node {
         self.inner.parts.writes.local_checks()
     }
 
-    /// Returns the cluster's time, also on a node that can't keep up.
+    /// Returns the cluster's current time. This works even if the node lags in applying the log.
     ///
     /// # Errors
     /// [`ReadError`] if no leader responds before the deadline.
@@ -322,8 +330,8 @@ impl Node {
         Box::pin(self.inner.parts.reads.time(deadline))
     }
 
-    /// Runs `read` on a consistent view of the state. This blocks applying, so read at most about
-    /// 64 rows, and never nest calls.
+    /// Runs `read` on a consistent view of the state. No entries can be applied meanwhile, so read
+    /// at most about 64 rows, and never nest calls.
     ///
     /// # Errors
     /// [`TablesError`] if the state can't be read.
@@ -357,13 +365,14 @@ impl Node {
     pub fn times(&self, position: Position) -> Option<EntryTimes> {
         let progress = self.inner.parts.replica.progress();
         let base = progress.base.load(Ordering::Acquire);
+        // The high bits of a position are the entry's log index plus the cluster's position base.
         let index = (position.0 >> Position::PLACE_BITS).checked_sub(base)?;
         progress.timeline.as_ref()?.get(index)
     }
 
-    /// Returns a callback that computes how many bytes of optional files should be deleted. It aims
-    /// at 25 % more free space than the `disk_low` threshold, so that such files never trigger that
-    /// warning. The callback doesn't keep the node alive.
+    /// Returns a callback that computes how many bytes of optional files should be deleted to free
+    /// disk space. The target is 25 % more free space than the `disk_low` threshold, so that
+    /// optional files never trigger that warning. The callback doesn't keep the node alive.
     #[must_use]
     pub fn lacking_space(&self) -> Box<dyn Fn() -> u64 + Send> {
         let parts = Arc::downgrade(&self.inner.parts);
@@ -376,22 +385,24 @@ impl Node {
         self.inner.parts.writes.space().needed_space()
     }
 
-    /// Returns a message that names the older cluster, if this cluster is an accidental duplicate
-    /// of it. A duplicate knows none of the older cluster's logins and logouts, so callers must use
-    /// the older cluster. A cluster that was restored or recovered, or that alone has logins, is
-    /// not a duplicate, because the older cluster may be the unwanted one.
+    /// If this cluster is an accidental duplicate of an older cluster, returns a message that names
+    /// the older one. A duplicate knows none of the older cluster's logins and logouts, so callers
+    /// must use the older cluster.
+    ///
+    /// A cluster doesn't count as a duplicate if it was restored or recovered, or if it has logins
+    /// and the older cluster has none. In those cases the older cluster may be the unwanted one.
     #[must_use]
     pub fn duplicate_cluster_reason(&self) -> Option<String> {
         self.inner.parts.replica.yielded().trouble().map(|trouble| trouble.description)
     }
 
-    /// Sets the problems that only the caller can see, until the next call. They appear in
-    /// [`Status::problems`] on this node and on all others.
+    /// Replaces the list of problems that the server layer has detected. They appear in
+    /// [`Status::problems`] on all nodes.
     pub fn set_troubles(&self, troubles: Vec<Trouble>) {
         self.inner.parts.monitor.set_server_troubles(troubles);
     }
 
-    /// Notifies of each change of [`Status::health`].
+    /// Returns a receiver that is notified of each change of [`Status::health`].
     #[must_use]
     pub fn health(&self) -> watch::Receiver<Health> {
         self.inner.parts.replica.watch_health()
@@ -416,8 +427,8 @@ impl Node {
         Box::pin(relay::query_leader(&self.inner.parts.replica, read, deadline))
     }
 
-    /// Forwards an encoded call that may write to the leader, and returns the response. Returns
-    /// `None` if there is no leader or it didn't run the call.
+    /// Forwards an encoded call to the leader, and returns the response. The call may change the
+    /// state. Returns `None` if there is no leader, or the leader didn't run the call.
     ///
     /// # Errors
     /// Returns [`ProposeError::Unknown`] if the leader may have run the call.
@@ -468,9 +479,8 @@ impl Node {
         Box::pin(self.inner.parts.reads.prove_readiness(deadline))
     }
 
-    /// Waits until every member, including learners, has applied `position`. Returns the members
-    /// that have not reported so before the deadline, from the list of members that this node
-    /// knows.
+    /// Waits until every member known to this node, including learners, has applied `position`.
+    /// Returns the members that have not confirmed this by the deadline.
     pub fn wait_for_all(
         &self,
         position: Position,
@@ -481,8 +491,8 @@ impl Node {
         self.on_runtime(all, async move |parts| parts.reads.wait_for_all(position, deadline).await)
     }
 
-    /// Invites the empty node at `member.peer_addr`, and adds it as a learner. Returns its id.
-    /// Only on the leader.
+    /// Adds the empty node at `member.peer_addr` as a learner, and returns its id. Must be called
+    /// on the leader.
     ///
     /// # Errors
     /// Fails if this node is not the leader, the node can't be added, or the deadline passes.
@@ -511,7 +521,7 @@ impl Node {
         })
     }
 
-    /// Makes a learner a voter, if it has caught up. Only on the leader.
+    /// Promotes a learner that has caught up to a voter. Must be called on the leader.
     ///
     /// # Errors
     /// Returns a [`MembersError`], for example if the learner is unknown or lags too far.
@@ -521,7 +531,7 @@ impl Node {
         })
     }
 
-    /// Removes a member permanently. Only on the leader.
+    /// Removes a member permanently. Must be called on the leader.
     ///
     /// # Errors
     /// Returns a [`MembersError`], for example if the remaining voters would have no quorum.
@@ -529,7 +539,7 @@ impl Node {
         self.on_runtime(timed_out, async move |parts| parts.membership.remove(node, deadline).await)
     }
 
-    /// Returns the best voter to hand leadership to. Only on the leader.
+    /// Returns the best voter to transfer leadership to. Must be called on the leader.
     ///
     /// # Errors
     /// Fails if this node is not the leader, or no voter is eligible.
@@ -537,8 +547,8 @@ impl Node {
         self.on_runtime(timed_out, async move |parts| parts.transfer.transfer_target().await)
     }
 
-    /// Transfers leadership to a voter, and waits until that voter leads. For an hour, the cluster
-    /// then doesn't move it to a better voter. Only on the leader.
+    /// Transfers leadership to the voter `to`, and waits until that voter leads. Automatic moves to
+    /// a better voter are then suspended for an hour. Must be called on the leader.
     ///
     /// # Errors
     /// Returns a [`MembersError`], for example if the voter is unreachable or its disk is full.
@@ -552,8 +562,8 @@ impl Node {
         })
     }
 
-    /// Reverts the last jump of the cluster's clock, if the hosts' clocks were wrong then. Returns
-    /// by how much. Only on the leader.
+    /// Reverts the last jump of the cluster's clock, for use when incorrect host clocks caused it.
+    /// Returns how far the clock went back. Must be called on the leader.
     ///
     /// # Errors
     /// Returns a [`MembersError`], for example if there is no jump to revert.
@@ -594,14 +604,14 @@ impl Node {
     /// encrypts the backup with that key.
     ///
     /// # Errors
-    /// Fails on a disk error, or if the state changed too much meanwhile. The latter can be
-    /// retried.
+    /// Fails on a disk error, or if the state changed too much while the base file was built. A
+    /// retry may succeed in the second case.
     pub fn backup(&self, encrypt: bool) -> BoxFuture<'_, std::io::Result<Backup>> {
         self.on_runtime(stopping, async move |parts| backup::create(&parts.replica, encrypt).await)
     }
 
-    /// Stops the node: refuses new commands, finishes those that it proposed, hands leadership over
-    /// and makes its state durable. The second call does nothing.
+    /// Stops the node gracefully: refuses new commands, finishes the commands already proposed,
+    /// transfers leadership, and makes the state durable. Later calls do nothing.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let Some(resources) = self.inner.resources.lock().take() else { return };
@@ -610,7 +620,7 @@ impl Node {
     }
 
     /// Runs `work` on the consensus runtime. If that runtime stops first, returns the result of
-    /// `stopped`.
+    /// `fallback`.
     fn on_runtime<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         stopped: fn(&Parts) -> T,
@@ -635,25 +645,31 @@ fn stopping<T>(_: &Parts) -> std::io::Result<T> {
 
 async fn stop(parts: &Parts, resources: NodeResources) {
     let Parts { replica, reads, writes, transfer, .. } = parts;
+
+    // Finish the pending writes and transfer leadership while Raft is still running.
     replica.begin_shutdown();
     writes.drain().await;
     if replica.leads() {
         transfer.hand_over().await;
     }
+
     if let Err(error) = replica.raft().shutdown().await {
         tracing::warn!(%error, "consensus did not stop cleanly");
     }
     reads.close();
-    // The receiver is gone only if the server has already stopped.
+    // Sending fails only if the peer server has already stopped.
     let _ = resources.server.send(());
     for task in &resources.tasks {
         task.abort();
     }
     writes.close();
+
     let last = replica.machine().checkpoint().await;
     if let Err(error) = last {
         tracing::warn!(%error, "the last checkpoint failed: the next start replays the log");
     }
+
+    // Closing the storage blocks, so do it on a worker thread.
     let log = replica.log().clone();
     let checkpointer = resources.checkpointer;
     let data_dir = resources.data_dir;
@@ -674,8 +690,8 @@ async fn stop(parts: &Parts, resources: NodeResources) {
 }
 
 impl Drop for Inner {
-    /// The node was not shut down. That is like a crash, which is safe, but no task may continue in
-    /// the background.
+    /// Aborts the background tasks if [`Node::shutdown`] was not called. For the stored data this
+    /// is equivalent to a crash, which is safe.
     fn drop(&mut self) {
         if let Some(resources) = self.resources.lock().take() {
             for task in &resources.tasks {

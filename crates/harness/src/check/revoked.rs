@@ -6,25 +6,29 @@ use jeton_core::reply::RevocationCause;
 use super::{CheckReport, FamilyTrace, Rule};
 use crate::history::{Call, Caller, EndReason, ObservedFamily, ObservedRotation, Redeemer};
 
-/// Checks that every node reports a revoked family as inactive. No operation on it may succeed at a
-/// later position, or if it was called after the revocation's response. Every refusal as "revoked"
-/// must name a cause that a caller created.
+/// Checks the revocations of one family, and adds violations of these rules to `report`:
+///
+/// - Every node reports a revoked family as inactive.
+/// - No rotation succeeds at a position after the revocation, or if it was invoked after the
+///   revocation was acknowledged.
+/// - Every "revoked" refusal can be traced to a call in the history that caused it.
 pub(super) fn check(story: &FamilyTrace<'_>, report: &mut CheckReport) {
     check_nodes(story, report);
     check_successes(story, report);
     check_refusals(story, report);
 }
 
+/// Compares the family's final state on each node with the revocations in the history.
 fn check_nodes(story: &FamilyTrace<'_>, report: &mut CheckReport) {
     let first = story.effective_revocations().filter_map(|r| r.acknowledged).min();
     for (node, seen) in &story.node_states {
         let Some(ObservedFamily::Present { dead, .. }) = seen else { continue };
         let found = match (dead, first) {
             (None, Some(revoked_at)) => {
-                Some((Rule::Lost, format!("{node} says it lives, revoked at {revoked_at}")))
+                Some((Rule::Lost, format!("{node} reports it as active, though revoked at {revoked_at}")))
             }
             (Some(EndReason::Other(reason)), _) => {
-                Some((Rule::FalseRevocation, format!("{node} says it is over: {reason}")))
+                Some((Rule::FalseRevocation, format!("{node} reports it as ended: {reason}")))
             }
             (Some(EndReason::Revoked { cause, position }), _)
                 if !is_explained(story, *cause, *position, None) =>
@@ -39,9 +43,11 @@ fn check_nodes(story: &FamilyTrace<'_>, report: &mut CheckReport) {
     }
 }
 
+/// Checks that no rotation returned a successor after an acknowledged revocation.
 fn check_successes(story: &FamilyTrace<'_>, report: &mut CheckReport) {
     let in_force: Vec<(Position, Call)> =
         story.effective_revocations().filter_map(|r| Some((r.acknowledged?, r.call))).collect();
+
     for rotation in &story.family.rotations {
         let Some(successor) = rotation.seen.successor() else { continue };
         let broken = in_force.iter().find(|(revoked_at, call)| {
@@ -61,6 +67,7 @@ fn check_successes(story: &FamilyTrace<'_>, report: &mut CheckReport) {
     }
 }
 
+/// Checks that no rotation was refused as revoked or reused without a cause.
 fn check_refusals(story: &FamilyTrace<'_>, report: &mut CheckReport) {
     for rotation in &story.family.rotations {
         let detail = match &rotation.seen {
@@ -78,7 +85,9 @@ fn check_refusals(story: &FamilyTrace<'_>, report: &mut CheckReport) {
     }
 }
 
-/// Whether a caller created this cause at this position, before the call `refused` returned.
+/// Returns whether a call in the history can have revoked the family with `cause` at `position`. If
+/// the revocation was observed by a `refused` call, only calls that were invoked before that call
+/// returned can have caused it.
 fn is_explained(
     story: &FamilyTrace<'_>,
     cause: RevocationCause,
@@ -88,6 +97,7 @@ fn is_explained(
     if position <= story.creation.position {
         return false;
     }
+
     let before = |call: Call| refused.is_none_or(|refused| call.invoked < refused.returned);
     if cause == RevocationCause::Reuse {
         return story.family.rotations.iter().any(|r| r.caller == Caller::Thief && before(r.call));
@@ -96,6 +106,7 @@ fn is_explained(
         let redemptions = story.code.into_iter().flat_map(|code| &code.redemptions);
         return redemptions.into_iter().any(|r| r.by == Redeemer::Thief && before(r.call));
     }
+
     story.revocations.iter().any(|revocation| {
         revocation.target.cause() == cause
             && before(revocation.call)

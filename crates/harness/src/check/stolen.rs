@@ -10,24 +10,29 @@ pub(super) fn check(story: &FamilyTrace<'_>, report: &mut CheckReport) {
     for theft in story.family.rotations.iter().filter(|r| r.caller == Caller::Thief) {
         let caught = match &theft.seen {
             ObservedRotation::Reused { revoked: true } | ObservedRotation::Revoked { .. } => true,
-            // The cluster may or may not have checked the token. Refusals are reported elsewhere.
+            // These outcomes don't show whether the cluster checked the token for reuse. Another
+            // check reports unexpected refusals.
             ObservedRotation::Unknown | ObservedRotation::Refused(_) => continue,
             _ => false,
         };
         if !caught {
             let detail = format!(
-                "the stolen generation {} was answered {:?}",
+                "the stolen generation {} got the response {:?}",
                 theft.presented.0, theft.seen
             );
             report.violations.push(story.violation(Rule::MissedTheft, detail));
             continue;
         }
+
+        // The theft was detected, so every node must have revoked the family.
         for (node, seen) in &story.node_states {
             if let Some(ObservedFamily::Present { dead: None, .. }) = seen {
-                let detail = format!("{node} says it lives after a caught theft");
+                let detail = format!("{node} reports it as active after a detected theft");
                 report.violations.push(story.violation(Rule::MissedTheft, detail));
             }
         }
+
+        // No rotation that began after the detection may succeed.
         let mut later =
             story.family.rotations.iter().filter(|r| r.call.invoked > theft.call.returned);
         if let Some(served) = later.find(|r| r.seen.successor().is_some()) {

@@ -1,4 +1,4 @@
-//! Hand-written histories: a correct one that must pass, and wrong ones that must fail.
+//! Tests the checker with constructed histories: valid ones must pass, and invalid ones must fail.
 
 use jeton_core::ids::{
     ClientId, FamilyId, Generation, Position, SecretDigest, SubjectId, TenantId,
@@ -54,6 +54,7 @@ impl Scenario {
         let creation =
             Creation { roots, position: scenario.next_position(), call: scenario.call() };
         scenario.history.families.entry(key()).or_default().creation = Some(creation);
+
         for node in ["one", "two", "three"] {
             let digests = [(Position(4_096), "aa".to_owned())].into();
             scenario.nodes.push(NodeView { node: node.into(), digests, ..NodeView::default() });
@@ -71,6 +72,8 @@ impl Scenario {
         Call { invoked: Tick(self.tick), returned: Tick(self.tick + 1) }
     }
 
+    /// Records that `caller` presented the token of generation `presented`, with the response
+    /// `seen`.
     fn present(&mut self, presented: u64, caller: Caller, seen: ObservedRotation) -> &mut Self {
         let call = self.call();
         let rotation = Rotation { presented: Generation(presented), caller, call, seen };
@@ -83,6 +86,8 @@ impl Scenario {
         self.present(presented, Caller::Owner, ObservedRotation::Rotated(successor))
     }
 
+    /// Creates a successor at the next position. Different salts give different tokens of the same
+    /// generation.
     fn successor(&mut self, generation: u64, salt: u8) -> Successor {
         let mut digest = [salt; 16];
         digest[0] = u8::try_from(generation).unwrap();
@@ -124,6 +129,7 @@ fn a_good_history_passes() {
     let ObservedRotation::Rotated(successor) = again else { panic!("not rotated") };
     scenario.present(1, Caller::Owner, ObservedRotation::Replayed(successor));
     scenario.set_on_all_nodes(&alive(2));
+
     assert_eq!(scenario.violated_rules(), []);
     assert!(check_history(&scenario.history, &scenario.nodes).digests_equal(&scenario.nodes));
 }
@@ -159,6 +165,8 @@ fn unacknowledged_head_is_a_violation_unless_an_outcome_is_unknown() {
     let mut scenario = Scenario::new();
     scenario.rotated(0).set_on_all_nodes(&alive(2));
     assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
+
+    // One rotation with an unknown outcome explains one extra generation, but not two.
     scenario.present(1, Caller::Owner, ObservedRotation::Unknown);
     assert_eq!(scenario.violated_rules(), []);
     scenario.set_on_all_nodes(&alive(3));
@@ -171,6 +179,8 @@ fn rotation_refused_as_revoked_may_have_taken_effect_earlier() {
     let revoked_at = scenario.revoked(subject("alice"));
     let seen = ObservedRotation::Revoked { cause: RevocationCause::Cutoff, position: revoked_at };
     scenario.present(0, Caller::Owner, seen);
+
+    // An earlier attempt of the refused call may have added one generation, but not two.
     scenario.set_on_all_nodes(&dead(1, RevocationCause::Cutoff, revoked_at));
     assert_eq!(scenario.violated_rules(), []);
     scenario.set_on_all_nodes(&dead(2, RevocationCause::Cutoff, revoked_at));
@@ -200,6 +210,7 @@ fn two_winners_of_one_rotation_are_found() {
 #[test]
 fn successors_with_decreasing_positions_are_detected() {
     let mut scenario = Scenario::new();
+    // Generation 2 is created first, so it gets a lower position than generation 1.
     let early = scenario.successor(2, 0);
     scenario.rotated(0);
     scenario
@@ -214,6 +225,7 @@ fn revoked_family_still_active_on_a_node_is_detected() {
     let revoked_at = scenario.revoked(subject("alice"));
     scenario.set_on_all_nodes(&dead(0, RevocationCause::Cutoff, revoked_at));
     assert_eq!(scenario.violated_rules(), []);
+
     scenario.nodes[0].families.insert(key(), alive(0));
     assert_eq!(scenario.violated_rules(), [Rule::Lost]);
 }
@@ -233,9 +245,11 @@ fn a_replay_that_was_called_after_a_revocation_is_found() {
     let ObservedRotation::Rotated(old) = scenario.history.families[&key()].rotations[0].seen else {
         panic!("not rotated")
     };
+
     let revoked_at = scenario.revoked(Target::Family(key()));
     scenario.set_on_all_nodes(&dead(1, RevocationCause::Family, revoked_at));
     assert_eq!(scenario.violated_rules(), []);
+
     scenario.present(0, Caller::Owner, ObservedRotation::Replayed(old));
     assert_eq!(scenario.violated_rules(), [Rule::SucceededWhenDead]);
 }
@@ -243,9 +257,11 @@ fn a_replay_that_was_called_after_a_revocation_is_found() {
 #[test]
 fn revocation_without_cause_is_detected() {
     let mut scenario = Scenario::new();
+    // The family belongs to alice, so a revocation of bob doesn't cover it.
     let revoked_at = scenario.revoked(subject("bob"));
     scenario.set_on_all_nodes(&alive(0));
     assert_eq!(scenario.violated_rules(), []);
+
     scenario.nodes[2].families.insert(key(), dead(0, RevocationCause::Cutoff, revoked_at));
     assert_eq!(scenario.violated_rules(), [Rule::FalseRevocation]);
 }
@@ -254,11 +270,15 @@ fn revocation_without_cause_is_detected() {
 fn cutoff_does_not_cover_families_created_later() {
     let mut scenario = Scenario::new();
     let revoked_at = scenario.revoked(subject("alice"));
+
+    // Move the family's creation after the cutoff.
     let created_at = scenario.next_position();
     let creation = scenario.history.families.get_mut(&key()).and_then(|f| f.creation.as_mut());
     creation.unwrap().position = created_at;
+
     scenario.set_on_all_nodes(&alive(0));
     assert_eq!(scenario.violated_rules(), []);
+
     scenario.set_on_all_nodes(&dead(0, RevocationCause::Cutoff, revoked_at));
     assert_eq!(scenario.violated_rules(), [Rule::FalseRevocation]);
 }
@@ -269,6 +289,8 @@ fn revoked_response_before_any_revocation_is_a_false_revocation() {
     let position = Position(99);
     let seen = ObservedRotation::Revoked { cause: RevocationCause::Cutoff, position };
     scenario.present(0, Caller::Owner, seen);
+
+    // The revocation gets the reported position, but is invoked only after the refusal.
     scenario.position = 98;
     let revoked_at = scenario.revoked(subject("alice"));
     assert_eq!(revoked_at, position);
@@ -293,9 +315,12 @@ fn a_caught_theft_passes_and_a_missed_one_is_found() {
     let revoked_at = scenario.next_position();
     scenario.set_on_all_nodes(&dead(2, RevocationCause::Reuse, revoked_at));
     assert_eq!(scenario.violated_rules(), []);
+
+    // One node has not revoked the family.
     scenario.nodes[1].families.insert(key(), alive(2));
     assert_eq!(scenario.violated_rules(), [Rule::MissedTheft]);
 
+    // The thief receives a successor.
     let mut scenario = Scenario::new();
     scenario.rotated(0);
     let ObservedRotation::Rotated(stolen) = scenario.history.families[&key()].rotations[0].seen
@@ -335,6 +360,8 @@ fn digest_mismatch_is_a_violation_and_no_common_position_is_undecided() {
     scenario.nodes[2].digests = [(Position(4_096), "bb".to_owned())].into();
     assert_eq!(scenario.violated_rules(), [Rule::DigestsDiffer]);
     assert!(!check_history(&scenario.history, &scenario.nodes).digests_equal(&scenario.nodes));
+
+    // Without a common position, the digests can't be compared.
     scenario.nodes[2].digests = [(Position(8_192), "aa".to_owned())].into();
     assert_eq!(scenario.violated_rules(), [Rule::Undecided]);
 }
@@ -356,6 +383,7 @@ fn a_reuse_without_a_thief_is_printed_with_the_last_rotations() {
     }
     let revoked_at = scenario.next_position();
     scenario.set_on_all_nodes(&dead(20, RevocationCause::Reuse, revoked_at));
+
     let report = check_history(&scenario.history, &scenario.nodes);
     let printed = report.violations[0].to_string();
     assert!(

@@ -1,28 +1,33 @@
-//! Checks that local views deny what was revoked, as soon as they claim to be new enough.
+//! Checks that a local view denies a revoked user, at the latest when the view claims to be more
+//! recent than the revocation.
 
 use super::{CheckReport, Rule};
 use crate::history::History;
 
-/// Checks that every acknowledged revocation reached the view. The view must not have allowed
-/// access while it claimed to be newer, and must not have denied other users.
+/// Checks that every acknowledged revocation reached the view. The view must not have allowed the
+/// revoked user while it claimed to be more recent than the revocation, and must not have denied a
+/// user who was never revoked.
 pub(super) fn check(history: &History, report: &mut CheckReport) {
     for delay in &history.view_delays {
         let tenant = &delay.tenant;
         let subject = &delay.subject;
         let position = delay.position;
+
         if delay.denied_after.is_none() {
             let detail = format!(
                 "a view of {tenant} never received the revocation of {subject} at {position}"
             );
             report.add(Rule::Lost, detail, &[delay]);
         }
+
         if delay.wrongly_allowed > 0 {
             let detail = format!(
-                "a view of {tenant} let {subject} in {} times, cut at {position}, which it knew",
+                "a view of {tenant} allowed {subject} {} times after the cutoff at {position}",
                 delay.wrongly_allowed
             );
             report.add(Rule::StaleView, detail, &[delay]);
         }
+
         if delay.wrongly_denied {
             let detail = format!("a view of {tenant} denied a subject that nobody revoked");
             report.add(Rule::FalseRevocation, detail, &[delay]);
@@ -39,6 +44,7 @@ mod tests {
     use super::*;
     use crate::history::{Tick, ViewDelay};
 
+    /// Applies `change` to a valid observation, and returns the rules that the result violates.
     fn rules(change: impl FnOnce(&mut ViewDelay)) -> Vec<Rule> {
         let mut delay = ViewDelay {
             tenant: TenantId::new("acme").unwrap(),
@@ -50,6 +56,7 @@ mod tests {
             wrongly_denied: false,
         };
         change(&mut delay);
+
         let history = History { view_delays: vec![delay], ..History::default() };
         let mut report = CheckReport::default();
         check(&history, &mut report);

@@ -1,4 +1,5 @@
-//! Checks that an ended login stays ended, whatever is saved later, and that others stay active.
+//! Checks that a late save never restores a login after its logout, and that logins which were not
+//! logged out stay active.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -7,8 +8,8 @@ use super::{CheckReport, Rule};
 use crate::history::web::{Access, LoginHistory, LoginKind, LoginUse, ObservedLogin};
 use crate::history::{Call, Tick};
 
-/// How long after a revocation `SET` can't restore a Redis session: the guaranteed 10 s, minus a
-/// margin for clock skew.
+/// For this long after a revocation, `SET` must not restore a Redis session. Jeton guarantees 10 s;
+/// the difference is a margin for clock skew.
 const LATE_SET_REFUSAL_WINDOW: Duration = Duration::from_secs(8);
 
 /// Checks one login. An access that is concurrent with the logout may see either state, until some
@@ -19,9 +20,12 @@ pub fn check_login(login: &LoginHistory) -> CheckReport {
     let too_early = |login_use: &&LoginUse| {
         end_invoked.is_none_or(|end_invoked| login_use.call.returned < end_invoked)
     };
+
     let found = match (login.uses.iter().filter(is_ended).find(too_early), login.ended) {
         (Some(_), _) => Some((Rule::FalseRevocation, "was ended by nobody")),
         (None, Some((_, end))) => {
+            // The login has certainly ended once the logout has returned, or once any access has
+            // observed the logout, whichever comes first.
             let seen = login.uses.iter().filter(is_ended).map(|login_use| login_use.call.returned);
             let ended_by = seen.fold(end.returned, Tick::min);
             let mut later = login.uses.iter().filter(|login_use| login_use.call.invoked > ended_by);
@@ -33,6 +37,7 @@ pub fn check_login(login: &LoginHistory) -> CheckReport {
         }
         (None, None) => None,
     };
+
     let mut report = CheckReport::default();
     if let Some((rule, description)) = found {
         let end = login.ended.map(|(ending, call)| format!("{call}  {ending:?}"));
@@ -43,9 +48,11 @@ pub fn check_login(login: &LoginHistory) -> CheckReport {
     report
 }
 
-/// Whether `read` may have seen a `SET` that came so late that it counts as a new login.
+/// Returns whether `read` may have seen a new login. A Redis `SET` creates a new login if it takes
+/// effect more than [`LATE_SET_REFUSAL_WINDOW`] after the logout call `end`.
 fn may_be_new(login: &LoginHistory, end: Call, read: &LoginUse) -> bool {
     let is_late = |save: &LoginUse| {
+        // The latest time at which the save can have taken effect and been visible to the read.
         let latest = match save.seen {
             ObservedLogin::Unknown => read.call.returned,
             _ => save.call.returned.min(read.call.returned),
@@ -53,6 +60,7 @@ fn may_be_new(login: &LoginHistory, end: Call, read: &LoginUse) -> bool {
         save.call.invoked < read.call.returned
             && latest.since(end.invoked) > LATE_SET_REFUSAL_WINDOW
     };
+
     login.kind == LoginKind::RedisSession
         && login.uses.iter().any(|login_use| login_use.access == Access::Save && is_late(login_use))
 }
@@ -76,6 +84,7 @@ mod tests {
         };
         let used =
             |&(from, to, access, seen): &Use| LoginUse { call: call(from, to), access, seen };
+
         let ended = is_ended.then(|| (Ending::Erasure, call(10, 15)));
         let uses = uses.iter().map(used).collect();
         check_login(&LoginHistory { name: "cookie".into(), kind, ended, uses })
@@ -89,6 +98,7 @@ mod tests {
     fn login_active_after_its_end_is_detected() {
         let resurrected = Some(Rule::SucceededWhenDead);
         for kind in [WebSession, RedisSession, Family] {
+            // The last read is concurrent with the erasure, so it may still see the login.
             let good = [(1, 2, Read, Active), (11, 12, Read, Ended), (11, 17, Read, Active)];
             assert_eq!(rule(kind, true, &good), None);
             assert_eq!(rule(kind, true, &[(16, 17, Read, Active)]), resurrected);
@@ -104,10 +114,15 @@ mod tests {
     fn only_a_very_late_set_may_restore_a_redis_session() {
         let resurrected = Some(Rule::SucceededWhenDead);
         let after = |kind, save| rule(kind, true, &[save, (30, 31, Read, Active)]);
+
+        // The first save is within the refusal window, and the second follows the read.
         assert_eq!(after(RedisSession, (16, 17, Save, Accepted)), resurrected);
         assert_eq!(after(RedisSession, (32, 33, Save, Accepted)), resurrected);
+
+        // These saves may have taken effect between the end of the window and the read.
         assert_eq!(after(RedisSession, (16, 25, Save, Accepted)), None);
         assert_eq!(after(RedisSession, (16, 17, Save, Unknown)), None);
+
         assert_eq!(after(WebSession, (16, 25, Save, Unknown)), resurrected);
     }
 
@@ -119,7 +134,7 @@ mod tests {
         assert_eq!(
             rule(WebSession, true, &[(1, 2, Save, Ended)]),
             logged_out,
-            "before its end began"
+            "the login was reported as ended before the erasure was invoked"
         );
     }
 

@@ -1,4 +1,4 @@
-//! What callers saw of authorization codes, which several callers try to redeem.
+//! The recorded history of authorization codes. Several callers try to redeem each code.
 
 use jeton_core::ids::TenantId;
 
@@ -33,14 +33,15 @@ pub enum Redeemer {
     Client,
     /// Another client, which must neither redeem nor invalidate the code.
     OtherClient,
-    /// A thief who presents the code after it was redeemed. This ends the family created from it.
+    /// A thief who presents the code after it was redeemed. The replay revokes the family that was
+    /// created from the code.
     Thief,
 }
 
 /// The response to an attempt to redeem a code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RedemptionOutcome {
-    /// A family, created from the code.
+    /// This attempt was the first to redeem the code, and created this family.
     First(FamilyKey),
     /// Another attempt had already redeemed the code.
     Already,

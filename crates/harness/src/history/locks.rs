@@ -1,16 +1,16 @@
-//! What holders saw of locks: when each hold started and ended, by the clock of this process, and
-//! the writes to the record that a lock guards.
+//! The recorded history of locks: when callers held them, by the clock of this process, and the
+//! writes to the record that each lock protects.
 
 use jeton_core::ids::{Fence, LockName, Position};
 
 use super::Call;
 
-/// One grant of a lock.
+/// One period in which a caller held a lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hold {
     /// The lock that was held.
     pub lock: LockName,
-    /// The fence of the hold.
+    /// The fence that the cluster returned when it granted the lock.
     pub fence: Fence,
     /// The first and the last moment when the holder was known to have the lock. `None`: the lease
     /// was lost before the holder began its work.
@@ -23,7 +23,7 @@ pub struct Hold {
 pub struct GuardedWrite {
     /// The lock that guards the record.
     pub lock: LockName,
-    /// The fence of the write.
+    /// The fence that the caller sent with the write.
     pub fence: Fence,
     /// The start and end of the call.
     pub call: Call,

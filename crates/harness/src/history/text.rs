@@ -1,5 +1,5 @@
-//! Operations as lines of text, for violations and for the file of a history. Each line begins with
-//! the times of its operation. No line contains a token or a digest.
+//! Formats operations as lines of text, for violation reports and the history file. Each line
+//! begins with the times of its operation. No line contains a token or a digest.
 
 use std::{fmt, io};
 
@@ -86,13 +86,16 @@ impl History {
             family.creation.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
             family.rotations.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
         }
+
         for code in &self.codes {
             writeln!(out, "code {} {}", code.tenant, code.roots.subject)?;
             code.redemptions.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
         }
+
         writeln!(out, "revocations")?;
         self.revocations.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
         self.view_delays.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
+
         writeln!(out, "locks")?;
         self.holds.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
         self.guarded.iter().try_for_each(|operation| writeln!(out, "  {operation}"))

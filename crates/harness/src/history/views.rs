@@ -1,4 +1,4 @@
-//! What a resource server saw in its local view after a revocation was acknowledged.
+//! Records how long acknowledged revocations took to reach a resource server's local view.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use jeton_core::ids::{Position, SubjectId, TenantId};
 
 use super::Tick;
 
-/// How one acknowledged revocation reached a local view.
+/// The delay with which one acknowledged revocation reached a local view, and any incorrect
+/// decisions that the view made meanwhile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewDelay {
     /// The tenant of the view.
@@ -19,7 +20,8 @@ pub struct ViewDelay {
     pub acknowledged: Tick,
     /// Time from the acknowledgement until the view denied access; `None` if it never did.
     pub denied_after: Option<Duration>,
-    /// How often the view allowed access although it claimed to be newer than the acknowledgement.
+    /// The number of times that the view allowed the revoked user, while it claimed to be up to
+    /// date as of a time after the acknowledgement.
     pub wrongly_allowed: u64,
     /// Whether the view denied access to a user who was not revoked.
     pub wrongly_denied: bool,

@@ -1,4 +1,5 @@
-//! What a web application saw of some logins, while one user's logins were ended.
+//! The recorded history of a web application that reads and saves logins while a user is logged
+//! out.
 
 use std::fmt;
 
@@ -7,15 +8,15 @@ use super::Call;
 /// The kind of credential that keeps a user logged in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoginKind {
-    /// A record with a subject.
+    /// A web session that is stored as a record with a subject.
     WebSession,
-    /// A key of the Redis protocol, whose value names its user.
+    /// A web session that is stored through the Redis protocol. Its value contains the user's id.
     RedisSession,
     /// A family of refresh tokens.
     Family,
 }
 
-/// How logins are ended.
+/// The operation that ends a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
     /// One web session is deleted.
@@ -42,7 +43,8 @@ pub enum ObservedLogin {
     Active,
     /// The user is logged out.
     Ended,
-    /// The write was accepted. `SET` succeeds whether or not the login has ended.
+    /// A Redis `SET` returned OK. This doesn't show the login's state, because `SET` also returns
+    /// OK after a logout.
     Accepted,
     /// There was no response. A write may still take effect.
     Unknown,
@@ -62,7 +64,7 @@ pub struct LoginUse {
 /// A login whose creation was acknowledged, and all accesses to it.
 #[derive(Debug, Clone)]
 pub struct LoginHistory {
-    /// The name of its record or key.
+    /// The name of the record or Redis key that stores the login.
     pub name: String,
     /// The kind of login.
     pub kind: LoginKind,

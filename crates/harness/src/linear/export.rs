@@ -13,11 +13,13 @@ use serde_json::json;
 
 use super::{History, Linearizability, Operation};
 
-/// Writes a history and its verdict to a new file, if the environment names a directory for them.
+/// Writes a history and its verdict to a new file in the directory `JETON_LINEAR_HISTORIES`. Does
+/// nothing if that variable is not set.
 #[allow(clippy::disallowed_methods)] // the file belongs to the test alone
 pub(super) fn write<O: Operation>(History(calls): &History<O>, verdict: &Linearizability<O>) {
     static WRITTEN: AtomicU64 = AtomicU64::new(0);
     let Some(dir) = std::env::var_os("JETON_LINEAR_HISTORIES") else { return };
+
     let model = std::any::type_name::<O>().rsplit("::").next();
     let linearizable = match verdict {
         Linearizability::Linearizable => Some(true),
@@ -25,6 +27,7 @@ pub(super) fn write<O: Operation>(History(calls): &History<O>, verdict: &Lineari
         Linearizability::Undecided => None,
     };
     let history = json!({ "model": model, "linearizable": linearizable, "calls": calls });
+
     let process = std::process::id();
     let number = WRITTEN.fetch_add(1, Ordering::Relaxed);
     let path = Path::new(&dir).join(format!("{process}-{number}.json"));

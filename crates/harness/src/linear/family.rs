@@ -1,8 +1,9 @@
-//! A family of refresh tokens: each token has one successor, and a revoked family has no new ones.
+//! The linearizability model of a family: each token has one successor, and a revoked family issues
+//! no more tokens.
 //!
-//! Written from the table "Rotate" of the manual, for a grace period longer than the test. A retry
-//! is answered according to the state at that time. So a caller that receives "superseded" or
-//! "revoked" may have rotated the token before.
+//! The model follows the manual's table "Rotate", and assumes a grace that is longer than the test.
+//! The response to a retry reflects the state at the time of the retry. So a call that returns
+//! "superseded" or "revoked" may still have rotated the token in an earlier attempt.
 
 use std::fmt;
 
@@ -17,14 +18,14 @@ use super::Operation;
 pub enum Family {
     /// Exchanges a token for its successor.
     Rotate {
-        /// The token that was presented.
+        /// The generation of the presented token.
         presented: u64,
         /// The response.
         answer: Option<RotateOutcome>,
     },
     /// Checks whether a token is the newest token of an active family.
     Validate {
-        /// The token that was presented.
+        /// The generation of the presented token.
         presented: u64,
         /// Whether it is valid.
         #[serde(rename = "answer")]
@@ -38,13 +39,13 @@ pub enum Family {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(tag = "is", content = "of")]
 pub enum RotateOutcome {
-    /// This caller's successor is the newest token.
+    /// This call rotated the token. Contains the digest of the successor.
     Rotated(SecretDigest),
-    /// Another caller's successor is the newest token.
+    /// Another call had already rotated the token. Contains the digest of that call's successor.
     Replayed(SecretDigest),
-    /// A newer token than the successor exists.
+    /// The presented token's successor has been rotated too.
     Superseded {
-        /// The newest token.
+        /// The generation of the family's newest token.
         newest: u64,
     },
     /// The family was revoked.
@@ -55,7 +56,7 @@ pub enum RotateOutcome {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct FamilyState {
     newest: u64,
-    /// Digest of the newest token; `None`: no caller has seen it.
+    /// The digest of the newest token, or `None` if no response has revealed it yet.
     digest: Option<SecretDigest>,
     revoked: bool,
 }
@@ -66,6 +67,7 @@ impl Operation for Family {
     fn apply(&self, chain: &FamilyState) -> Vec<FamilyState> {
         let unchanged_if = |possible: bool| if possible { vec![chain.clone()] } else { Vec::new() };
         let with_head = |newest, digest| vec![FamilyState { newest, digest, revoked: false }];
+
         match *self {
             Self::Revoke => vec![FamilyState { revoked: true, ..chain.clone() }],
             Self::Validate { presented, valid } => {
@@ -75,12 +77,14 @@ impl Operation for Family {
                 unchanged_if(matches!(answer, None | Some(RotateOutcome::Revoked)))
             }
             Self::Rotate { presented, answer } if presented == chain.newest => match answer {
+                // The first attempt rotated the token, but its response was lost.
                 None | Some(RotateOutcome::Superseded { .. } | RotateOutcome::Revoked) => {
                     with_head(presented + 1, None)
                 }
                 Some(RotateOutcome::Rotated(digest)) => with_head(presented + 1, Some(digest)),
                 Some(_) => Vec::new(),
             },
+            // The predecessor of the newest token can only be replayed.
             Self::Rotate { presented, answer } if presented + 1 == chain.newest => match answer {
                 None => unchanged_if(true),
                 Some(RotateOutcome::Replayed(digest))
@@ -90,6 +94,7 @@ impl Operation for Family {
                 }
                 Some(_) => Vec::new(),
             },
+            // Any older token is superseded.
             Self::Rotate { answer, .. } => unchanged_if(match answer {
                 None => true,
                 Some(RotateOutcome::Superseded { newest }) => newest == chain.newest,

@@ -1,6 +1,7 @@
-//! A lock: it has one holder at a time, and its fences only grow.
+//! The linearizability model of a lock: it has one holder at a time, and its fences only increase.
 //!
-//! The model assumes that leases last longer than the test, and that callers don't wait.
+//! The model assumes that no lease expires during the test, and that callers don't queue for a held
+//! lock.
 
 use std::fmt;
 
@@ -23,7 +24,7 @@ pub enum Lock {
     Release {
         /// The holder.
         holder: u32,
-        /// Whether it held the lock.
+        /// Whether `holder` held the lock, or `None` if the outcome is unknown.
         #[serde(rename = "answer")]
         held: Option<bool>,
     },
@@ -48,7 +49,7 @@ pub enum AcquireOutcome {
 /// State of a lock.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct LockState {
-    /// The holder, and its fence if a caller has seen it.
+    /// The current holder and its fence. The fence is `None` until a response has revealed it.
     by: Option<(u32, Option<u64>)>,
     /// The largest fence seen so far.
     fence: u64,
@@ -60,6 +61,7 @@ impl Operation for Lock {
     fn apply(&self, lock: &LockState) -> Vec<LockState> {
         let unchanged_if = |possible: bool| if possible { vec![lock.clone()] } else { Vec::new() };
         let free = || vec![LockState { by: None, fence: lock.fence }];
+
         match *self {
             Self::Acquire { holder, answer } => match (answer, lock.by) {
                 (Some(AcquireOutcome::Granted(fence)), None) if fence > lock.fence => {
@@ -67,6 +69,7 @@ impl Operation for Lock {
                 }
                 (Some(AcquireOutcome::HeldBy(other)), Some((by, _))) => unchanged_if(by == other),
                 (Some(_), _) => Vec::new(),
+                // An acquisition without a response takes a free lock, with an unknown fence.
                 (None, None) => vec![LockState { by: Some((holder, None)), fence: lock.fence }],
                 (None, Some(_)) => unchanged_if(true),
             },
@@ -81,6 +84,7 @@ impl Operation for Lock {
             Self::Look { held: None } => unchanged_if(lock.by.is_none()),
             Self::Look { held: Some((holder, fence)) } => match lock.by {
                 Some((by, seen)) if by == holder && seen.is_none_or(|seen| seen == fence) => {
+                    // A fence that is revealed for the first time must exceed all earlier fences.
                     let fence_grows = seen.is_some() || fence > lock.fence;
                     if !fence_grows {
                         return Vec::new();

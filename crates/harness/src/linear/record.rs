@@ -1,4 +1,4 @@
-//! A record: a register with versions, whose value only one caller may consume.
+//! The linearizability model of a record: a versioned register that only one caller may consume.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::Operation;
 
-/// Operations on a record. Each value is written only once; 0 means no value.
+/// Operations on a record. Every write uses a unique value, and 0 stands for the empty value.
 #[derive(Debug, Clone, Serialize)]
 #[serde(tag = "do")]
 pub enum Record {
@@ -16,7 +16,8 @@ pub enum Record {
         when: PutCondition,
         /// The value.
         value: u32,
-        /// The version that it created, or the reason for the refusal.
+        /// The version that the write created or the reason for its refusal. `None` if the outcome
+        /// is unknown.
         answer: Option<Result<u64, RecordRefusal>>,
     },
     /// Consumes the value. Only one caller receives it.
@@ -32,7 +33,7 @@ pub enum Record {
     },
     /// Reads the record.
     Get {
-        /// Its version and value.
+        /// The record's version and value, or `None` if the record didn't exist.
         #[serde(rename = "answer")]
         found: Option<(u64, u32)>,
     },
@@ -73,7 +74,8 @@ pub struct Register {
 }
 
 impl Register {
-    /// The version that a write would create.
+    /// Returns the version that a write with the condition `when` would create, or the reason why
+    /// it would be refused.
     fn put(&self, when: PutCondition) -> Result<u64, RecordRefusal> {
         match (when, self.stored) {
             _ if self.consumed => Err(RecordRefusal::Consumed),
@@ -123,6 +125,7 @@ impl Operation for Record {
             }
             Self::Get { found } => (*found == record.stored, record.clone()),
         };
+
         if is_possible { vec![after] } else { Vec::new() }
     }
 

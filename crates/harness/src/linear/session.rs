@@ -1,4 +1,5 @@
-//! A session: it is created once, and ended forever.
+//! The linearizability model of a session: it can be created only once, and never becomes active
+//! again after it has ended.
 
 use std::fmt;
 
@@ -58,6 +59,7 @@ impl Operation for Session {
             ),
             Self::Look { found } => (found == *state, *state),
         };
+
         if is_possible { vec![after] } else { Vec::new() }
     }
 

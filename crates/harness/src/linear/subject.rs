@@ -1,4 +1,5 @@
-//! A user: "log out everywhere" ends all earlier logins, but no later one.
+//! The linearizability model of a user's logins: "log out everywhere" revokes all earlier logins,
+//! and no later ones.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -12,8 +12,8 @@ use super::watch::Watch;
 use super::*;
 use jeton_core::ids::SecretDigest;
 
-/// Builds a history with one caller for each call: start, end, operation. An end of 0 means an
-/// unknown outcome.
+/// Builds a history from tuples of start tick, end tick and operation. Each call gets its own
+/// caller. An end tick of 0 means that the outcome is unknown.
 fn history<O: Operation>(calls: impl IntoIterator<Item = (u64, u64, O)>) -> History<O> {
     let call = |(caller, (invoked, returned, operation))| {
         let returned = (returned > 0).then_some(returned);
@@ -46,6 +46,8 @@ fn one_token_has_one_successor() {
     let rotate = |presented, answer| Family::Rotate { presented, answer: Some(answer) };
     let rotated = RotateOutcome::Rotated;
     let replayed = RotateOutcome::Replayed;
+
+    // Concurrent rotations of one token must return the same successor.
     assert_linearizable([(0, 5, rotate(0, replayed(A))), (1, 6, rotate(0, rotated(A)))]);
     assert_eq!(
         counterexample_len([(0, 5, rotate(0, rotated(A))), (1, 6, rotate(0, rotated(B)))]),
@@ -55,7 +57,9 @@ fn one_token_has_one_successor() {
         counterexample_len([(0, 5, rotate(0, rotated(A))), (1, 6, rotate(0, replayed(B)))]),
         2
     );
-    // A rotation with an unknown outcome.
+
+    // A rotation with an unknown outcome may or may not have happened. But once a replay has shown
+    // that it did, the first token can't be valid any more.
     let lost = Family::Rotate { presented: 0, answer: None };
     assert_linearizable([
         (0, 0, lost.clone()),
@@ -68,8 +72,11 @@ fn one_token_has_one_successor() {
         counterexample_len([(0, 0, lost), (1, 2, rotate(0, replayed(B))), (3, 4, early)]),
         3
     );
+
     let late = [(0, 1, Family::Revoke), (2, 3, rotate(0, rotated(A)))];
     assert_eq!(counterexample_len(late), 2);
+
+    // After two rotations, the first token is superseded.
     let superseded = RotateOutcome::Superseded { newest: 2 };
     let three = [rotate(0, rotated(A)), rotate(1, rotated(B)), rotate(0, superseded)];
     assert_linearizable(
@@ -82,11 +89,14 @@ fn a_lock_has_one_holder_and_fences_grow() {
     let acquire =
         |holder, fence| Lock::Acquire { holder, answer: Some(AcquireOutcome::Granted(fence)) };
     let release = |holder, held| Lock::Release { holder, held };
+
     assert_linearizable([
         (0, 1, acquire(1, 5)),
         (2, 3, release(1, Some(true))),
         (4, 5, acquire(2, 9)),
     ]);
+
+    // Neither a second holder nor a decreasing fence is linearizable.
     assert_eq!(counterexample_len([(0, 1, acquire(1, 5)), (2, 3, acquire(2, 9))]), 2);
     assert_eq!(
         counterexample_len([
@@ -96,8 +106,11 @@ fn a_lock_has_one_holder_and_fences_grow() {
         ]),
         3
     );
+
     // The outcome of the release is unknown, so it may have happened.
     assert_linearizable([(0, 1, acquire(1, 5)), (2, 0, release(1, None)), (4, 5, acquire(2, 9))]);
+
+    // An acquisition with an unknown outcome can explain a held lock, but not a free one.
     let unseen = Lock::Acquire { holder: 3, answer: None };
     let refused = Lock::Acquire { holder: 4, answer: Some(AcquireOutcome::HeldBy(3)) };
     assert_linearizable([
@@ -114,6 +127,7 @@ fn value_is_consumed_once_and_reads_are_never_stale() {
     let put = |value, when, answer| Record::Put { value, when, answer: Some(answer) };
     let consume = |answer| Record::Consume { answer: Some(answer) };
     let new = || put(7, PutCondition::Absent, Ok(1));
+
     assert_linearizable([
         (0, 1, new()),
         (2, 5, consume(Err(RecordRefusal::Consumed))),
@@ -123,6 +137,8 @@ fn value_is_consumed_once_and_reads_are_never_stale() {
         counterexample_len([(0, 1, new()), (2, 5, consume(Ok(7))), (3, 6, consume(Ok(7)))]),
         3
     );
+
+    // A read may miss the record only if it is concurrent with the record's creation.
     let old = Record::Get { found: None };
     let new_and_old =
         [(0, 1, new()), (2, 3, put(8, PutCondition::Version(1), Ok(2))), (4, 5, old.clone())];
@@ -134,6 +150,7 @@ fn value_is_consumed_once_and_reads_are_never_stale() {
 fn session_ends_once_and_logout_revokes_earlier_logins() {
     let end = |before| Session::End { before: Some(before) };
     let create = || Session::Create { made: Some(true) };
+
     assert_linearizable([
         (0, 1, create()),
         (2, 5, end(SessionState::Ended)),
@@ -144,6 +161,8 @@ fn session_ends_once_and_logout_revokes_earlier_logins() {
         counterexample_len([(0, 1, create()), (2, 3, end(SessionState::Active)), (4, 5, alive)]),
         3
     );
+
+    // A login that is concurrent with the logout may survive it, but an earlier login may not.
     let read = |login, active| Subject::Look { login, active };
     let log_in = |login| Subject::LogIn { login };
     let cut = || Subject::LogOutEverywhere;
@@ -161,9 +180,12 @@ fn watchers_receive_everything_in_one_order() {
     let revoke = |subject| Watch::Revoke { subject };
     let receive = |place, subject| Watch::Receive { place, subject: Some(subject) };
     let both = || [(0, 4, revoke(1)), (1, 5, revoke(2))];
+
     assert_linearizable(both().into_iter().chain([(6, 7, receive(0, 2)), (8, 9, receive(1, 1))]));
+
     let others = [(6, 7, receive(0, 2)), (8, 9, receive(0, 1))];
     assert_eq!(counterexample_len(both().into_iter().chain(others)), 4);
+
     let nothing = [(6, 7, Watch::Receive { place: 1, subject: None })];
     assert_eq!(counterexample_len(both().into_iter().chain(nothing)), 3);
 }
@@ -186,20 +208,26 @@ fn random_history(rng: &mut StdRng, calls: u64) -> Vec<(u64, u64, Record)> {
             8 => Record::Delete { existed: None },
             _ => Record::Consume { answer: None },
         };
+
         let completed = with_response(&request, &register);
         register = completed.apply(&register).remove(0);
+
+        // The operation takes effect at `tick`. Spread the call around that moment, and lose the
+        // responses to 5 % of the writes.
         let before = rng.random_range(0..25);
         let after = rng.random_range(1..25);
         let lost = rng.random_bool(0.05) && request.without_response().is_some();
         let seen = if lost { (0, request) } else { (tick + after, completed) };
         history.push((tick.saturating_sub(before), seen.0, seen.1));
     }
+
     history.sort_by_key(|(invoked, ..)| *invoked);
     history
 }
 
 /// Completes `request` with the only response that is possible in this state.
 fn with_response(request: &Record, register: &Register) -> Record {
+    // List all candidate responses. Versions and values stay below 60 in these short histories.
     let versions = 0..60;
     let refused =
         [RecordRefusal::Exists, RecordRefusal::Missing, RecordRefusal::Consumed].into_iter();
@@ -221,9 +249,10 @@ fn with_response(request: &Record, register: &Register) -> Record {
             all.map(|response| Record::Consume { answer: Some(response) }).collect()
         }
     };
+
     let mut fitting =
         possible.into_iter().filter(|operation| !operation.apply(register).is_empty());
-    fitting.next().expect("each operation has an answer")
+    fitting.next().expect("the model allows a response to every operation")
 }
 
 #[test]
@@ -233,7 +262,8 @@ fn register_histories_are_linearizable_until_a_read_is_corrupted() {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut calls = random_history(&mut rng, 40);
         assert_linearizable(calls.clone());
-        // A read of a value that was never written.
+
+        // Replace a random call by a read of a value that was never written.
         let impossible_read = Record::Get { found: Some((1, 999)) };
         let index = rng.random_range(0..calls.len());
         let (invoked, returned, _) = calls[index].clone();

@@ -1,4 +1,5 @@
-//! A watch of revocations: every watcher receives each revocation once, in the same order.
+//! The linearizability model of watchers: each receives every revocation once, and all receive them
+//! in the same order.
 
 use std::fmt;
 
@@ -17,9 +18,10 @@ pub enum Watch {
     },
     /// A watcher receives its next revocation.
     Receive {
-        /// Number of revocations that it received before.
+        /// The number of revocations that this watcher had received before this one.
         place: usize,
-        /// The revoked user; `None`: there is no next revocation.
+        /// The revoked user, or `None` if the watcher is up to date and there is no further
+        /// revocation.
         #[serde(rename = "answer")]
         subject: Option<u32>,
     },

@@ -22,13 +22,14 @@ const STAMPEDES_PER_MILLE: u32 = 3;
 const THEFTS_PER_MILLE: u32 = 12;
 const LOGOUTS_PER_MILLE: u32 = 2;
 
-/// Longest time after which a reply is treated as lost.
+/// The longest time that a caller waits before it abandons a call to simulate a lost response.
 const LOST_AFTER_MS_MAX: u64 = 12;
 
-/// If two rotations take longer than this together, the cluster may have recorded an outage.
+/// If more than this passes from the start of one successful rotation to the end of the next, the
+/// cluster may have detected an outage in between, which restarts the grace.
 const OUTAGE_THRESHOLD: Duration = Duration::from_secs(2);
-/// After the cluster has served for this long, every grace has ended, even if an outage restarted
-/// it.
+/// Once the cluster has been available for this long, the grace of all previously spent tokens has
+/// expired, even if an outage restarted it.
 const RESTARTED_GRACE_MAX: Duration = SHORT_GRACE.saturating_mul(4);
 
 pub(crate) struct Caller {
@@ -39,7 +40,8 @@ pub(crate) struct Caller {
     /// Families that stay idle until a thief presents one of their tokens, ordered by the time of
     /// the theft.
     victims: VecDeque<(Instant, OwnedFamily)>,
-    /// The latest interval in which this caller's rotations prove that there was no outage.
+    /// The latest period in which this caller's rotations succeeded so often that the cluster can't
+    /// have had an outage.
     outage_free: Range<Instant>,
 }
 
@@ -51,6 +53,7 @@ enum FamilyStatus {
 
 impl Caller {
     pub(crate) fn new(workload: Arc<Workload>, number: usize, families: Vec<OwnedFamily>) -> Self {
+        // Derive a different seed for each caller; the constant only spreads the bits.
         let seed = workload.plan.seed ^ (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let rng = StdRng::seed_from_u64(seed);
         let now = Instant::now();
@@ -66,15 +69,18 @@ impl Caller {
                 }
                 continue;
             }
+
             if self.families.is_empty() {
                 sleep(Duration::from_millis(50)).await;
                 continue;
             }
+
             let index = self.rng.random_range(0..self.families.len());
             let family = self.families.swap_remove(index);
             self.run_scenario(family).await;
             sleep(self.workload.plan.think_time).await;
         }
+
         self.families
             .into_iter()
             .chain(self.victims.into_iter().map(|(_, family)| family))
@@ -92,16 +98,19 @@ impl Caller {
             && thieves
             && !family.spent.is_empty()
         {
+            // Leave the family idle until its grace has expired; `run` then simulates the theft.
             return self.victims.push_back((Instant::now() + THEFT_DELAY, family));
         } else if roll >= 1_000 - LOGOUTS_PER_MILLE {
             self.log_out(&family).await
         } else {
             self.rotate(&mut family).await
         };
+
         self.keep_or_replace(family, status).await;
     }
 
-    /// Keeps an active family. If it was revoked, the user logs in again.
+    /// Returns an active family to the caller's pool. Replaces an ended family by a new login of
+    /// the same user, unless the workload has stopped.
     async fn keep_or_replace(&mut self, family: OwnedFamily, status: FamilyStatus) {
         match status {
             FamilyStatus::Active => self.families.push(family),
@@ -116,16 +125,19 @@ impl Caller {
     async fn rotate(&mut self, family: &mut OwnedFamily) -> FamilyStatus {
         let invoked = Instant::now();
         let (seen, token) = self.present(family).await;
+        // A success extends the period without an outage, or starts a new one after a long gap.
         if token.is_some() {
             if self.outage_free.end.elapsed() > OUTAGE_THRESHOLD {
                 self.outage_free.start = Instant::now();
             }
             self.outage_free.end = invoked;
         }
+
         apply_response(family, seen, token)
     }
 
-    /// Loses a reply on purpose, then retries with the same request id.
+    /// Simulates a lost response: abandons a rotation after a very short timeout, and retries it
+    /// through another client with the same request id.
     async fn lose_reply(&mut self, family: &mut OwnedFamily) -> FamilyStatus {
         let request = RequestId(self.rng.random());
         let reply_timeout = Duration::from_millis(self.rng.random_range(0..LOST_AFTER_MS_MAX));
@@ -133,12 +145,14 @@ impl Caller {
         let tenant = &tenants[family.tenant];
         let token = &family.token;
         let rotate = |client| calls::rotate(client, tenant, token, &family.roots, request);
+
         let invoked = recorder.invoke();
         let owner = history::Caller::Owner;
         if let Ok((seen, _)) = timeout(reply_timeout, rotate(self.client(0))).await {
             // The response did arrive, so the retry must return the same result.
             recorder.rotation(invoked, &family.key, token.generation(), owner, seen);
         }
+
         let (seen, successor) = rotate(self.client(1)).await;
         recorder.rotation(invoked, &family.key, token.generation(), owner, seen.clone());
         apply_response(family, seen, successor)
@@ -150,6 +164,7 @@ impl Caller {
         let Ok(_permit) = workload.stampedes.try_acquire() else {
             return self.rotate(family).await;
         };
+
         let callers = (0..workload.plan.stampede).map(|n| {
             let client = &workload.pinned[n % workload.pinned.len()];
             let request = RequestId(self.rng.random());
@@ -163,6 +178,7 @@ impl Caller {
             )
         });
         let responses = join_all(callers).await;
+
         let mut has_ended = false;
         for (seen, token) in responses {
             has_ended |= matches!(apply_response(family, seen, token), FamilyStatus::Ended);
@@ -170,21 +186,24 @@ impl Caller {
         if has_ended { FamilyStatus::Ended } else { FamilyStatus::Active }
     }
 
-    /// A thief presents a spent token of an unused family. In half of the cases, its owner rotates
-    /// at the same time.
+    /// Presents a spent token of an idle family, as a thief would. In half of the cases, the owner
+    /// rotates the newest token concurrently.
     async fn simulate_theft(&mut self, mut family: OwnedFamily, unused_since: Instant) {
-        // After an outage, the token that was spent last may be within its grace again.
+        // An outage restarts the grace of the most recently spent token. Don't steal that token
+        // unless the cluster has since been available long enough for the grace to expire.
         let may_have_grace =
             self.outage_free.end < self.outage_free.start.max(unused_since) + RESTARTED_GRACE_MAX;
         let beyond_grace = family.spent.len() - usize::from(may_have_grace);
         if beyond_grace == 0 {
             return self.families.push(family);
         }
+
         let stolen = self.rng.random_range(0..beyond_grace);
         let Some(stolen) = family.spent.get(stolen).cloned() else { return };
         let owner_too = self.rng.random_bool(0.5);
         let thief = RequestId(self.rng.random());
         let owner = RequestId(self.rng.random());
+
         let workload = &self.workload;
         let theft = rotate_and_record(
             workload,
@@ -208,11 +227,14 @@ impl Caller {
         } else {
             (theft.await, None)
         };
+
         let owner_status = rotation.map(|(seen, token)| apply_response(&mut family, seen, token));
         let status = match theft.0 {
-            // The outcome is unknown; the next rotation will show it.
+            // The theft may or may not have revoked the family. The owner's next rotation finds
+            // out.
             ObservedRotation::Unknown => owner_status.unwrap_or(FamilyStatus::Active),
-            // The owner notices, and logs in again.
+            // The family should be revoked now. Record what the owner's next refresh returns, and
+            // replace the family.
             _ => {
                 self.present(&family).await;
                 FamilyStatus::Ended
@@ -221,11 +243,12 @@ impl Caller {
         self.keep_or_replace(family, status).await;
     }
 
-    /// The user logs out of one family, identified by its token or its id.
+    /// Revokes `family`, choosing at random whether to identify it by its token or by its id.
     async fn log_out(&mut self, family: &OwnedFamily) -> FamilyStatus {
         let by_token = self.rng.random_bool(0.5);
         let key = family.key.clone();
         let target = if by_token { Target::Token(key) } else { Target::Family(key) };
+
         let invoked = self.workload.recorder.invoke();
         let token = by_token.then_some(&family.token);
         let position =
@@ -234,7 +257,7 @@ impl Caller {
         if position.is_some() { FamilyStatus::Ended } else { FamilyStatus::Active }
     }
 
-    /// The owner presents the newest token.
+    /// Refreshes with the family's newest token under a new request id, and records the response.
     async fn present(&mut self, family: &OwnedFamily) -> (ObservedRotation, Option<RefreshToken>) {
         let request = RequestId(self.rng.random());
         rotate_and_record(
@@ -277,7 +300,8 @@ async fn rotate_and_record(
     response
 }
 
-/// Updates the owner's family after a response.
+/// Stores the successor, if the response contained one. Returns whether the owner can keep using
+/// the family.
 fn apply_response(
     family: &mut OwnedFamily,
     seen: ObservedRotation,
@@ -290,9 +314,11 @@ fn apply_response(
             return FamilyStatus::Ended;
         }
         // The token may be spent, so presenting it under a new request id could count as theft.
+        // Stop using the family.
         ObservedRotation::Unknown => return FamilyStatus::Ended,
         _ => {}
     }
+
     if let Some(token) = token {
         family.store_successor(token);
     }

@@ -17,8 +17,8 @@ use jeton_core::token::NativeToken;
 use super::plan::{CALL_TIMEOUT, TenantPlan};
 use crate::history::{FamilyKey, ObservedRotation, RedemptionOutcome, Roots, Successor};
 
-/// How long a client retries a rotation. It reports the time of its first attempt each time, so a
-/// token that was presented within its grace period doesn't count as stolen later.
+/// Timeout for a rotation, including retries. It may exceed the grace, because each retry carries
+/// the time of the first attempt, and so doesn't count as reuse.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Creates a tenant without a limit on rotations, unless it exists already.
@@ -46,12 +46,13 @@ pub(crate) async fn create_family(
 
 /// The kind of the records that store codes.
 const CODE_KIND: &str = "code";
-/// The name of the precondition with the code's client.
+/// The name of the precondition that binds an authorization code to its OAuth client.
 const CODE_CLIENT: &str = "client_id";
 /// How long a code may be redeemed.
 const CODE_LIFETIME: Duration = Duration::from_secs(120);
 
-/// Stores a code that this client may redeem for this subject. `None`: the outcome is unknown.
+/// Stores an authorization code for the subject and OAuth client in `roots`. Returns the position
+/// of the write, or `None` if its outcome is unknown.
 pub(crate) async fn put_code(
     client: &Client,
     tenant: &TenantId,
@@ -86,10 +87,12 @@ pub(crate) async fn redeem(
     if let Some(device) = &roots.device {
         new = new.device(device);
     }
+
     let response = match client.tenant(tenant) {
         Ok(client) => client.create_family(new, CALL_TIMEOUT).await,
         Err(error) => Err(error),
     };
+
     let seen = match response {
         Ok(issued) => {
             let key = FamilyKey { tenant: tenant.clone(), family: issued.family };
@@ -113,7 +116,8 @@ pub(crate) async fn redeem(
     (seen, Position::default())
 }
 
-/// Presents a token until the outcome is known. Also returns the successor, if there is one.
+/// Refreshes with `token`, retrying for up to [`ROTATION_TIMEOUT`]. Returns the outcome, and the
+/// successor if there is one.
 pub(crate) async fn rotate(
     client: &Client,
     tenant: &TenantId,
@@ -125,6 +129,7 @@ pub(crate) async fn rotate(
         Ok(tenant) => tenant,
         Err(error) => return (ObservedRotation::Refused(error.to_string()), None),
     };
+
     let context = RotateContext::new(&roots.client).request_id(request);
     match tenant.rotate(token, context, ROTATION_TIMEOUT).await {
         Ok(rotation) => classify_rotation(rotation),
@@ -158,6 +163,7 @@ fn with_token(
     let Ok(native) = NativeToken::parse(text.expose()) else {
         return (ObservedRotation::Refused("the successor is not a native token".into()), None);
     };
+
     let (presented, _) = native.presented();
     let successor = Successor {
         generation: issued.generation,
@@ -167,7 +173,8 @@ fn with_token(
     (seen(successor), Some(issued.token))
 }
 
-/// Revokes one family, by a token if one is given. `None`: the outcome is unknown.
+/// Revokes one family, by `token` if given and otherwise by its id. Returns the position of the
+/// revocation, or `None` if its outcome is unknown.
 pub(crate) async fn revoke_family(
     client: &Client,
     key: &FamilyKey,

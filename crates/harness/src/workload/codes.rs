@@ -1,5 +1,5 @@
-//! Codes: several instances of a client redeem one code at once, another client tries it too, and
-//! some codes are stolen and presented again.
+//! The workload for authorization codes. Several instances of an OAuth client redeem one code
+//! concurrently, an unrelated client tries to redeem it too, and a thief replays some codes.
 
 use std::sync::Arc;
 
@@ -13,18 +13,19 @@ use crate::history::{CodeHistory, Redeemer, Redemption, RedemptionOutcome, Roots
 
 /// Number of client instances that redeem one code at once.
 const CLIENT_INSTANCES: usize = 6;
-/// A client that the code does not belong to.
+/// The id of an OAuth client that must not be able to redeem the codes.
 const OTHER_CLIENT: &str = "stranger";
 /// Each code is stolen with a probability of 1 in this number.
 const STOLEN_ONE_IN: u32 = 4;
 
-/// Runs until the workload stops.
+/// Creates and redeems authorization codes until the workload stops.
 pub(crate) async fn run(workload: Arc<Workload>) {
     let mut rng = StdRng::seed_from_u64(workload.plan.seed ^ 0x636f_6465);
     let mut number = 0_u64;
     while !workload.is_stopped() {
         sleep(workload.plan.code_interval).await;
         number += 1;
+
         let user = workload.users[rng.random_range(0..workload.users.len())].clone();
         let Ok((tenant, roots)) = workload.roots(&user, &mut rng) else { continue };
         let code = format!("{}-{number}", workload.plan.seed);
@@ -38,6 +39,7 @@ async fn exercise_code(workload: &Workload, tenant: usize, roots: Roots, code: &
     if calls::put_code(&workload.clients[0], id, code, &roots).await.is_none() {
         return;
     }
+
     // The unrelated client tries once alone, and once concurrently with the legitimate client.
     let mut redemptions =
         vec![redeem(workload, 0, tenant, &roots, code, Redeemer::OtherClient).await];
@@ -46,11 +48,13 @@ async fn exercise_code(workload: &Workload, tenant: usize, roots: Roots, code: &
         redeem(workload, nth, tenant, &roots, code, by)
     });
     redemptions.extend(join_all(attempts).await);
+
     let redeemed =
         redemptions.iter().any(|redemption| matches!(redemption.seen, RedemptionOutcome::First(_)));
     if redeemed && stolen {
         redemptions.push(redeem(workload, 1, tenant, &roots, code, Redeemer::Thief).await);
     }
+
     workload.recorder.code(CodeHistory { tenant: id.clone(), roots, redemptions });
 }
 
@@ -68,10 +72,12 @@ async fn redeem(
         Redeemer::Client | Redeemer::Thief => roots.client.as_str(),
     };
     let revoke = by == Redeemer::Thief;
+
     let recorder = &workload.recorder;
     let invoked = recorder.invoke();
     let id = &workload.tenants[tenant];
     let (seen, position) = calls::redeem(client, id, code, roots, as_client, revoke).await;
+
     if let (RedemptionOutcome::First(key), Redeemer::Client) = (&seen, by) {
         recorder.created(invoked, key.clone(), roots.clone(), position);
     }

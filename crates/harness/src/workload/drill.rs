@@ -15,7 +15,7 @@ use crate::survey;
 
 /// Timeout for a cluster to agree on a leader, or for a node to be ready again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Minimum time left in a run for one more kill, in addition to the node's downtime.
+/// Another kill starts only if at least this much of the run remains after the node's downtime.
 const TIME_AFTER_KILL_MIN: Duration = Duration::from_secs(4);
 /// Interval between checks of whether every kind of event has occurred.
 const COVERAGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -42,9 +42,9 @@ pub enum DrillProgress {
         /// Longest time without a successful write after any kill so far.
         unavailable: Duration,
     },
-    /// Callers have stopped, and every node is queried for everything.
+    /// The workload has stopped, and the drill is querying every node for its final state.
     Surveying {
-        /// Number of families in these queries.
+        /// The number of families that each node is queried for.
         families: usize,
     },
 }
@@ -54,11 +54,11 @@ pub enum DrillProgress {
 pub struct Drill {
     /// Counters of what callers saw.
     pub totals: Totals,
-    /// How often the leader was killed.
+    /// The number of times that the leader was killed.
     pub leader_kills: u32,
     /// Longest time without a successful write after a kill.
     pub unavailable: Duration,
-    /// Whether all replicas were equal at one position.
+    /// Whether all nodes reported the same state digest at a common position.
     pub digests_equal: bool,
     /// The violations that were found.
     pub verdict: CheckReport,
@@ -78,8 +78,9 @@ impl Drill {
         Self::run_while(plan.clone(), cluster, recorder.clone(), &notify, kills).await
     }
 
-    /// Runs a plan with `inject_faults` in place of the planned kills. The workload runs until
-    /// `inject_faults` returns how often it killed the leader.
+    /// Runs a plan with `inject_faults` in place of the planned kills. The workload stops when
+    /// `inject_faults` completes. That function returns the number of times that it killed the
+    /// leader.
     pub async fn run_while(
         plan: Plan,
         cluster: &mut Cluster,
@@ -90,6 +91,7 @@ impl Drill {
         let clients = cluster.callers().await?;
         let pinned = cluster.pinned()?;
         let workload = Workload::new(plan, clients, pinned, recorder.clone())?;
+
         let started = Instant::now();
         let shares = workload.setup().await.context("setup failed")?;
         notify(DrillProgress::Ready {
@@ -110,6 +112,7 @@ impl Drill {
         notify(DrillProgress::Surveying { families: history.families.len() });
         let nodes = survey::survey(cluster, &history, &newest).await;
         let checked = nodes.map(|nodes| (check_history(&history, &nodes), nodes));
+        // Restore the history before returning any error, so that the caller can still read it.
         recorder.restore(history);
         let (verdict, nodes) = checked?;
         let digests_equal = verdict.digests_equal(&nodes);
@@ -117,7 +120,8 @@ impl Drill {
     }
 }
 
-/// Kills nodes in the middle of the run, or as often as planned. Returns at the end of the run.
+/// Kills and restarts nodes at the plan's `kill_interval`, until the run ends. Returns the number
+/// of kills.
 async fn kill_periodically(
     plan: &Plan,
     cluster: &mut Cluster,
@@ -127,6 +131,7 @@ async fn kill_periodically(
     let end = Instant::now() + plan.duration;
     let mut kills = 0;
     if let Some(interval) = plan.kill_interval {
+        // The first kill comes within 40 % of the run, so that short runs include one too.
         let mut next = Instant::now() + interval.min(plan.duration * 2 / 5);
         while kills == 0 || next + plan.downtime + TIME_AFTER_KILL_MIN < end {
             sleep_until(next).await;
@@ -137,10 +142,12 @@ async fn kill_periodically(
             };
             let names: Vec<&str> = victims.iter().map(|node| cluster.name(*node)).collect();
             let node = names.join(", ");
+
             recorder.gap_start();
             cluster.kill_together(&victims).await?;
             kills += 1;
             notify(DrillProgress::Killed { node: node.clone() });
+
             tokio::time::sleep(plan.downtime).await;
             for victim in &victims {
                 cluster.restart(*victim)?;
@@ -152,7 +159,9 @@ async fn kill_periodically(
             next = Instant::now() + interval;
         }
     }
+
     sleep_until(end).await;
+    // Extend the run until every kind of event has occurred, up to the coverage timeout.
     while !recorder.totals().covers_all_events() && Instant::now() < end + plan.coverage_timeout {
         sleep(COVERAGE_POLL_INTERVAL).await;
     }

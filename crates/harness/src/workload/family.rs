@@ -6,8 +6,8 @@ use jeton_client::RefreshToken;
 
 use crate::history::{FamilyKey, Roots};
 
-/// Number of spent tokens that are kept. It is larger than the store's ring, so that thieves
-/// present tokens of every age.
+/// The number of spent tokens that are kept for thieves. It exceeds the ring of recent rotations
+/// that the cluster stores per family, so that thieves present both recent and old tokens.
 const SPENT_TOKENS_MAX: usize = 8;
 
 /// A family and its tokens.
@@ -25,9 +25,11 @@ pub struct OwnedFamily {
 impl OwnedFamily {
     /// Stores a successor that the owner received.
     pub(crate) fn store_successor(&mut self, token: RefreshToken) {
+        // Concurrent refreshes all return the same successor; store it only once.
         if token.generation() == self.token.generation() {
             return;
         }
+
         let spent = std::mem::replace(&mut self.token, token);
         self.spent.push_back(spent);
         if self.spent.len() > SPENT_TOKENS_MAX {

@@ -1,6 +1,6 @@
-//! Locks: contenders queue for a few locks. They hold each one briefly, or longer than its lease,
-//! then release or drop it. Each writes to the record that its lock guards, and sometimes uses the
-//! fence of its previous hold.
+//! The workload for locks. Contenders queue for a few locks, hold them briefly or beyond one lease
+//! period, and then release or drop them. A holder writes to the record that its lock protects.
+//! Sometimes it also writes with the stale fence of its previous hold, which must be refused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,8 @@ use crate::history::{Call, GuardedVersion, GuardedWrite, Hold, Tick};
 
 const CONTENDERS: usize = 6;
 const LOCKS: usize = 2;
-/// Longer than an election, so that most leases survive one.
+/// The duration of a lease. It is longer than a leader election, so that most leases survive a
+/// failover.
 const LEASE_TTL: Duration = Duration::from_secs(2);
 /// How long a contender waits in the queue.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,19 +48,23 @@ async fn contend(workload: &Workload, number: usize) {
     let Ok(tenant) = client.tenant(&workload.tenants[0]) else { return };
     let Ok(lock) = LockName::new(&format!("upstream-{}", number % LOCKS)) else { return };
     let mut previous_fence = None;
+
     while !workload.is_stopped() {
         sleep(LEASE_POLL_INTERVAL).await;
         let new = NewLease::new(&lock).ttl(LEASE_TTL).wait(QUEUE_TIMEOUT);
-        // The cluster is being killed, so this may fail. The next iteration tries again.
+        // Acquiring may fail while nodes are being killed. The next iteration tries again.
         let Ok(Acquisition::Granted(lease)) = tenant.acquire(new, CALL_TIMEOUT).await else {
             continue;
         };
+
+        // Sometimes write with a stale fence first, which the cluster must refuse.
         if let Some(previous_fence) = previous_fence.replace(lease.fence())
             && rng.random_ratio(1, STALE_WRITE_ONE_IN)
         {
             write(workload, &tenant, &lock, previous_fence).await;
         }
         write(workload, &tenant, &lock, lease.fence()).await;
+
         let work = if rng.random_ratio(1, LONG_HOLD_ONE_IN) {
             LEASE_TTL * 3 / 2
         } else {
@@ -67,7 +72,8 @@ async fn contend(workload: &Workload, number: usize) {
         };
         let held = hold(|| lease.is_held(), work).await;
         workload.recorder.hold(Hold { lock: lock.clone(), fence: lease.fence(), held });
-        // One in three is only dropped, not released.
+
+        // Release two leases in three explicitly, and just drop the third.
         if !rng.random_ratio(1, 3) {
             // A failure is harmless, because the lease expires by itself.
             drop(lease.release(CALL_TIMEOUT).await);
@@ -80,10 +86,11 @@ async fn write(workload: &Workload, tenant: &Tenant, lock: &LockName, fence: Fen
     let record = NewRecord::new(RECORD_KIND, digest(lock.as_str())).value(fence.0.to_string());
     let transaction = tenant.transact().when(When::lock_held(lock, fence));
     let invoked = Tick::now();
-    // After an error, the outcome is unknown.
+    // An error leaves the outcome unknown, and such writes are not recorded.
     let Ok(result) = transaction.then(Step::put_record(record)).send(CALL_TIMEOUT).await else {
         return;
     };
+
     let call = Call::since(invoked);
     let written = written_version(&result);
     workload.recorder.guarded(GuardedWrite { lock: lock.clone(), fence, call, written });
@@ -98,17 +105,19 @@ fn written_version(result: &Transacted) -> Option<GuardedVersion> {
     }
 }
 
-/// Simulates work for the duration `work`, or until the lock is lost. Returns the interval in which
-/// the lock was known to be held.
+/// Simulates work for `work_duration`, or until the lock is lost. Returns the interval in which the
+/// lock was known to be held, or `None` if it was lost before the work began.
 async fn hold(is_held: impl Fn() -> bool, work: Duration) -> Option<Call> {
     let end = Instant::now() + work;
     let mut held = None::<Call>;
     loop {
-        // Read the time first: if the lock is held afterwards, it was held then.
+        // Read the clock before checking the lease. If the check succeeds, the lock was also held
+        // at `now`.
         let now = Tick::now();
         if !is_held() {
             return held;
         }
+
         held = Some(Call { invoked: held.map_or(now, |held| held.invoked), returned: now });
         if Instant::now() >= end {
             return held;
@@ -123,21 +132,24 @@ mod tests {
     use crate::check::{Rule, check_history};
     use crate::history::History;
 
-    /// The first holder waits for its guarded write until its lease is lost, and the second holder
-    /// has come and gone. Only then does the first begin its work.
+    /// The first holder loses its lease while it waits for its guarded write. A second holder
+    /// acquires and releases the lock before the first begins its work.
     #[tokio::test(start_paused = true)]
     async fn lease_lost_before_work_begins_is_not_an_overlap() {
         let second = hold(|| true, LEASE_POLL_INTERVAL * 3).await;
         assert!(second.is_some_and(|held| held.invoked < held.returned));
+
         let overlaps = |first| {
             let lock = LockName::new("upstream-0").unwrap();
             let hold = |fence, held| Hold { lock: lock.clone(), fence: Fence(fence), held };
             let holds = vec![hold(2, second), hold(1, first)];
             check_history(&History { holds, ..History::default() }, &[]).count(Rule::LockOverlap)
         };
+
         assert_eq!(overlaps(hold(|| false, LEASE_POLL_INTERVAL).await), 0);
+
         let now = Tick::now();
         let without_length = Some(Call { invoked: now, returned: now });
-        assert_eq!(overlaps(without_length), 1, "even a hold of no length is a claim");
+        assert_eq!(overlaps(without_length), 1, "a hold of zero duration must count as a hold");
     }
 }

@@ -1,4 +1,4 @@
-//! The size of a workload, and its events.
+//! The settings of a workload: its size, its pacing, and the nodes that it kills.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ pub struct Plan {
     pub seed: u64,
     /// Duration of the run.
     pub duration: Duration,
-    /// Extra time to wait for events that have not happened yet.
+    /// The maximum time by which the run is extended until every kind of event has occurred.
     pub coverage_timeout: Duration,
     /// Number of users, half of them in each tenant.
     pub users: usize,
@@ -19,7 +19,7 @@ pub struct Plan {
     pub callers: usize,
     /// Delay between two scenarios of a caller.
     pub think_time: Duration,
-    /// Number of callers in a stampede on one token.
+    /// The number of concurrent refreshes with the same token in one burst.
     pub stampede: usize,
     /// Time between two users being revoked.
     pub revoke_interval: Duration,
@@ -36,9 +36,9 @@ pub struct Plan {
 /// Which nodes get SIGKILL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kill {
-    /// The leader. The others elect a new one.
+    /// Kills only the leader, so that the remaining nodes elect a new one.
     Leader,
-    /// All nodes at once. Everything acknowledged must then be on their disks.
+    /// Kills all nodes at once, so that acknowledged writes survive only if they are on disk.
     All,
 }
 
@@ -64,7 +64,8 @@ impl Default for Plan {
 
 /// Grace period of the tenant with thefts. It is short, so that a theft can soon be detected.
 pub const SHORT_GRACE: Duration = Duration::from_millis(250);
-/// Grace period of the other tenant. It is long, so that a stampede never counts as a theft.
+/// The grace of the tenant without thefts. It is long, so that concurrent refreshes with one token
+/// never count as reuse.
 pub const LONG_GRACE: Duration = Duration::from_secs(30);
 /// How long a family is unused before a thief presents one of its spent tokens. This is longer than
 /// its grace period plus any difference between the nodes' clocks.
@@ -75,11 +76,12 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// A tenant of the workload.
 #[derive(Debug, Clone, Copy)]
 pub struct TenantPlan {
-    /// Its name.
+    /// The tenant's name.
     pub name: &'static str,
     /// Grace period of its families.
     pub grace: Duration,
-    /// Whether its spent tokens are stolen. If not, it has stampedes instead.
+    /// Whether thieves present this tenant's spent tokens. A tenant without thieves gets bursts of
+    /// concurrent refreshes instead.
     pub has_thieves: bool,
 }
 

@@ -14,8 +14,8 @@ use crate::history::{Tick, ViewDelay};
 
 /// Interval between two checks of the view.
 const VIEW_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// Timeout for a revocation to reach the view, while nodes are killed. It is longer than the
-/// time that a cluster has to heal.
+/// Timeout for a revocation to reach the view. It is longer than the time that a cluster is given
+/// to recover from killed nodes.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(80);
 /// A user who is never revoked.
 const BYSTANDER: &str = "bystander";
@@ -34,8 +34,9 @@ impl ResourceServer {
         Ok(Arc::new(Self { views: views.collect::<Result<_, _>>()? }))
     }
 
-    /// Checks the view until it denies access for claims issued before the revocation at
-    /// `position`. Call it right after the acknowledgement.
+    /// Polls the tenant's view until it denies a token of `subject` that was issued just before
+    /// `position`. Call this as soon as the revocation is acknowledged, because the delay is
+    /// measured from this call.
     pub(crate) async fn await_denial(
         &self,
         workload: &Workload,
@@ -46,13 +47,16 @@ impl ResourceServer {
         let acknowledged = Instant::now();
         let tick = Tick::now();
         let view = &self.views[tenant];
+
         let before = Position(position.0.saturating_sub(1));
         let claims = |subject| Claims { subject, position: Some(before), ..Claims::default() };
         let revoked = claims(Some(subject.as_str()));
         let bystander = claims(Some(BYSTANDER));
+
         let mut wrongly_allowed = 0;
         let denied_after = loop {
-            // Read in this order, because the view only becomes newer.
+            // Read the staleness before checking the claims. The view only advances, so the check
+            // sees a view that is at least that recent.
             let now = Instant::now();
             let newer = view.staleness().is_some_and(|age| now - age > acknowledged);
             match view.check(&revoked) {
@@ -60,11 +64,13 @@ impl ResourceServer {
                 Verdict::Active => wrongly_allowed += u64::from(newer),
                 Verdict::Stale(_) => {}
             }
+
             if acknowledged.elapsed() > PROPAGATION_TIMEOUT {
                 break None;
             }
             sleep(VIEW_POLL_INTERVAL).await;
         };
+
         let wrongly_denied = matches!(view.check(&bystander), Verdict::Denied(_));
         let tenant = workload.tenants[tenant].clone();
         ViewDelay {

@@ -20,6 +20,7 @@ pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<ResourceServer>) 
     let mut rng = StdRng::seed_from_u64(workload.plan.seed ^ 0x7265_766f_6b65);
     while !workload.is_stopped() {
         sleep(workload.plan.revoke_interval).await;
+
         let user = workload.users[rng.random_range(0..workload.users.len())].clone();
         let device = if rng.random_bool(0.25) { DeviceId::new("phone").ok() } else { None };
         let tenant = &workload.tenants[user.tenant];
@@ -29,16 +30,20 @@ pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<ResourceServer>) 
             client: None,
             device: device.clone(),
         };
+
         let mut cut = Cut::of_subject(&user.subject).reason("logged out everywhere");
         if let Some(device) = &device {
             cut = cut.device(device);
         }
+
         let client = &workload.clients[rng.random_range(0..workload.clients.len())];
         let Ok(tenant) = client.tenant(tenant) else { continue };
         let invoked = workload.recorder.invoke();
-        // `None`: the outcome is unknown.
+        // After an error the outcome is unknown, which the history records as `None`.
         let position = tenant.revoke_where(cut, CALL_TIMEOUT).await.ok();
         workload.recorder.revocation(invoked, target, position);
+
+        // For an acknowledged logout on all devices, measure when the view denies the user.
         if let (Some(position), None) = (position, device) {
             let workload = Arc::clone(&workload);
             let resource = Arc::clone(&resource);
@@ -49,5 +54,6 @@ pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<ResourceServer>) 
             });
         }
     }
+
     while view_checks.join_next().await.is_some() {}
 }

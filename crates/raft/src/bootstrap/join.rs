@@ -1,5 +1,5 @@
-//! The leader's part when a node is added: checks that the node is empty, gives it an id, and has
-//! its directory stamped.
+//! The leader's side of adding a node: checks that the node is empty, allocates a node id, and has
+//! the node store that id in its data directory.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ pub enum JoinError {
     /// The node is a member already.
     #[error("{address} is node {node} of this cluster already")]
     AlreadyMember { address: String, node: NodeId },
-    /// The node lost its disk.
+    /// The node is listed as a member, but its data directory is empty.
     #[error(
         "{address} is node {node}, but its data directory is empty: its data is lost. Remove that \
          member (jeton cluster remove {node}), then add it again as a new node"
@@ -60,7 +60,7 @@ pub enum JoinError {
     /// The node refused the offer.
     #[error("{address} refused: {reason}")]
     Refused { address: String, reason: String },
-    /// No id could be committed.
+    /// The leader couldn't commit the log entry from which the new node's id is derived.
     #[error("no node id could be assigned: {0}")]
     NoId(String),
     /// The node can't be reached.
@@ -68,9 +68,9 @@ pub enum JoinError {
     Call(#[from] PeerCallError),
 }
 
-/// Offers membership to the node at `address`. On success, the node's directory is stamped and the
-/// node may be added as a learner. `allocate_id` must commit an entry, and derive the id from its
-/// index with [`super::node_id_at`].
+/// Offers membership to the node at `address`. On success, the node has stored its identity on
+/// disk, and may be added as a learner. `allocate_id` must commit a log entry, and derive the node
+/// id from that entry's index with [`super::node_id_at`].
 ///
 /// # Errors
 /// Returns a [`JoinError`] if the node can't be added. The call is safe to retry.
@@ -86,6 +86,7 @@ pub async fn offer_membership(
         Some(node) => node,
         None => allocate_id().await.map_err(JoinError::NoId)?,
     };
+
     let offer = Offer {
         purpose: Purpose::Join { voter: invitation.voter },
         identity: Identity { cluster: invitation.cluster, node },
@@ -112,11 +113,14 @@ fn check_target(
         let advertised = response.member.peer_addr.clone();
         return Err(JoinError::OtherAddress { address, advertised });
     }
+
     if response.level < invitation.level {
         let known = response.level;
         let in_force = invitation.level;
         return Err(JoinError::TooOld { address, known, in_force });
     }
+
+    // Compare the identity that the node has stored with the member listed at its address.
     let member = invitation.members.iter().find(|(_, member)| member.peer_addr == address);
     match (response.identity, member) {
         (None, None) => Ok(None),
@@ -130,6 +134,7 @@ fn check_target(
         (Some(found), _) if response.formed => {
             Err(JoinError::WasMember { address, node: found.node })
         }
+        // An earlier attempt assigned this id, but was interrupted before the node became a member.
         (Some(found), _) => Ok(Some(found.node)),
     }
 }

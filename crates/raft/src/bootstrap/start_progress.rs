@@ -33,17 +33,20 @@ pub struct StartState {
     pub phase: Phase,
     /// The node's id and cluster, once they are assigned.
     pub identity: Option<Identity>,
-    /// Peer addresses of the cluster that the node is forming for an init request.
+    /// The peer addresses of the initial members, once this node has begun to form a cluster for an
+    /// init request.
     pub forming: Option<Vec<String>>,
     /// Peer addresses that did not respond to the node's probes.
     pub missing: Vec<String>,
     /// Names in `--join` that can't be resolved, each with the reason.
     pub unresolved: Vec<String>,
-    /// A formed cluster that does not know this node, and the address at which it was found.
+    /// An existing cluster that doesn't list this node as a member, and the peer address that
+    /// reported it.
     pub foreign: Option<(ClusterId, String)>,
     /// The latest reason why the cluster can't be formed, as a message for the operator.
     pub refusal: Option<String>,
-    /// Number of refusals so far.
+    /// The number of times that `refusal` has been set. A waiting call uses it to recognise a new
+    /// refusal.
     pub refusals: u64,
 }
 
@@ -81,13 +84,15 @@ pub struct StartProgress {
 #[derive(Debug, Default)]
 struct InitRequest {
     members: Option<Vec<String>>,
-    /// Number of calls that wait for the result. If the last call gives up before the node is
-    /// stamped, the request is dropped.
+    /// The number of calls that are waiting for the result. When the last call gives up, the
+    /// request is dropped, unless it has become irrevocable.
     waiters: usize,
-    /// The members that were probed last, and those of them that didn't respond. This outlives the
-    /// request, because a retried call may time out before the next probe.
+    /// The member list that was contacted last, and the addresses in it that didn't respond. It is
+    /// kept after the request is dropped, so that a retried call can report those addresses even if
+    /// it times out before they are contacted again.
     absent: (Vec<String>, Vec<String>),
-    /// Whether stamping has begun, after which the request can't be cancelled.
+    /// Whether the node has begun to store its new identity, after which the request can't be
+    /// cancelled.
     is_irrevocable: bool,
 }
 
@@ -145,6 +150,7 @@ impl StartProgress {
                              form one (jeton cluster init)"
                         .to_owned(),
                 };
+
                 let missing = (!state.missing.is_empty())
                     .then(|| format!("no answer from {}", state.missing.join(", ")));
                 let foreign = state.foreign.map(|(cluster, address)| {
@@ -157,14 +163,16 @@ impl StartProgress {
                     let names = state.unresolved.join(", ");
                     format!("it can't resolve {names}: check --join and the name servers")
                 });
+
                 let all = [Some(summary), unresolved, missing, foreign, state.refusal];
                 all.into_iter().flatten().collect::<Vec<_>>().join("; ")
             }
         }
     }
 
-    /// Forms a cluster of `members`, which must include this node's address. An empty list means
-    /// the list in the flags, or else this node alone. Returns the cluster id once the node runs.
+    /// Forms a cluster of `members`, which must include this node's address. If `members` is empty,
+    /// uses the addresses in `--join`, or only this node if that is empty too. Returns the cluster
+    /// id once the node has started.
     ///
     /// Nothing is written before all members have responded. If they don't respond before the
     /// deadline, the request is dropped. Once they have, the node completes the request on its own,
@@ -179,14 +187,17 @@ impl StartProgress {
     ) -> BoxFuture<'a, Result<ClusterId, InitError>> {
         Box::pin(async move {
             let members = self.validate_members(members)?;
+
             let mut states = self.state.subscribe();
             let opened = states.wait_for(|state| state.phase != Phase::Opening);
             if timeout_at(deadline, opened).await.is_err() {
                 return Err(InitError::DeadlineExceeded(self.not_ready_reason()));
             }
-            // Read the counter first, because any later refusal may belong to this request.
+
+            // Read the counter before submitting, so that no refusal of this request is missed.
             let before = states.borrow_and_update().refusals;
             let _waiting = self.submit_request(&members)?;
+
             loop {
                 let current = states.borrow_and_update().clone();
                 if let (Phase::Started(cluster), Some(forming)) = (current.phase, &current.forming)
@@ -200,6 +211,7 @@ impl StartProgress {
                 if let Some(message) = current.refusal.filter(|_| current.refusals > before) {
                     return Err(InitError::Refused(message));
                 }
+
                 if timeout_at(deadline, states.changed()).await.is_err() {
                     return Err(InitError::DeadlineExceeded(self.not_formed_reason(&members)));
                 }
@@ -207,6 +219,8 @@ impl StartProgress {
         })
     }
 
+    /// Explains why an init request timed out. Adds the members that didn't respond to an earlier
+    /// attempt, unless the current state already lists unreachable nodes.
     fn not_formed_reason(&self, members: &[String]) -> String {
         let message = self.not_ready_reason();
         let request = self.request.lock();
@@ -228,6 +242,7 @@ impl StartProgress {
         let named = if named.is_empty() { std::slice::from_ref(&self.own_address) } else { named };
         let flags = Flags { expect: 0, join: named.to_vec() };
         let list = sorted_addresses(&flags, &self.own_address);
+
         let invalid = |message: String| Err(InitError::Members(message));
         if list.len() as u64 > super::FIRST_MEMBERS_MAX {
             return invalid(format!(
@@ -248,15 +263,19 @@ impl StartProgress {
                 "this node, {own_address}, is not among the members {list}: name it too"
             ));
         }
+
         Ok(list)
     }
 
+    /// Registers an init request, or joins an identical one. The caller counts as a waiter until it
+    /// drops the guard.
     fn submit_request(&self, members: &[String]) -> Result<InitWaiterGuard<'_>, InitError> {
         let refused = |message: String| Err(InitError::Refused(message));
         let mut request = self.request.lock();
         let state = self.state();
         let forming = state.forming.as_deref().or(request.members.as_deref());
         match (forming, state.identity) {
+            // The node already has a cluster. `init` reports the result once the node has started.
             _ if matches!(state.phase, Phase::Started(_) | Phase::Recovering) => {}
             (Some(forming), _) if forming != members => {
                 return refused(format!(
@@ -277,6 +296,7 @@ impl StartProgress {
             }
             _ => {}
         }
+
         if request.members.is_none() {
             request.members = Some(members.to_vec());
             // An earlier request's refusal doesn't apply to this request.
@@ -284,6 +304,7 @@ impl StartProgress {
         }
         request.waiters += 1;
         drop(request);
+
         self.request_submitted.notify_one();
         Ok(InitWaiterGuard(self))
     }
@@ -313,6 +334,7 @@ impl StartProgress {
             request.members = None;
         }
         drop(request);
+
         if self.state.borrow().refusal.as_ref() != Some(&message) {
             tracing::warn!(why = message, "the cluster can't be formed yet");
         }
@@ -338,8 +360,8 @@ impl StartProgress {
         });
     }
 
-    /// Submits an init request on the node's own behalf. Called when DNS discovery finds exactly
-    /// `members`, and this node sorts first.
+    /// Submits an init request without an operator. Called when DNS discovery has found exactly the
+    /// expected `members`, and this node's address sorts first among them.
     pub(super) fn request_discovered(&self, members: Vec<String>) {
         self.request.lock().members = Some(members);
         self.change(|state| state.refusal = None);
@@ -360,7 +382,7 @@ fn already_stamped_message(cluster: ClusterId, node: u64) -> String {
     )
 }
 
-/// Counts a call as a waiter of the init request until it is dropped.
+/// A guard that counts one call as waiting for the init request, until the guard is dropped.
 struct InitWaiterGuard<'a>(&'a StartProgress);
 
 impl Drop for InitWaiterGuard<'_> {

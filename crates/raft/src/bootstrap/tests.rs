@@ -40,7 +40,7 @@ use crate::types::{Member, NodeId, Vote};
 /// Timeout of every wait in these tests.
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A stub for the running node, since only the join handler is tested.
+/// A stub for the peer handler of a running node. These tests exercise only the join handler.
 struct StubHandler;
 
 #[tonic::async_trait]
@@ -119,7 +119,7 @@ fn member(address: &str) -> Member {
 }
 
 fn flags(addresses: &[String]) -> Flags {
-    // The order of the addresses, and repetitions, make no difference.
+    // Reverse and duplicate the addresses, to check that the bootstrap sorts and deduplicates them.
     let join = addresses.iter().rev().chain(addresses).cloned().collect();
     Flags { expect: addresses.len(), join }
 }
@@ -128,7 +128,7 @@ fn open(disk: &MemDisk) -> DataDir {
     DataDir::open(Arc::new(disk.clone()), Path::new("/data"), ExpectedOwner::default()).unwrap()
 }
 
-/// Returns a disk in the state that a crash right after stamping leaves.
+/// Returns a disk with a stored `identity` but no log, as a crash during the bootstrap leaves it.
 fn stamped_disk(identity: Identity) -> MemDisk {
     let disk = MemDisk::new();
     open(&disk).stamp(identity.cluster, identity.node).unwrap();
@@ -139,7 +139,7 @@ fn read_stamp(disk: &MemDisk) -> Option<Identity> {
     open(disk).stamped().map(|s| Identity { cluster: s.cluster, node: s.node })
 }
 
-/// A node that only answers probes and offers.
+/// A test node that serves only the bootstrap requests of the peer protocol.
 struct Node {
     join_handler: Arc<JoinHandler>,
     server: JoinHandle<()>,
@@ -183,6 +183,7 @@ impl Node {
         let listener = TcpListener::bind(address).await.unwrap();
         let join_handler = JoinHandler::new(Arc::new(open(disk)), member(address), formed, boot_id);
         let join_handler = Arc::new(join_handler);
+
         let server = PeerServer::<StubHandler>::new(join_handler.clone());
         let (stop, stopped) = oneshot::channel::<()>();
         let server = tokio::spawn(async move {
@@ -197,8 +198,8 @@ impl Node {
         self.form_with_progress(flags).1
     }
 
-    /// Runs the bootstrap in the background, and also returns the progress, which accepts init
-    /// requests.
+    /// Runs the bootstrap in a background task. Also returns its [`StartProgress`], through which a
+    /// test can submit init requests.
     fn form_with_progress(
         &self,
         flags: Flags,
@@ -209,6 +210,7 @@ impl Node {
         let connector = Arc::new(TcpConnector);
         let resolver = self.names.clone();
         let clock = Arc::new(crate::time::clock::SystemClock);
+
         let forming =
             tokio::spawn(
                 async move { form(&join_handler, connector, resolver, clock, &shared).await },
@@ -224,7 +226,7 @@ impl Node {
         self.join_handler.set_view_source(Arc::new(move || known.clone()));
     }
 
-    /// Ends the process. The disk stays as after a kill.
+    /// Simulates a crash: aborts the bootstrap task and stops the server, but keeps the disk.
     async fn crash(
         mut self,
         forming: Option<JoinHandle<Result<BootstrapOutcome, BootstrapError>>>,
@@ -233,9 +235,12 @@ impl Node {
             forming.abort();
             let _ = forming.await;
         }
+
         self.stop.take().unwrap().send(()).unwrap();
         timeout(TEST_TIMEOUT, self.server).await.unwrap().unwrap();
-        // An offer that is still being decided keeps the directory locked for a moment.
+
+        // An offer that is still being handled keeps the data directory locked. Wait for it, so
+        // that the test can open the directory again.
         let deadline = Instant::now() + TEST_TIMEOUT;
         while Arc::strong_count(&self.join_handler) > 1 {
             assert!(Instant::now() < deadline, "the join handler is still in use");

@@ -1,7 +1,8 @@
 //! Measures how far the leader's sweeps are behind.
 //!
-//! Expired rows that are not swept fill the disks. A predicate that is not swept still refuses its
-//! tokens, but watchers and local views don't know yet which logins it has revoked.
+//! Expired rows that are not swept fill the disks. A revocation by predicate takes effect in the
+//! cluster at once, but watchers and local views learn which logins it revoked only when it is
+//! swept.
 
 use std::time::Duration;
 
@@ -16,8 +17,9 @@ use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How often the leader measures the backlog.
 const BACKLOG_POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// A backlog is reported once its age has exceeded this limit continuously for the same duration.
-/// The delay ignores the old but short-lived backlog after a long cluster shutdown.
+/// The age from which unswept work counts as a backlog. A problem is reported only after the
+/// backlog has also lasted this long. That avoids an alarm after a long cluster shutdown, when the
+/// work is old but soon done.
 const BACKLOG_AGE_MAX: Duration = Duration::from_secs(300);
 /// Maximum number of tenants whose predicates are scanned.
 const TENANTS_MAX: usize = 32;
@@ -25,9 +27,9 @@ const TENANTS_MAX: usize = 32;
 /// The age of the oldest pending work of each sweep.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// The oldest expired row.
+    /// How long ago the oldest row that has not been removed yet expired.
     pub expiry: Duration,
-    /// The oldest revocation by predicate.
+    /// The age of the oldest revocation by predicate that has not been fully swept.
     pub revocations: Duration,
 }
 
@@ -37,17 +39,20 @@ impl Backlog {
         let mut revocations = Duration::ZERO;
         let mut last = None;
         for _ in 0..TENANTS_MAX {
-            // The scan wraps around after the last tenant.
+            // The scan wraps around after the last tenant, so stop if it returns the same tenant
+            // again.
             let next = read::next_revocation_sweep(rows, last.as_ref())?;
             let Some(due) = next.filter(|due| Some(&due.tenant) != last.as_ref()) else { break };
             revocations = revocations.max(age(read::sweep_due_since(rows, &due)?));
             last = Some(due.tenant);
         }
+
         Ok(Self { expiry: age(read::next_expiry_due(rows)?), revocations })
     }
 }
 
-/// The latest backlog (on the leader only), and the time when it first exceeded the limit.
+/// Holds the latest measured backlog, and the time since which it has exceeded [`BACKLOG_AGE_MAX`].
+/// Only the leader measures a backlog.
 #[derive(Default)]
 pub(crate) struct BacklogWatch(Mutex<(Option<Backlog>, Option<Instant>)>);
 
@@ -67,6 +72,7 @@ impl BacklogWatch {
         let (backlog, since) = *self.0.lock();
         let backlog =
             backlog.filter(|_| since.is_some_and(|since| since.elapsed() > BACKLOG_AGE_MAX))?;
+
         let message = if backlog.revocations > BACKLOG_AGE_MAX {
             format!(
                 "a revocation by criteria has not been swept for {} minutes, so local views still \
@@ -91,7 +97,7 @@ impl HealthMonitor {
             // Ignore read errors, which other components report.
             let measure =
                 || self.replica.with_view(|rows, meta| Backlog::measure(rows, meta.clock));
-            // After a jump of the clock, nothing is swept for a while on purpose.
+            // Sweeps are deliberately suspended after a clock jump, so a backlog is expected then.
             let is_sweeping = self.replica.leads() && self.replica.clock_jump().is_none();
             self.backlog.record(is_sweeping.then(measure).and_then(|result| result.flatten().ok()));
             sleep(BACKLOG_POLL_INTERVAL).await;
@@ -109,9 +115,11 @@ mod tests {
         let long = Some(Backlog { expiry: BACKLOG_AGE_MAX * 4, ..Backlog::default() });
         watch.record(long);
         assert_eq!(watch.trouble(), None);
+
         sleep(BACKLOG_AGE_MAX * 2).await;
         watch.record(long);
         assert!(watch.trouble().unwrap().description.contains("expired 20 minutes ago"));
+
         watch.record(Some(Backlog::default()));
         assert_eq!(watch.trouble(), None);
     }

@@ -1,7 +1,8 @@
 //! The health of each member, as this node knows it.
 //!
-//! The leader collects member health from the reports, and includes it in each response, so that
-//! any node can report it. A node that gets no responses from a leader polls all members directly.
+//! The leader derives each member's health from that member's reports. It includes the health of
+//! all members in its responses, so that any node can show it. A node that gets no responses from a
+//! leader polls all members directly.
 
 use std::time::Duration;
 
@@ -48,6 +49,7 @@ impl HealthMonitor {
                 candidacy: Some(self.candidacy(true)),
             };
         }
+
         let reported =
             liveness.last_report(node, |last| (last.release.clone(), last.report.clone()));
         let (release, report) = reported.unwrap_or_default();
@@ -70,7 +72,7 @@ impl HealthMonitor {
         Candidacy { priority, ready, round_trips: self.replica.distances().all() }
     }
 
-    /// The node whose full disk makes the leader refuse writes, if this node knows of one.
+    /// Returns the node whose full disk makes the leader refuse writes, if this node knows of one.
     pub(super) fn writes_refused(&self, leadership: &Leadership) -> Option<NodeId> {
         let liveness = self.replica.liveness();
         if leadership.is_leader() {
@@ -90,18 +92,23 @@ impl HealthMonitor {
             }
             let (age, cluster) = report.as_ref()?;
             let health = cluster.members.iter().find(|health| health.node_id == node)?;
+            // The leader's information is `age` old, so a silent member has been silent that much
+            // longer.
             let silent_ms = health.silent_ms.map(|silent| silent.saturating_add(millis(*age)));
             Some(MemberHealth { silent_ms, ..health.clone() })
         };
+
         let members = leadership.members.iter().map(|(id, member)| {
             let (reachable, health) = match member_health(*id) {
                 Some(health) => (Some(health.silent_ms.is_none()), health),
+                // Without information from a leader, fall back on this node's own contacts.
                 None => {
                     let (reachable, silent) = self.replica.liveness().reachability(*id, now);
                     let silent_ms = silent.map(millis);
                     (reachable, MemberHealth { silent_ms, ..MemberHealth::default() })
                 }
             };
+
             let member = member.clone();
             let name = self.names.get(*id);
             let voter = leadership.is_voter(*id);
@@ -110,7 +117,7 @@ impl HealthMonitor {
         members.collect()
     }
 
-    /// Returns the known problems that members have reported, this node's first.
+    /// Returns the problems that members have reported about themselves, starting with this node's.
     pub(super) fn troubles(&self, leadership: &Leadership) -> Vec<(NodeId, Trouble)> {
         let liveness = self.replica.liveness();
         let others = if leadership.is_leader() {
@@ -118,11 +125,13 @@ impl HealthMonitor {
         } else {
             liveness.leader_report().map_or_else(Vec::new, |(_, cluster)| cluster.troubles)
         };
+
         let own = self.own_troubles().into_iter().map(|trouble| (self.replica.id(), trouble));
         own.chain(others.into_iter().filter(|(node, _)| *node != self.replica.id())).collect()
     }
 
-    /// Maintains the list of members, and polls them directly while no leader sends information.
+    /// Keeps the list of monitored members up to date. While no leader responds to this node, polls
+    /// the members directly to find out which are reachable.
     pub(crate) async fn run_liveness(&self) {
         let liveness = self.replica.liveness();
         let mut ticks = interval(MEMBER_POLL_INTERVAL);
@@ -131,6 +140,7 @@ impl HealthMonitor {
             ticks.tick().await;
             let leadership = self.replica.leadership();
             liveness.set_members(&leadership.members, Instant::now());
+
             let has_leader_contact =
                 liveness.leader_response_age().is_some_and(|age| age < MEMBER_POLL_INTERVAL * 2);
             if !leadership.is_leader()
@@ -146,6 +156,7 @@ impl HealthMonitor {
         let others = leadership.members.iter().filter(|(node, _)| *node != self.replica.id());
         let leader_hints =
             join_all(others.map(|(node, member)| self.query_leader(*node, member))).await;
+
         // The leader may be a member that was added while this node had no contact.
         let mut leader_hints = leader_hints.into_iter().flatten();
         let unknown = leader_hints
@@ -155,7 +166,8 @@ impl HealthMonitor {
         }
     }
 
-    /// Sends a report to `node`. If that node is not the leader, returns the leader that it names.
+    /// Sends a health report to `node`, and records whether it responded. If `node` is not the
+    /// leader, returns the leader to which it redirects.
     async fn query_leader(&self, node: NodeId, member: &Member) -> Option<(NodeId, Member)> {
         let response = self.replica.peers().report(node, member, self.own_report()).await;
         let now = Instant::now();

@@ -1,15 +1,16 @@
 //! Finds other clusters at the addresses in `--join`.
 //!
-//! If one backup is restored on each of three machines, that makes three clusters. Behind one load
-//! balancer, each would know logins that the others don't, and keep logins active that another one
-//! had revoked.
+//! Restoring one backup on each of three machines creates three separate clusters. Behind one load
+//! balancer, each cluster would have logins that the others lack, and would accept logins that
+//! another cluster has revoked.
 //!
-//! Of two such clusters, the older one continues as if the other didn't exist. The younger one
-//! is not ready, accepts no logins, and reports why, until its operator has decided. [`ClusterAge`]
-//! decides which one is older.
+//! When two such clusters meet, the older one continues to serve. The younger one *yields*: it
+//! reports itself as not ready, with the reason, and refuses new logins until an operator resolves
+//! the conflict. [`ClusterAge`] defines which cluster is older.
 //!
-//! A younger cluster that was neither restored nor recovered is a *duplicate*, unless it alone has
-//! logins. It refuses all calls, and each of its nodes remembers that ([`crate::store::yielded`]).
+//! A younger cluster that was neither restored nor recovered counts as an accidental *duplicate*,
+//! unless it has logins and the older cluster has none. A duplicate refuses all calls, and each of
+//! its nodes stores that decision on disk ([`crate::store::yielded`]).
 //!
 //! A cluster never yields to a cluster without a majority, nor merely because the other cluster
 //! lists it in `--join`. A cluster with tenants doesn't yield to an empty one. Clusters that can't
@@ -30,16 +31,17 @@ use crate::peer::join_handler::ProbeResponse;
 use crate::types::cluster_age::ClusterAge;
 use crate::types::trouble::{Trouble, TroubleKind};
 
-/// How often the addresses are probed.
+/// The interval at which the nodes listed in `--join` are asked which cluster they belong to.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the reports of other members are checked.
+/// The interval at which this node checks whether another member has detected an older cluster.
 const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// An older cluster is forgotten after this many missed probes, since a single probe may be lost.
+/// An older cluster is considered gone after this many consecutive searches have not detected it.
+/// One search is not enough, because a request may be lost.
 const MISSED_PROBES_MAX: u32 = 3;
-/// Logins stay refused for this long after the last report: a member that restarts, and a new
-/// leader, report nothing at first.
+/// New logins stay refused for this long after the last report of an older cluster. This bridges
+/// the gap in the reports when a member restarts or the leader changes.
 const LOGIN_REFUSAL_DURATION: Duration = Duration::from_secs(5);
-/// Timeout of a probe.
+/// Timeout for asking one node which cluster it belongs to.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl HealthMonitor {
@@ -56,18 +58,22 @@ impl HealthMonitor {
         loop {
             let found = self.probe_join_addresses(client).await;
             missed = if has_older_cluster(&found) { 0 } else { missed + 1 };
+
+            // Keep reporting an older cluster until it has been missing several times in a row.
             {
                 let mut known = self.other_clusters.lock();
                 if missed == 0 || missed >= MISSED_PROBES_MAX || !has_older_cluster(&known) {
                     *known = found;
                 }
             }
+
             self.refuse_logins_if_any(&self.older_clusters(), client).await;
             sleep(PROBE_INTERVAL).await;
         }
     }
 
-    /// Acts on what another member has found, without waiting for this node's next search.
+    /// Refuses new logins as soon as any member reports an older cluster, without waiting for this
+    /// node's own search. Accepts logins again once the reports have stopped.
     async fn watch_member_reports(&self, client: &JoinClient) {
         let mut last_found = Vec::new();
         let mut last_found_at = Instant::now();
@@ -84,6 +90,7 @@ impl HealthMonitor {
                      logouts again: make sure that the other one never starts again"
                 );
             }
+
             if found != last_found {
                 self.refuse_logins_if_any(&found, client).await;
                 last_found = found;
@@ -97,6 +104,8 @@ impl HealthMonitor {
         all.filter(|trouble| trouble.kind == TroubleKind::OlderCluster).collect()
     }
 
+    /// Refuses new logins if `older_clusters` is not empty. Also persists the decision that this
+    /// cluster is a duplicate, if it has been made.
     async fn refuse_logins_if_any(&self, found: &[Trouble], client: &JoinClient) {
         if let Some(first) = found.first() {
             self.writes.refuse_logins(first.description.as_str().into());
@@ -107,11 +116,13 @@ impl HealthMonitor {
         self.replica.yielded().store().await;
     }
 
-    /// Yields if another member has yielded, so that the decision survives the loss of that member.
+    /// Asks all members whether they consider this cluster a duplicate of an older one, and adopts
+    /// that decision. The decision then survives the loss of the member that made it.
     async fn yield_with_members(&self, client: &JoinClient) {
         let members = self.replica.peers().addresses().all();
         let responses =
             join_all(members.iter().map(|address| client.probe(address, PROBE_TIMEOUT))).await;
+
         let older = responses
             .into_iter()
             .flatten()
@@ -125,8 +136,8 @@ impl HealthMonitor {
         }
     }
 
-    /// Returns whether this node has served since it started. Until then, its state may be
-    /// incomplete.
+    /// Returns whether this node has been able to serve a linearizable read since it started. Until
+    /// then, its state may be incomplete.
     fn has_served(&self) -> bool {
         self.reads.last_proof().0.is_some()
     }
@@ -142,8 +153,8 @@ impl HealthMonitor {
         let responses = addresses.iter().map(async |address| {
             let mut response = client.probe(address, PROBE_TIMEOUT).await.ok()?;
             if members.contains(address) {
-                // This address now belongs to another cluster. That is reported, but stops no
-                // logins.
+                // If another cluster has taken over a member's address, report it, but don't refuse
+                // logins. Clearing its age ensures that it never counts as older.
                 response.view.begins_at = None;
             }
             self.evaluate_probe(address, &response)
@@ -151,20 +162,26 @@ impl HealthMonitor {
         join_all(responses).await.into_iter().flatten().collect()
     }
 
+    /// Returns whether this cluster must stop accepting logins in favour of `cluster`. That cluster
+    /// must be older. It must also be serving tenants, or have a leader while this cluster is
+    /// empty.
     fn yields_to(&self, cluster: ClusterId, other: &ClusterView) -> bool {
         // An older release doesn't report its age.
         let Some(begins_at) = other.begins_at else { return false };
         let base = self.replica.progress().base.load(Ordering::Acquire);
         let own_age = ClusterAge::new(self.replica.cluster(), base);
+
         let has_served = self.has_served();
         let tenants = self.replica.with_view(|rows, _| read::tenants(rows, None, 1));
         let is_empty = has_served && matches!(tenants, Ok(Ok(found)) if found.is_empty());
+
         own_age.is_younger_than(ClusterAge::new(cluster, begins_at))
             && (other.serves || (is_empty && other.leader.is_some()))
     }
 
-    /// Handles a probe response, and yields if this cluster is a duplicate of the probed cluster.
-    /// Returns the problem to report, if any.
+    /// Examines the response of the node at `address`, and returns a problem if that node belongs
+    /// to an unexpected cluster. If this cluster is an accidental duplicate of that cluster, also
+    /// makes this node refuse all calls.
     fn evaluate_probe(&self, address: &str, response: &ProbeResponse) -> Option<Trouble> {
         let cluster = response.identity.filter(|_| response.formed)?.cluster;
         if cluster == self.replica.cluster()
@@ -172,19 +189,23 @@ impl HealthMonitor {
         {
             return None;
         }
+
         let is_younger = self.yields_to(cluster, &response.view);
+        // A position base of 0 means that this cluster was neither restored nor recovered.
         let is_duplicate = is_younger
             && self.replica.progress().base.load(Ordering::Acquire) == 0
             && (response.view.has_logins || self.has_no_logins());
         if is_duplicate {
             self.replica.yielded().yield_to(cluster);
         }
+
         if is_duplicate || !is_younger {
             let message =
                 format!("{address}, listed in join, belongs to another cluster, {cluster}");
             let advice = "stop the unwanted cluster, or correct join";
             return Some(Trouble::new(TroubleKind::OtherCluster, message, advice));
         }
+
         let message = format!(
             "logins are refused: {address}, which join names, belongs to an older cluster, \
              {cluster}"

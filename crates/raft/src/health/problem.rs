@@ -1,9 +1,10 @@
 //! Derives the problems of a node and its cluster from its status, in one place for all interfaces.
 //!
-//! `/readyz`, `grpc.health.v1`, the status, the metrics and `jeton cluster check` only report these
-//! problems, and never decide by themselves. A node is ready as long as it serves linearizable
-//! reads and revocations. It proves that by reading (see [`crate::read`]). It is no longer ready
-//! when its last proof is older than an ordinary election takes.
+//! `/readyz`, `grpc.health.v1`, the status, the metrics and `jeton cluster check` all report these
+//! problems, and have no health logic of their own. A node is ready as long as it serves
+//! linearizable reads and revocations. It verifies this by performing such reads (see
+//! [`crate::read`]), and stops being ready when the last successful one is older than an ordinary
+//! election takes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +23,11 @@ const LAG_ENTRIES_MAX: u64 = 10_000;
 /// Offset between the hosts' clocks and the cluster's clock at which a problem is reported.
 const CLOCK_OFFSET_THRESHOLD_MS: u64 = 10_000;
 
-/// A cluster of fewer voters stops if one of them fails.
+/// The minimum number of voters with which a cluster survives the failure of one voter.
 const VOTERS_MIN: usize = 3;
 
-/// The longest expected planned downtime. Only a larger clock jump at startup is a problem.
+/// The longest expected planned downtime. The cluster's clock jumps forward by the downtime at a
+/// restart, so only a larger jump is reported as a problem.
 const PLANNED_STOP_MAX: DurationMs = DurationMs::from_secs(24 * 3_600);
 
 /// A problem of this node or its cluster. Its `Display` describes it from the node's point of view.
@@ -38,7 +40,7 @@ pub enum Problem {
     /// The node's disk or log failed.
     #[error("{0}")]
     Failed(Arc<str>),
-    /// The node's state differs from the cluster's.
+    /// The node has stopped serving, because its state differs from the majority's.
     #[error("{0}")]
     Fenced(Arc<str>),
     /// The node was removed from its cluster.
@@ -62,10 +64,12 @@ pub enum Problem {
     /// The node lags in applying committed entries. `disk_full` is set if the log is out of space.
     #[error("{}it falls behind the leader", if *disk_full { "its disk is full, and " } else { "" })]
     Behind { disk_full: bool },
-    /// The node's clock is too far from the voters' time. Positive: it is ahead.
+    /// The node's clock is too far from the median of the voters' clocks. `skew_ms` is positive if
+    /// it is ahead.
     #[error("its clock is {skew_ms} ms from the median of the voters'")]
     ClockSkewed { skew_ms: i64 },
-    /// All writes but revocations are refused, since this node's full disk prevents a majority.
+    /// All writes except revocations are refused, because the given node's disk is full and no
+    /// majority can be formed without that node.
     #[error("all writes but revocations are refused: the disk of node {0} is full")]
     WritesRefused(NodeId),
     /// A member has been down or unreachable for `silent`. `has_majority` is set if a majority of
@@ -75,22 +79,26 @@ pub enum Problem {
     /// A member's disk is full.
     #[error("the disk of node {0} is full")]
     DiskFull(NodeId),
-    /// A member doesn't keep up: it lacks this many entries.
+    /// A member's log is `lag` entries behind the leader's.
     #[error("node {node} is {lag} entries behind")]
     MemberBehind { node: NodeId, lag: u64 },
-    /// A member's clock is too far from the voters' time. Positive: it is ahead.
+    /// A member's clock is too far from the median of the voters' clocks. `skew_ms` is positive if
+    /// it is ahead.
     #[error("the clock of node {node} is {skew_ms} ms from the voters' median")]
     MemberClock { node: NodeId, skew_ms: i64 },
-    /// There are enough members, but so few vote that the next failure stops the cluster.
+    /// The cluster has at least three members but fewer than three voters, so it stops if one voter
+    /// fails.
     #[error("only {voters} of {members} members vote, so the cluster stops if one of these fails")]
     FewVoters { voters: usize, members: usize },
-    /// The node has reached its maximum of client connections. Only its server can see this.
+    /// The node has reached its limit of client connections. The server layer reports this problem,
+    /// because this crate doesn't see client connections.
     #[error("all {connections_max} client connections are in use, and more clients wait")]
     ConnectionsExhausted { connections_max: usize },
     /// A problem that a node has reported about itself. `node` is `None` for this node.
     #[error("{}{trouble}", node.map(|node| format!("node {node}: ")).unwrap_or_default())]
     SelfReported { node: Option<NodeId>, trouble: Trouble },
-    /// All hosts' clocks have jumped. The cluster's clock is ahead of them by this much.
+    /// The clocks of all hosts have jumped, and the cluster's clock has not followed. It is
+    /// `ahead_ms` ahead of them, or behind them if that is negative.
     #[error(
         "the hosts' clocks are {} s {} the cluster's, which does not follow their jumps",
         ahead_ms.unsigned_abs() / 1_000,
@@ -106,7 +114,7 @@ pub enum Problem {
     ClockJumped(DurationMs),
 }
 
-/// Whether a node with this problem should still receive traffic.
+/// Marks a problem with which the node stays ready and should still receive traffic.
 const READY: bool = true;
 const UNREADY: bool = false;
 
@@ -234,10 +242,13 @@ impl Problem {
 pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem> {
     let unready = readiness_problem(status, config.timers.readiness_timeout());
     if let Some(fatal @ (Problem::Removed | Problem::Failed(_) | Problem::Fenced(_))) = unready {
-        // This node's view of the cluster is useless then.
+        // The node no longer takes part in the cluster, so its data on other members is stale.
         return vec![fatal];
     }
+
     let refused = status.writes_refused.map(Problem::WritesRefused);
+
+    // Report only the most important of each other member's silence, lag and clock skew.
     let voters = || status.members.iter().filter(|member| member.voter);
     let reachable = voters().filter(|member| member.health.silent_ms.is_none());
     let has_majority = reachable.count() * 2 > voters().count();
@@ -250,26 +261,33 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
             let silent = Duration::from_millis(silent_ms);
             return Some(Problem::MemberSilent { node, addr, silent, has_majority });
         }
+
         let behind = member.health.lag_entries.filter(|lag| *lag > LAG_ENTRIES_MAX);
         let behind = behind.map(|lag| Problem::MemberBehind { node, lag });
         let clock = member.health.clock_skew_ms.filter(skewed);
         behind.or_else(|| clock.map(|skew_ms| Problem::MemberClock { node, skew_ms }))
     });
+
+    // A full disk that blocks writes is already reported as `WritesRefused`.
     let full = status.members.iter().filter(|member| member.health.disk_full == Some(true));
     let full = full.filter(|member| status.writes_refused != Some(member.id));
+
     let voters = status.members.iter().filter(|member| member.voter).count();
     let members_count = status.members.len();
     let few_voters = Problem::FewVoters { voters, members: members_count };
     let few_voters = (members_count >= VOTERS_MIN && voters < VOTERS_MIN).then_some(few_voters);
+
     let self_reported = status.troubles.iter().map(|(node, trouble)| Problem::SelfReported {
         node: (*node != status.node).then_some(*node),
         trouble: trouble.clone(),
     });
+
     let apart =
         status.cluster_clock_ahead_ms.filter(|ms| ms.unsigned_abs() >= CLOCK_OFFSET_THRESHOLD_MS);
     let apart = apart.map(|ahead_ms| Problem::ClocksApart { ahead_ms });
     let jumped = status.clock_jump > PLANNED_STOP_MAX;
     let jumped = jumped.then_some(Problem::ClockJumped(status.clock_jump));
+
     let mut all: Vec<Problem> = unready
         .into_iter()
         .chain(refused)
@@ -280,11 +298,13 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
         .chain(apart)
         .chain(jumped)
         .collect();
+    // Problems that make the node unready come first. The sort is stable.
     all.sort_by_key(|problem| !problem.makes_unready());
     all
 }
 
-/// Returns why the node is not ready, if it isn't. `timeout` must be longer than a normal election.
+/// Returns why the node is not ready, or `None` if it is ready. The node must have served a
+/// linearizable read within `timeout`, which must be longer than a normal election.
 fn readiness_problem(status: &Status, timeout: Duration) -> Option<Problem> {
     match &status.health {
         Health::Serving => {}
@@ -294,10 +314,13 @@ fn readiness_problem(status: &Status, timeout: Duration) -> Option<Problem> {
         Health::Stopping => return Some(Problem::Stopping),
         Health::Removed(_) => return Some(Problem::Removed),
     }
+
     let is_recent = |age: Option<Duration>| age.is_some_and(|age| age < timeout);
     if is_recent(status.read_proof_age) {
         return None;
     }
+
+    // No linearizable read has succeeded recently. Find out which step of the read fails.
     let just_started = status.read_proof_age.is_none() && status.uptime < timeout;
     Some(match status.leader {
         None => Problem::NoLeader,
@@ -320,7 +343,8 @@ mod tests {
 
     /// Returns one problem of each kind.
     fn one_of_each() -> Vec<Problem> {
-        // Add a new kind here and in the list below.
+        // This match stops compiling when a variant is added. Add the variant to the list below
+        // too.
         let _known = |problem: &Problem| match problem {
             Problem::Stopping
             | Problem::Failed(_)
@@ -344,6 +368,7 @@ mod tests {
             | Problem::ClocksApart { .. }
             | Problem::ClockJumped(_) => {}
         };
+
         let self_reported = TroubleKind::ALL.map(|kind| Problem::SelfReported {
             node: None,
             trouble: Trouble::new(kind, String::new(), ""),
@@ -382,10 +407,12 @@ mod tests {
     #[test]
     fn documented_problems_match_the_code() {
         let page = include_str!("../../../../docs/reference/health.md");
+        // Compare the first three columns of the manual's table: name, severity and readiness.
         let rows = page.lines().filter(|line| line.contains("| critical |"));
         let rows = rows.chain(page.lines().filter(|line| line.contains("| warning |")));
         let documented: Vec<String> =
             rows.map(|line| line.split(" | ").take(3).collect::<Vec<_>>().join(" | ")).collect();
+
         let mut actual: Vec<String> = one_of_each()
             .iter()
             .map(|problem| {
@@ -398,6 +425,7 @@ mod tests {
             })
             .collect();
         actual.sort_by_key(|row| row.contains("| warning |"));
+
         assert_eq!(documented, actual);
     }
 }

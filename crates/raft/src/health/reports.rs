@@ -18,15 +18,15 @@ use crate::types::leadership::Role;
 
 /// Interval of a member's reports to the leader.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before retrying a failed report. It is short, because a new leader needs reports to
-/// establish the time.
+/// Delay before retrying a failed report. It is short, because a new leader can't determine the
+/// cluster's time until a majority has reported its clocks.
 const REPORT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A member that has not reported for this long is logged as gone.
+/// The leader logs a warning about a member that has sent no health report for this long.
 const MEMBER_ABSENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of digests in one report.
 const DIGESTS_PER_REPORT: usize = 16;
 
-/// Members that don't report to the leader.
+/// The members that the leader has logged as unreachable, so that it logs each of them only once.
 #[derive(Default)]
 struct AbsentMembers {
     /// When this node became the leader.
@@ -35,8 +35,8 @@ struct AbsentMembers {
 }
 
 impl HealthMonitor {
-    /// Reports this node's clock once a second, and whenever the leader changes or the disk fills
-    /// up.
+    /// Sends this node's health report to the leader once a second, and immediately when the leader
+    /// changes or the disk fills up.
     pub(crate) async fn run_reports(&self) {
         let mut leadership = self.replica.watch_leadership();
         let mut log_full = self.space.watch_log_full();
@@ -47,6 +47,7 @@ impl HealthMonitor {
             if role != Role::Leader {
                 absent = AbsentMembers::default();
             }
+
             let reported = match role {
                 Role::Leader => {
                     let response = self.evaluate_report(self.own_report());
@@ -59,13 +60,15 @@ impl HealthMonitor {
                     let report = self.replica.peers().report(leader, &member, self.own_report());
                     let response = tokio::select! {
                         biased;
-                        // A new leader doesn't know the time before a majority has reported, and
-                        // the old one may never respond.
+                        // Abandon the request if the leader changes. The old leader may never
+                        // respond, and the new one needs a majority's clocks before it knows the
+                        // time.
                         changed = leadership.changed() => {
                             if changed.is_ok() { continue } else { return }
                         }
                         response = report => response,
                     };
+
                     match &response {
                         Ok(response) => {
                             if let Some(median) = response.median {
@@ -85,30 +88,35 @@ impl HealthMonitor {
                             tracing::debug!(%error, "the leader did not accept this node's report")
                         }
                     }
+
                     self.introductions.record_report_response(&response);
                     response.is_ok()
                 }
+                // Without a leader there is nothing to retry; a new leader wakes the loop.
                 Role::Nobody => true,
             };
+
             let delay = if reported { REPORT_INTERVAL } else { REPORT_RETRY_DELAY };
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return },
-                // The leader has to stop commands that add data before the rest of the log is used
-                // up.
+                // Report a full disk at once, so that the leader refuses commands that add data
+                // before the remaining log space is used up.
                 changed = log_full.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(delay) => {}
             }
         }
     }
 
-    /// Logs once for each member that it is gone, and once that it is back.
+    /// Logs a warning when a member stops sending health reports, and a notice when it resumes.
     fn log_absent_members(&self, absent: &mut AbsentMembers) {
         let now = Instant::now();
         let since = *absent.since.get_or_insert(now);
         let members = self.replica.leadership().members;
         absent.nodes.retain(|node| members.iter().any(|(id, _)| id == node));
+
         for (node, member) in members.iter().filter(|(node, _)| *node != self.replica.id()) {
+            // A member can't have reported to this node before it became the leader.
             let reported = self
                 .replica
                 .stamps()
@@ -127,8 +135,8 @@ impl HealthMonitor {
 
     /// Builds this node's report for the leader.
     pub(crate) fn own_report(&self) -> HealthReport {
-        // Do this before locking the digests: a status request must not wait for a clock, nor hold
-        // one of these locks while it waits for the other.
+        // Collect everything else before locking the digests. Status requests need that lock too,
+        // so it must not be held while reading a clock or waiting for another lock.
         let status = self.status();
         let candidacy = Some(self.candidacy(status.ready()));
         let chosen =
@@ -138,6 +146,7 @@ impl HealthMonitor {
         let wall = self.replica.wall_clock();
         let troubles = self.own_troubles();
         let applied = self.replica.applied_index();
+
         let digests = self.replica.progress().digests.lock();
         let skipped = digests.len().saturating_sub(DIGESTS_PER_REPORT);
         HealthReport {
@@ -166,25 +175,32 @@ impl HealthMonitor {
         let node = report.node;
         let leadership = self.replica.leadership();
         let configs = Arc::clone(&leadership.configs);
+
         self.replica.stamps().report_clocks(node, report.wall, report.clock, now);
+        // Trust the certificate's names only if the report comes from the member's known data
+        // directory.
         if let (Some(incarnation), Some(names)) = (report.incarnation, &report.certificate)
             && self.introductions.accepts_incarnation(node, incarnation)
         {
             self.names.record_presented(node, names.clone());
         }
+
         let (agreed, dispute) = self.replica.record_digests(&report, &configs);
         self.replica.chosen_leader().record_report(
             self.replica.id(),
             &leadership,
             report.chosen_term,
         );
+
         let base_turn_taken = self.compaction.permit.record_report(node, report.wants_base_turn);
         self.replica.liveness().record_report(report, now);
         let full = self.replica.liveness().recent_reports(now, |report| report.disk_full);
         self.space.record_reports(&full, &configs);
         self.replica.progress().levels.reported.notify_one();
-        // The cluster's clock has to advance also while there are no writes and reads.
+
+        // Taking a timestamp advances the cluster's clock, which must run even without traffic.
         self.replica.stamp(now);
+
         let median = self.replica.stamps().median(&configs);
         let known_address =
             self.replica.peers().addresses().get(node).map(|member| member.peer_addr);
@@ -192,6 +208,8 @@ impl HealthMonitor {
         let clock = self.replica.stamps().certain_cluster_time();
         let response =
             ReportResponse { median, clock, agreed, known_address, cluster, base_turn_taken };
+
+        // The leader applies the same checks to itself as a follower does to the response.
         if let Some(position) = dispute {
             self.replica.fence(format!("no majority agrees on the state at position {position}"));
         }
@@ -200,13 +218,15 @@ impl HealthMonitor {
         response
     }
 
-    /// Compares this node's clock and digests with those of the majority.
+    /// Compares this node's clock and state digests with the majority's. Records the clock skew,
+    /// and stops the node from serving if a digest differs.
     fn compare_with_majority(&self, response: &ReportResponse) {
         if response.median.is_some()
             && let Some(skew_ms) = self.replica.stamps().local_skew()
         {
             self.replica.record_clock_skew(skew_ms);
         }
+
         let local_digests: Vec<_> =
             self.replica.progress().digests.lock().iter().copied().collect();
         if let Some(position) = first_mismatch(local_digests, &response.agreed) {

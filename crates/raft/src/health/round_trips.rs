@@ -1,4 +1,5 @@
-//! Checks whether the timers suit the round trips of the network, and logs better ones if not.
+//! Checks whether Raft's timers are long enough for the network's round-trip times, and logs
+//! suggested settings if they are not.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,15 +8,16 @@ use tokio::time::Instant;
 
 use crate::config::Timers;
 
-/// Number of consecutive slow round trips that trigger the advice, so that load spikes are ignored.
+/// The number of consecutive slow round trips after which longer timers are suggested. Requiring
+/// several ignores load spikes.
 const SAMPLE_WINDOW: usize = 5;
 
 /// The latest round trips to the leader.
 #[derive(Default)]
 pub(crate) struct RoundTrips {
     latest: VecDeque<Duration>,
-    /// Whether the advice was logged. Once is enough, since the timers don't change while a node
-    /// runs.
+    /// Whether longer timers have already been suggested in the log. Once is enough, because the
+    /// timers can't change while the node runs.
     advised: bool,
 }
 
@@ -32,15 +34,19 @@ impl RoundTrips {
         if self.latest.len() > SAMPLE_WINDOW {
             self.latest.pop_front();
         }
+
         let quickest = *self.latest.iter().min()?;
         let is_window_full = self.latest.len() == SAMPLE_WINDOW;
         if self.advised || !is_window_full || quickest <= timers.round_trip_max() {
             return None;
         }
+
         self.advised = true;
         let advice = if quickest <= Timers::REGIONS.round_trip_max() {
             "set timing = \"regions\" on all nodes, and no heartbeat_ms".to_owned()
         } else {
+            // Keep the proportions of `Timers::REGIONS`: two round trips plus a margin per
+            // heartbeat, and election timeouts of 3 and 4.5 heartbeats.
             let heartbeat = quickest.as_millis() * 2 + 50;
             format!(
                 "set heartbeat_ms to {heartbeat} on all nodes, election_min_ms to {} and \
@@ -49,6 +55,7 @@ impl RoundTrips {
                 heartbeat * 9 / 2
             )
         };
+
         Some(format!(
             "round trips to the leader take {} ms, but the timers allow {} ms: {advice}",
             quickest.as_millis(),
@@ -77,6 +84,7 @@ mod tests {
             "{logged:?}"
         );
         assert!(logged[0].contains("timing = \"regions\""), "{logged:?}");
+
         let logged = advice(&Timers::REGIONS, &[300; 100]);
         assert!(logged[0].contains("heartbeat_ms to 650"), "{logged:?}");
     }

@@ -1,5 +1,6 @@
-//! Measures whether the host lets this node run. A virtual machine that is paused again and again,
-//! or a container that has used up its CPU quota, still leads, but slows the whole cluster down.
+//! Measures how much of the time the host fails to schedule this node. A leader in a virtual
+//! machine that is paused repeatedly, or in a CPU-throttled container, keeps its leadership but
+//! slows down the whole cluster.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -13,10 +14,10 @@ use crate::types::trouble::{Trouble, TroubleKind};
 const STALL_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Time constant of the moving average of stalled time.
 const STALL_AVERAGING_WINDOW: Duration = Duration::from_secs(20);
-/// Beyond this share of lost time, the host is reported as a problem.
+/// A problem is reported when the node is stalled for more than this percentage of the time.
 const STALL_PERCENT_MAX: u32 = 40;
 
-/// How much of the time the node did not run, in percent.
+/// The percentage of recent time in which the host didn't schedule this node, as a moving average.
 #[derive(Default)]
 pub(crate) struct Stalls(AtomicU32);
 
@@ -33,9 +34,11 @@ impl Stalls {
     }
 }
 
-/// Returns the moving average of stalled time after a sample that was `late` behind schedule.
+/// Updates `share`, the moving average of the fraction of time spent stalled, with a sample whose
+/// timer fired `delay` late. Returns the new average.
 fn update_average(share: f64, late: Duration) -> f64 {
     let elapsed = STALL_SAMPLE_INTERVAL + late;
+    // Exponential smoothing, in which a sample's weight grows with the time that it covers.
     let weight = 1.0 - (-elapsed.as_secs_f64() / STALL_AVERAGING_WINDOW.as_secs_f64()).exp();
     share + weight * (late.as_secs_f64() / elapsed.as_secs_f64() - share)
 }
@@ -63,10 +66,11 @@ mod tests {
         let late = |share, ms, times| {
             (0..times).fold(share, |share, _| update_average(share, Duration::from_millis(ms)))
         };
-        assert!(late(0.0, 300, 60) > 0.5, "300 of 400 ms for 24 s");
+
+        assert!(late(0.0, 300, 60) > 0.5, "stalling 75 % of the time for 24 s must be detected");
         let pause = late(0.0, 3_000, 1);
-        assert!(pause < 0.2, "an election's worth, once: {pause}");
-        assert!(late(0.0, 10, 1_000) < 0.1, "a busy machine");
-        assert!(late(0.75, 1, 600) < 0.1, "a minute later");
+        assert!(pause < 0.2, "one stall of 3 s must be tolerated: {pause}");
+        assert!(late(0.0, 10, 1_000) < 0.1, "delays of 10 ms must be tolerated");
+        assert!(late(0.75, 1, 600) < 0.1, "the average must recover within a minute");
     }
 }

@@ -35,7 +35,7 @@ pub struct Status {
     pub first_log: u64,
     /// Index of the last entry in the log.
     pub last_log: u64,
-    /// Index of the last entry known to be on a majority.
+    /// The index of the last entry that this node knows to be committed.
     pub committed: u64,
     /// Index of the last applied entry.
     pub applied: u64,
@@ -48,7 +48,7 @@ pub struct Status {
     pub changing: bool,
     /// The active level, according to this node's applied state.
     pub level: Level,
-    /// Newest digests of the whole state, oldest first.
+    /// The most recent digests of the whole state, in ascending order of position.
     pub digests: Vec<(Position, StateDigest)>,
     /// Whether the node may serve.
     pub health: Health,
@@ -58,25 +58,25 @@ pub struct Status {
     pub troubles: Vec<(NodeId, Trouble)>,
     /// How long this process has been running the node.
     pub uptime: Duration,
-    /// Time since this node last proved that it could serve a linearizable read; `None` if it never
-    /// has since its start.
+    /// The time since this node was last able to serve a linearizable read, or `None` if it has not
+    /// been able to since it started.
     pub read_proof_age: Option<Duration>,
-    /// Time since a majority confirmed a leader to this node, whether or not the node had applied
-    /// everything committed by then.
+    /// The time since this node last learned that a majority had confirmed the leader. Unlike
+    /// `read_proof_age`, it doesn't require the node to have applied all committed entries.
     pub leader_confirmation_age: Option<Duration>,
     /// Time since a leader last responded to this node's report. Set only on followers.
     pub leader_response_age: Option<Duration>,
-    /// Difference between this node's clock and the median of the voters', in milliseconds.
-    /// Positive: it is ahead.
+    /// The difference between this node's clock and the median of the voters' clocks, in
+    /// milliseconds. Positive if this node's clock is ahead.
     pub clock_skew_ms: Option<i64>,
-    /// The node whose full disk makes a leader refuse writes except revocations: this one or, if
-    /// this node leads, a voter without which there is no majority.
+    /// This node's id if its disk is full. On the leader, it may also be a voter with a full disk
+    /// that is needed for a majority. In both cases a leader refuses all writes except revocations.
     pub disk_full: Option<NodeId>,
     /// The node whose full disk makes the leader refuse all writes except revocations, as far as
     /// this node knows.
     pub writes_refused: Option<NodeId>,
-    /// Whether the log accepts entries. A follower with a full disk stops accepting them at some
-    /// point, and falls behind.
+    /// Whether the log has space for more entries. A follower with a full disk eventually runs out
+    /// of log space, and then falls behind.
     pub log_has_capacity: bool,
     /// Difference between the cluster's clock and the median of the voters' clocks, in
     /// milliseconds. Positive if the cluster's clock is ahead.
@@ -90,16 +90,16 @@ pub struct Status {
     pub disk_free: Option<u64>,
     /// Whether the node encrypts the files that it writes.
     pub encrypted: bool,
-    /// Number of files that are still plaintext or use an earlier key. If encryption is off, the
-    /// number of files that are still encrypted.
+    /// The number of files that must be rewritten to match the encryption settings: plaintext files
+    /// and those with an earlier key or, if encryption is off, files that are still encrypted.
     pub files_to_replace: usize,
-    /// Bytes of changes that are only in the log and in memory.
+    /// The size in bytes of the applied changes that no checkpoint contains yet.
     pub overlay_bytes: usize,
     /// Index of the last checkpoint; 0 before the first one.
     pub checkpoint: u64,
-    /// The base file's index and length, if there is one.
+    /// The log index that the base file covers and its size in bytes, if there is a base file.
     pub base: Option<(u64, u64)>,
-    /// How far the sweeps are behind; only if this node leads.
+    /// The lag of the background sweeps. It is `None` unless this node is the leader.
     pub backlog: Option<Backlog>,
     /// Commands that wait on this node to be proposed or forwarded.
     pub waiting: usize,
@@ -162,14 +162,17 @@ impl HealthMonitor {
         let (last_log, committed) = {
             let metrics = self.replica.raft().metrics();
             let metrics = metrics.borrow_watched();
-            // A follower's request says nothing about what is committed.
+            // Either commit index may be missing or behind, for example on a follower, so use the
+            // higher one.
             let committed = metrics.cluster_committed.max(metrics.local_committed);
             let committed = committed.map_or(0, |id| id.index());
             (metrics.last_log_index.unwrap_or(0), committed)
         };
         let members = self.members(&leadership);
-        // Take each lock in a separate statement. A guard in the struct literal below would live
-        // until its end, and could deadlock with the threads that apply entries and send reports.
+
+        // Take each lock in a separate statement. A temporary guard inside the struct literal below
+        // would be held until the literal ends, and could deadlock with the threads that apply
+        // entries and send reports.
         let applied = self.replica.applied_index();
         let digests = self.replica.progress().digests.lock().iter().copied().collect();
         let health = self.replica.health();
@@ -182,6 +185,7 @@ impl HealthMonitor {
         let [batches, commands, collapsed] = self.writes.counts();
         let (bases, base_time) = self.compaction.bases_built();
         let local_checks = self.writes.local_checks().status();
+
         let mut status = Status {
             cluster: self.replica.cluster(),
             node: self.replica.id(),
@@ -212,7 +216,8 @@ impl HealthMonitor {
             log: self.replica.log().stats(),
             disk_free: self.space.free(),
             encrypted: keys.is_some_and(|change| change.operator_key().is_some()),
-            // Report at least 1 until the earlier keys are removed, which follows the last file.
+            // A key change is complete only when the old keys are deleted, after the last file is
+            // rewritten. Report at least 1 until then.
             files_to_replace: key_change.map_or(0, |change| change.outdated().max(1)),
             overlay_bytes: self.replica.state().overlay_bytes(),
             checkpoint: self.replica.state().checkpointed(),
@@ -229,6 +234,8 @@ impl HealthMonitor {
             stages: self.replica.stages().clone(),
             local_checks,
         };
+
+        // The problems and the server's description are derived from the rest of the status.
         status.problems = problem::find_problems(&status, self.replica.config());
         let report = self.describe.get().map(|describe| describe(&status));
         let own_status = status.members.iter_mut().find(|member| member.id == self.replica.id());

@@ -1,5 +1,5 @@
-//! Threads for blocking work: applying, checkpoints, bases. Nothing that uses a disk for long may
-//! run on the runtime that sends heartbeats.
+//! Threads for blocking work, such as applying entries and writing checkpoints and base files. Slow
+//! disk I/O must never run on the async runtime, where it would delay heartbeats.
 
 use std::io;
 
@@ -9,14 +9,14 @@ use tokio::sync::oneshot;
 /// Runs `work` on its own thread, and waits for it without blocking.
 ///
 /// # Errors
-/// If the thread can't be started, or the work panicked.
+/// Fails if the thread can't be started, or if `work` panics.
 pub(crate) async fn run<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
     let (sender, receiver) = oneshot::channel();
     background::start(name, move || {
-        // The caller may be gone, at shutdown.
+        // Sending fails only if the caller has stopped waiting, as it does at shutdown.
         let _ = sender.send(work());
     })?;
     receiver.await.map_err(|_| io::Error::other("the worker thread panicked"))

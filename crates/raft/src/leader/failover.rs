@@ -1,19 +1,24 @@
 //! Fast failover: detects a killed leader by its broken connections, without waiting for a timeout.
 //!
-//! Every follower has an idle stream to its leader. When the stream breaks and the leader's port is
-//! closed, the follower ends the leader's lease, and may vote for another node. The voters then
-//! campaign one after the other, the best first. Pre-votes protect a healthy leader: they need a
-//! majority of voters that detected the failure, or whose leases have expired. Nothing else depends
-//! on these leases, since a quorum confirms reads.
+//! After each heartbeat, a follower grants its leader a *lease*: a period in which it refuses to
+//! vote for another node. Every follower also keeps an idle stream open to its leader. If that
+//! stream breaks and the leader's port is closed, the follower releases the lease early. The voters
+//! then campaign one after the other, the best candidate first.
 //!
-//! If no connection breaks (a lost host, a network partition), openraft's election timeouts apply.
-//! Across regions they exceed callers' timeouts, so there three missed heartbeats count as a closed
-//! port. After a false alarm, openraft doesn't renew that leader's lease. So the follower itself
-//! refuses pre-votes for as long as it has contact with the leader.
+//! Pre-votes protect a healthy leader: a candidate needs a majority of voters that have detected
+//! the failure too, or whose leases have expired. Releasing a lease can't cause stale reads,
+//! because reads are confirmed by a quorum.
 //!
-//! Two elections can overlap. The loser's vote may then be the higher one and depose the winner,
-//! whose followers would wait for another three heartbeats. So across regions, a leader that is
-//! deposed just after its election releases its followers' leases, and campaigns again.
+//! If no connection breaks, as with a lost host or a network partition, openraft's election
+//! timeouts apply. Across regions they are longer than callers' timeouts, so there a follower
+//! treats three missed heartbeats like a closed port. If that was a false alarm, openraft doesn't
+//! renew the released lease. So the follower itself refuses pre-votes for as long as it has contact
+//! with the leader.
+//!
+//! Two elections can overlap. The losing candidate may then have the higher Raft vote and depose
+//! the winner, and the winner's followers would wait another three heartbeats before they campaign.
+//! So across regions, a leader that is deposed just after its election releases its followers'
+//! leases, and campaigns again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,14 +41,15 @@ use crate::types::leadership::{Leadership, Role};
 use crate::types::node_health::Health;
 use crate::types::{Member, NodeId, Vote};
 
-/// Delay before the first voter campaigns, so that the other voters detect the leader's failure,
-/// too.
+/// Delay before the best candidate campaigns. It gives the other voters time to detect the leader's
+/// failure, so that they grant their votes.
 const FIRST_CAMPAIGN_DELAY: Duration = Duration::from_millis(5);
 /// Delay before a broken stream is reopened. It is short, because the first call after a break may
 /// still use the broken connection, and only the next call finds the port closed.
 const STREAM_REOPEN_DELAY: Duration = Duration::from_millis(20);
 
-/// Notifies when a stream breaks. Nothing is sent on that stream.
+/// Signals when the idle stream to the leader closes. The stream carries no commands, so it never
+/// has replies.
 struct DisconnectNotifier(Mutex<Option<oneshot::Sender<()>>>);
 
 impl ForwardSink for DisconnectNotifier {
@@ -51,16 +57,17 @@ impl ForwardSink for DisconnectNotifier {
 
     fn on_closed(&self, _sent_anything: bool) {
         if let Some(broken) = self.0.lock().take() {
-            // The receiver is gone if this node follows another leader by now.
+            // Sending fails only if this node has stopped watching that leader.
             let _ = broken.send(());
         }
     }
 }
 
-/// Watches the leader, and helps to replace it when it is gone.
+/// Monitors the leader for as long as the node runs, and starts an election when the leader fails.
 pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
     let mut leadership = replica.watch_leadership();
-    // The vote and time of this node's election, if it was the most recent leader.
+    // The vote with which this node was elected, and when. It is kept after the node is deposed,
+    // until another leader is known.
     let mut elected: Option<(Vote, Instant)> = None;
     loop {
         let current = leadership.borrow_and_update().clone();
@@ -73,7 +80,9 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
             Role::Nobody => elected,
         };
         replica.liveness().set_leader_is_back(false);
+
         let replacing = async {
+            // As a voting follower, wait for the leader to fail, and then campaign.
             if let Role::Follower { leader, member } = &current.role
                 && current.is_voter(replica.id())
             {
@@ -83,6 +92,7 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
                         () = wait_for_closed_port(replica, monitor, *leader, member) => {}
                         () = wait_for_heartbeat_timeout(replica) => {}
                     }
+
                     tracing::info!(
                         leader,
                         "the leader does not answer: the nodes elect another one"
@@ -90,17 +100,23 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
                     replica.liveness().set_leader_is_back(false);
                     let started_at = Instant::now();
                     replace_leader(replica, &current, *leader).await;
-                    // Leave elections to openraft's timers until the leader makes contact again.
+
+                    // No new leader was elected. Leave further elections to openraft's timers, and
+                    // wait until the old leader makes contact again.
                     while time_since_leader_contact(replica)
                         .await
                         .is_none_or(|elapsed| elapsed >= started_at.elapsed())
                     {
                         sleep(replica.config().timers.heartbeat).await;
                     }
+
+                    // It was a false alarm. Across regions, refuse pre-votes against this leader.
                     let has_failover_timeout = replica.config().timers.failover_timeout().is_some();
                     replica.liveness().set_leader_is_back(has_failover_timeout);
                 }
             }
+
+            // This node was deposed just after winning, probably by an overlapping election.
             if current.role == Role::Nobody
                 && let Some((vote, since)) = elected
                 && replica
@@ -115,7 +131,8 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
             }
             std::future::pending::<()>().await;
         };
-        // Another node leads, or the same one in another term, or the voters have changed.
+
+        // Start over when the leader, the term or the set of voters changes.
         let differs =
             |new: &Leadership| new.has_leader_changed(&current) || new.configs != current.configs;
         let replaced = async { leadership.wait_for(differs).await.map(drop) };
@@ -140,6 +157,9 @@ async fn wait_for_closed_port(
         let _stream = replica.peers().forward(leader, member, notifier);
         // A dropped sender also means that the stream broke.
         let _ = broken_rx.await;
+
+        // A broken stream alone doesn't prove a failure. Send a request to see if the port is
+        // closed.
         let response = replica.peers().report(leader, member, monitor.own_report()).await;
         if matches!(response, Err(CallError::Closed { .. })) {
             return;
@@ -168,14 +188,18 @@ async fn time_since_leader_contact(replica: &Replica) -> Option<Duration> {
     Some(last_contact.await.ok()??.elapsed())
 }
 
+/// Releases the lease of `lost_leader`, and campaigns repeatedly for up to `election_max`.
 async fn replace_leader(replica: &Replica, current: &Leadership, lost_leader: NodeId) {
-    // This request names the lost leader as its own successor. That transfers nothing, but
-    // ends the lease that this node has granted.
+    // A transfer request that names the lost leader as its own successor transfers nothing, but
+    // makes openraft release the lease, so that this node can vote again.
     let vote = replica.raft().metrics().borrow_watched().vote;
     let release = TransferLeaderRequest::new(vote, lost_leader, None);
     if replica.raft().handle_transfer_leader(release).await.is_err() {
         return;
     }
+
+    // Stagger the campaigns to avoid split votes: each voter gets a slot of one round trip, in the
+    // order of their ranks.
     let others = || current.voters().into_iter().filter(|voter| *voter != lost_leader);
     let candidates = replica.candidates().without(lost_leader);
     let order = |voter: NodeId| (candidates.rank(voter), voter);
@@ -183,23 +207,26 @@ async fn replace_leader(replica: &Replica, current: &Leadership, lost_leader: No
     let count = |voters: usize| u32::try_from(voters).unwrap_or(u32::MAX);
     let rank = count(others().filter(|voter| order(*voter) < order(replica.id())).count());
     let round = round_trip.saturating_mul(count(others().count()));
+
     let deadline = Instant::now() + replica.config().timers.election_max;
     sleep(FIRST_CAMPAIGN_DELAY + round_trip * rank).await;
+    // `true` starts the election with a pre-vote.
     while Instant::now() < deadline && replica.raft().trigger().elect(true).await.is_ok() {
         sleep(round).await;
     }
 }
 
-/// Releases the leases of this node's lost leadership, and campaigns again. Waits for one round
-/// trip first, so that a viable rival can win.
+/// Asks the other members to release the leases that they granted to this deposed leader, and
+/// campaigns again. Waits one round trip first, so that a rival with a majority can win instead.
 async fn campaign_again(replica: &Replica, current: &Leadership, lost: Vote) {
     let round_trip = replica.config().timers.round_trip_max();
     let others = current.members.iter().filter(|(node, _)| *node != replica.id());
     let released =
         others.map(|(node, member)| replica.peers().release_lease(*node, member, lost, round_trip));
     join(join_all(released), sleep(round_trip)).await;
+
     if replica.health() != Health::Stopping {
-        tracing::info!("this node was deposed just after its election: it stands again");
+        tracing::info!("this node was deposed just after its election: it campaigns again");
         // This fails only if consensus has stopped.
         let _ = replica.raft().trigger().elect(true).await;
     }

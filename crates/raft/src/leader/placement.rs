@@ -1,8 +1,8 @@
 //! Moves the leadership to the [best voter](crate::replica::candidates).
 //!
-//! Each transfer delays calls for a moment. So the leader moves only for a clear gain, to a voter
-//! that has been healthy for a while. It never undoes an operator's choice, and waits while the
-//! voters run different releases.
+//! Each transfer delays calls for a moment. So leadership moves only to a voter that is clearly
+//! better and has been healthy for a while. It doesn't move away from a leader that an operator has
+//! chosen, or while the voters run different releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,17 +26,20 @@ pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
             better_since.clear();
             continue;
         }
+
+        // Track since when each eligible voter has continuously been better than this node.
         let candidates = replica.candidates();
         let better =
             candidates.better_than(replica.id()).filter(|node| is_eligible(replica, *node));
         let since = |node| better_since.get(&node).copied().unwrap_or_else(Instant::now);
         better_since = better.map(|node| (node, since(node))).collect();
+
         let best =
             better_since.iter().min_by_key(|(node, since)| (candidates.rank(**node), **since));
         if let Some((&heir, _)) = best.filter(|(_, since)| since.elapsed() >= PLACEMENT_DELAY) {
             tracing::info!(
                 heir,
-                "the leader hands over to a voter with a better place or priority"
+                "the leader hands over to a voter with lower latency or higher priority"
             );
             transfer.hand_over_to(heir).await;
             better_since.clear();
@@ -53,6 +56,8 @@ fn may_transfer(replica: &Replica) -> bool {
     {
         return false;
     }
+
+    // All voters that have reported must run the same release.
     let release = |node| replica.liveness().last_report(node, |report| report.release.clone());
     leadership.voters().into_iter().filter_map(release).collect::<BTreeSet<_>>().len() == 1
 }

@@ -1,6 +1,6 @@
-//! Planned changes of leadership. Leadership goes only to a node that currently responds. A
-//! leader that has named its successor accepts no more writes, so an unreachable successor would
-//! cost an election.
+//! Planned transfers of leadership. The target must be responding: a leader accepts no more writes
+//! once it has started a transfer, so an unreachable target would block writes until the next
+//! election.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use crate::write::disk_space::DiskSpace;
 
 /// Timeout of a transfer of leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum lag of a successor, in entries. A voter that lags more might not take over in time.
+/// The maximum replication lag, in entries, of a voter that is to become the leader. A voter that
+/// lags more might not catch up before the transfer times out.
 pub(super) const SUCCESSOR_LAG_MAX: u64 = 256;
 
 /// Transfers leadership to another voter: on request, at shutdown, or when this node is unhealthy.
@@ -37,7 +38,8 @@ impl LeaderTransfer {
     pub(crate) async fn choose_leader(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
         let current = self.replica.require_leader()?;
         if current.is_voter(node) {
-            // Record the choice first, so that the first report to the new leader contains it.
+            // Record the operator's choice first, so that this node's first report to the new
+            // leader contains it. Another node will lead in the next term.
             self.replica
                 .chosen_leader()
                 .record(node, current.term + u64::from(node != self.replica.id()));
@@ -55,6 +57,7 @@ impl LeaderTransfer {
         if !current.is_voter(node) {
             return Err(MembersError::Unknown(node));
         }
+
         let timeout = self.replica.config().timers.election_max;
         if !self
             .replica
@@ -64,28 +67,33 @@ impl LeaderTransfer {
         {
             return Err(MembersError::Unreachable(node));
         }
-        // A leader that must step down may have no better successor.
+
+        // Only a healthy leader refuses a target with a full disk. An unhealthy one must step down,
+        // and may have no better target.
         let is_healthy = self.replica.health() == Health::Serving
             && !self.space.is_full()
             && !self.reads.has_lost_readiness();
         if is_healthy && self.replica.liveness().disk_full(node) == Some(true) {
             return Err(MembersError::DiskFull(node));
         }
+
         let triggered = self.replica.raft().trigger().transfer_leader(node).await;
         triggered.map_err(MembersError::refused)?;
         let transfer_deadline = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
         let transferred =
             timeout_at(transfer_deadline, leadership.wait_for(|current| current.follows(node)))
                 .await?;
-        // This node is stopping, so it can't see whether the other one took over.
+        // The wait fails only if this node is stopping. It then can't know whether `node` took
+        // over.
         transferred.map(drop).map_err(|_| MembersError::InDoubt)
     }
 
-    /// Returns the best successor among the voters that respond within two heartbeats. Prefers free
-    /// disk space, then the best rank, then the smallest lag. The successor's clock must be correct
-    /// and, if this node's disk is full, the successor must have free space. A stopping node
-    /// ignores both conditions: a leader with a skewed clock is better than none, since its
-    /// timestamps come from a majority.
+    /// Returns the best voter to take over leadership, among those that respond within two
+    /// heartbeats. Prefers free disk space, then the best rank, then the smallest lag.
+    ///
+    /// The voter's clock must be correct and, if this node's disk is full, the voter must have free
+    /// space. A stopping node waives both conditions. A leader with a skewed clock is better than
+    /// no leader, because timestamps are derived from a majority's clocks.
     pub(crate) async fn transfer_target(&self) -> MembersResult<NodeId> {
         let voters = self.replica.require_leader()?.voters();
         let timeout = self.replica.config().timers.heartbeat * 2;
@@ -93,6 +101,7 @@ impl LeaderTransfer {
             .replica
             .responsive_members(timeout, |responders| responders.is_superset(&voters))
             .await;
+
         let own_id = self.replica.id();
         let skew_max = millis(self.replica.config().clock_skew_max);
         let stopping = self.replica.health() == Health::Stopping;
@@ -102,6 +111,7 @@ impl LeaderTransfer {
             skew.is_some_and(|ms| ms.unsigned_abs() <= skew_max)
                 && (has_space(node) || !self.space.is_full())
         };
+
         let others = voters.intersection(&responsive).copied().filter(|node| *node != own_id);
         let candidates = self.replica.candidates().without(own_id);
         let sort_key = |node: &NodeId| {
@@ -114,22 +124,24 @@ impl LeaderTransfer {
             .ok_or(MembersError::NoTransferTarget)
     }
 
-    /// Transfers leadership to a successor, if there is one.
+    /// Transfers leadership to the best eligible voter. Does nothing if there is none.
     pub(crate) async fn hand_over(&self) {
         if let Ok(target) = self.transfer_target().await {
             self.hand_over_to(target).await;
         }
     }
 
-    /// Transfers leadership to a successor that the cluster has chosen.
+    /// Transfers leadership to `target`, without recording it as an operator's choice. Logs a
+    /// warning if the transfer fails.
     pub(super) async fn hand_over_to(&self, target: NodeId) {
         if let Err(error) = self.transfer_leader(target, Instant::now() + TRANSFER_TIMEOUT).await {
-            tracing::warn!(%error, heir = target, "leadership was not taken over");
+            tracing::warn!(%error, heir = target, "the leadership transfer failed");
         }
     }
 
-    /// Hands leadership over if this node may not lead (clock skewed, fenced), or can't do a
-    /// leader's work: its disk is full, or it can't apply committed entries in time.
+    /// Transfers leadership away whenever this node leads but is unfit: its clock is skewed, its
+    /// state differs from the majority's, its disk is full, or it can't apply committed entries in
+    /// time.
     pub(crate) async fn run_stepping_down(&self) {
         let mut leadership = self.replica.watch_leadership();
         let mut health = self.replica.watch_health();
@@ -144,8 +156,9 @@ impl LeaderTransfer {
             if leads && tenure.0 != term {
                 tenure = (term, Instant::now());
             }
-            // Ignore health findings from before the election: no node could serve then, and the
-            // previous leader measured the clock skew.
+
+            // Give a new leader time before judging its health. No node was ready during the
+            // election, and the clock skew was measured by the previous leader.
             let leads_for = tenure.1.elapsed();
             let is_unhealthy = match *health.borrow_and_update() {
                 Health::Fenced(_) => true,
@@ -155,6 +168,7 @@ impl LeaderTransfer {
             if leads && (is_unhealthy || self.space.is_full()) {
                 self.hand_over().await;
             }
+
             tokio::select! {
                 biased;
                 changed = health.changed() => if changed.is_err() { return },

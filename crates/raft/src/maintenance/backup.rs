@@ -4,7 +4,7 @@
 //! If the caller requests encryption and the node's files are encrypted, the backup is encrypted
 //! into a second, unlinked file. The operator's key serves as its passphrase.
 //!
-//! `jeton_storage::state`'s module of backups describes what a crash leaves.
+//! The backup module of `jeton_storage::state` describes which files a crash can leave behind.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,14 +28,14 @@ use crate::replica::Replica;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Number of chunks that are buffered for the receiver.
 const CHUNK_QUEUE_CAPACITY: usize = 4;
-/// Distinguishes the files of simultaneous backups.
+/// A counter that gives the temporary files of concurrent backups distinct names.
 static NEXT_BACKUP_ID: AtomicU64 = AtomicU64::new(0);
 
 /// A backup that is ready to be sent.
 pub struct Backup {
     /// The backup's header.
     pub header: Header,
-    /// The backup's length.
+    /// The size of the backup in bytes.
     pub bytes: u64,
     file: Arc<dyn DiskFile>,
 }
@@ -44,7 +44,9 @@ impl Backup {
     /// Encrypts the backup into a temporary file at `path`, which must not exist.
     fn seal(self, disk: &dyn Disk, path: PathBuf, key: &Passphrase) -> io::Result<Self> {
         let file = disk.create_new(&path)?;
+        // Unlink the file at once, so that its space is freed when the handle is dropped.
         disk.remove(&path)?;
+
         let opened = Writer::new(path, Arc::clone(&file), Some(Secret::NodeKey(key)));
         let mut writer = opened.map_err(io::Error::other)?;
         while writer.bytes < self.bytes {
@@ -53,23 +55,26 @@ impl Backup {
             self.file.read_exact_at(&mut chunk, writer.bytes)?;
             writer.write(&chunk).map_err(io::Error::other)?;
         }
+
         writer.finish().map_err(io::Error::other)?;
         Ok(Self { bytes: file.len()?, file, ..self })
     }
 
-    /// Sends the bytes of the file, in order. An error is the last item.
+    /// Returns a channel that delivers the backup in chunks. After a read error, the channel
+    /// delivers the error and closes.
     ///
     /// # Errors
-    /// If no thread can be started.
+    /// Fails if the reader thread can't be started.
     pub fn stream(self) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
         stream_file(self.file, self.bytes)
     }
 }
 
-/// Sends the first `bytes` of a file, in order. An error is the last item.
+/// Returns a channel that delivers the first `bytes` bytes of `file` in chunks. After a read error,
+/// the channel delivers the error and closes.
 ///
 /// # Errors
-/// If no thread can be started.
+/// Fails if the reader thread can't be started.
 pub fn stream_file(
     file: Arc<dyn DiskFile>,
     bytes: u64,
@@ -82,8 +87,9 @@ pub fn stream_file(
             let mut chunk = vec![0; remaining.min(CHUNK_BYTES)];
             let read = file.read_exact_at(&mut chunk, offset);
             offset += chunk.len() as u64;
+
             let failed = read.is_err();
-            // The receiver may be gone.
+            // Stop if the receiver was dropped, or after sending an error.
             if sender.blocking_send(read.map(|()| chunk.into())).is_err() || failed {
                 return;
             }
@@ -100,6 +106,7 @@ pub(crate) async fn create(replica: &Replica, encrypt: bool) -> io::Result<Backu
         return Err(io::Error::other(message));
     }
     let base = replica.state().base().ok_or_else(|| io::Error::other("there is no base file"))?;
+
     let identity = replica.identity();
     let created_at = replica.wall_clock();
     let backup_id = NEXT_BACKUP_ID.fetch_add(1, Ordering::Relaxed);
@@ -107,22 +114,26 @@ pub(crate) async fn create(replica: &Replica, encrypt: bool) -> io::Result<Backu
     let path = replica.config().data_dir.join("state").join(name);
     let disk = Arc::clone(replica.disk());
     let dir = replica.config().data_dir.clone();
-    // With less free space, the log counts as full.
+    // The backup must leave this much space free, or the log would report a full disk.
     let log_reserve = replica.state().reserved_disk_bytes().load(Ordering::Relaxed)
         + replica.config().segment_bytes;
+
     let work = move || {
         let header =
             |marker: &Marker, rows| header(marker, Path::new("base"), identity, created_at, rows);
         let encoded =
             |marker: &Marker, rows: u64| header(marker, rows).map(|header| header.encode());
+
         let disk = disk.as_ref();
         let change = disk.encryption().and_then(|encrypted| encrypted.change());
         let key = change.and_then(|change| change.operator_key()).filter(|_| encrypt);
+        // Encryption writes a second copy of the backup.
         let copies = if key.is_some() { 2 } else { 1 };
         check_free_space(disk, &dir, copies * base.bytes + log_reserve).map_err(|error| {
-            let message = format!("{} has no room for a backup beside the log", dir.display());
+            let message = format!("{} lacks space for a backup and the log", dir.display());
             io::Error::new(error.kind(), format!("{message}: {error}"))
         })?;
+
         let (file, bytes) = write_backup(disk, &base.path, &path, &backup::strip, &encoded)
             .map_err(io::Error::other)?;
         let header = header(&base.marker, 0).map_err(io::Error::other)?;

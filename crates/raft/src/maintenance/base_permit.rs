@@ -1,10 +1,12 @@
 //! Lets the members write large base files one after the other.
 //!
-//! All members apply the same writes, so their base files are due at the same moment. A write needs
-//! only a majority, so one busy follower adds no latency, but two do. Therefore a member requests a
-//! permit in its reports, and the leader grants it to one member at a time.
+//! All members apply the same writes, so their base files are due at the same moment, and writing
+//! one slows a member down. A write needs only a majority, so one slow follower adds no latency,
+//! but two do. Therefore a member requests a permit in its health reports, and the leader grants it
+//! to one member at a time.
 //!
-//! This affects only performance. A member proceeds unless the leader refuses its request.
+//! The permit affects only performance, so it is granted implicitly: a member proceeds once the
+//! leader has not refused its request for [`PERMIT_TTL`].
 
 use std::time::Duration;
 
@@ -13,21 +15,24 @@ use tokio::time::Instant;
 
 use crate::types::NodeId;
 
-/// How long a request or a refusal stays valid. Reports renew both once a second.
+/// How long a request for the permit, or the leader's refusal, stays valid. Health reports and
+/// their responses renew them once a second.
 const PERMIT_TTL: Duration = Duration::from_secs(3);
 
-/// Tracks this member's request for the permit to write a base file and, on the leader, its holder.
+/// The permit to write a large base file. Every member tracks its own request here, and the leader
+/// also tracks which member holds the permit.
 #[derive(Default)]
 pub(crate) struct BasePermit {
-    /// When this member may proceed unless it is refused. `None` if it doesn't want the permit.
+    /// The time from which this member may write its base file. Each refusal by the leader
+    /// postpones it. `None` if the member has not requested the permit.
     waits_until: Mutex<Option<Instant>>,
     /// The member that holds the permit, and the time of its last request.
     holder: Mutex<Option<(NodeId, Instant)>>,
 }
 
 impl BasePermit {
-    /// Requests the permit until [`BasePermit::release`] is called. Returns whether this member
-    /// holds it.
+    /// Requests the permit, and returns whether this member may write its base file now. The
+    /// request stays active until [`BasePermit::release`] is called.
     pub(super) fn try_acquire(&self) -> bool {
         let now = Instant::now();
         *self.waits_until.lock().get_or_insert(now + PERMIT_TTL) <= now
@@ -41,14 +46,16 @@ impl BasePermit {
         self.waits_until.lock().is_some()
     }
 
-    /// Records whether the leader has granted the permit to another member.
+    /// Handles the leader's response to a health report. If another member holds the permit,
+    /// extends this member's wait.
     pub(crate) fn record_response(&self, is_taken: bool) {
         if let Some(deadline) = self.waits_until.lock().as_mut().filter(|_| is_taken) {
             *deadline = Instant::now() + PERMIT_TTL;
         }
     }
 
-    /// Records a member's report on the leader. Returns whether another member holds the permit.
+    /// On the leader, grants, renews or releases the permit of `node`, as its health report
+    /// requests. Returns true, and changes nothing, if another member holds the permit.
     pub(crate) fn record_report(&self, node: NodeId, is_wanted: bool) -> bool {
         let mut holder = self.holder.lock();
         let is_taken = holder.is_some_and(|(other, requested_at)| {
@@ -71,6 +78,7 @@ mod tests {
     async fn one_member_holds_the_permit_until_it_releases_or_stops_reporting() {
         let leader = BasePermit::default();
         let members = <[BasePermit; 3]>::default();
+        // Simulates eight seconds of reports, and returns the members that may write afterwards.
         let writers_after_reports = async |reporting: &[usize], requesting: &[usize]| {
             let mut writers = Vec::new();
             for _ in 0..8 {
@@ -85,10 +93,14 @@ mod tests {
             }
             writers
         };
+
         assert_eq!(writers_after_reports(&[0, 1, 2], &[0, 1, 2]).await, [0]);
+
         members[0].release();
         assert_eq!(writers_after_reports(&[0, 1, 2], &[1, 2]).await, [1]);
+
+        // Member 1 stops reporting, so its permit expires.
         assert_eq!(writers_after_reports(&[0, 2], &[2]).await, [2]);
-        assert_eq!(writers_after_reports(&[], &[0]).await, [0], "there is no leader");
+        assert_eq!(writers_after_reports(&[], &[0]).await, [0], "no leader means no refusal");
     }
 }

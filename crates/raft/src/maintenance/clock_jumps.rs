@@ -1,11 +1,15 @@
 //! Logs incorrect host clocks on every node, and reverts jumps of the cluster's clock on the
 //! leader.
 //!
-//! The clock jumps only if no node was running (see [`crate::time::cluster_clock`]). If the hosts'
-//! clocks were wrong then, and are corrected before anything is removed, the jump is reverted
-//! automatically. An operator can revert it while they are still wrong. The leader's stamps go back
-//! first. So every entry after the one that sets the machine's clock back has a new stamp. If that
-//! entry is lost, stamps continue from the applied ones, as if nothing had been requested.
+//! The cluster's clock jumps only after a period in which no node was running (see
+//! [`crate::time::cluster_clock`]). If the hosts' clocks were incorrect at the restart, and are
+//! corrected before any expired data is removed, the jump is reverted automatically. An operator
+//! can also revert it while the hosts' clocks are still incorrect.
+//!
+//! The leader first sets back the clock from which it timestamps entries, and then proposes the
+//! entry that sets back the state machine's clock. So all later entries have corrected timestamps.
+//! If that entry is lost, timestamps continue from the last applied entry, as if no revert had been
+//! requested.
 
 use std::time::Duration;
 
@@ -23,10 +27,10 @@ use crate::write::Writes;
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Offset between the hosts' clocks and the cluster's clock at which a warning is logged.
 const CLOCK_OFFSET_THRESHOLD_MS: u64 = 10_000;
-/// The hosts' clocks count as corrected if they went back by at least this.
+/// The hosts' clocks count as corrected once they are at least this far behind the cluster's clock.
 const CLOCK_CORRECTION_MIN: DurationMs = DurationMs::from_secs(60);
-/// How long a new cluster waits for the hosts' clocks to settle before it reverts a jump. Waiting
-/// is safe, since it has no expired data that could become active again.
+/// How long a new cluster waits for the hosts' clocks to settle before it sets its clock back.
+/// Waiting is safe, because a new cluster has no expired data that could become active again.
 const NEW_CLUSTER_REVERT_DELAY: Duration = Duration::from_secs(300);
 /// Timeout for reverting a jump. Adjusting the rows written since the jump needs a full scan.
 const REVERT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -38,7 +42,8 @@ struct LoggedClocks {
     jump: Option<Jump>,
 }
 
-/// Watches the clocks as long as the node runs.
+/// Periodically logs clock problems. On the leader, also reverts a jump of the cluster's clock once
+/// the hosts' clocks have been corrected.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let mut logged = LoggedClocks::default();
     let mut corrected_since = None;
@@ -46,16 +51,20 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
         tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;
         let jump = replica.clock_jump();
         log_clocks(replica, &mut logged, jump);
+
         let Some((jump, to)) =
             jump.and_then(|jump| Some((jump, corrected_host_time(replica, &jump)?)))
         else {
             corrected_since = None;
             continue;
         };
+
         let since = *corrected_since.get_or_insert_with(Instant::now);
+        // A jump of zero length is the initial setting of a new cluster's clock.
         if jump.span() == DurationMs(0) && since.elapsed() < NEW_CLUSTER_REVERT_DELAY {
             continue;
         }
+
         match revert_jump(replica, writes, to).await {
             Ok(by) => tracing::warn!(
                 by_s = by.0 / 1_000,
@@ -79,6 +88,7 @@ fn log_clocks(replica: &Replica, logged: &mut LoggedClocks, jump: Option<Jump>) 
         tracing::info!("the hosts' clocks agree with the cluster's again");
     }
     logged.has_offset = has_offset;
+
     let jump = jump.filter(|jump| jump.span() > DurationMs(0));
     if let Some(jump) = jump.filter(|jump| logged.jump != Some(*jump)) {
         tracing::warn!(
@@ -92,24 +102,27 @@ fn log_clocks(replica: &Replica, logged: &mut LoggedClocks, jump: Option<Jump>) 
     logged.jump = jump.or(logged.jump);
 }
 
-/// As leader, returns the voters' time if their clocks were wrong at the jump and are corrected
-/// now.
+/// Returns the time of the voters' hosts, if this node is the leader and those clocks have been
+/// corrected since they caused `jump`.
 fn corrected_host_time(replica: &Replica, jump: &Jump) -> Option<UnixMs> {
     let leads = replica.leads_and_serves();
     let (now, host_time) = replica.stamps().cluster_and_voter_time().filter(|_| leads)?;
-    // Host clocks that are earlier than the time without the jump are still wrong.
+    // The real time can't be earlier than the cluster's time without the jump. Host clocks that
+    // show an earlier time are still incorrect.
     let plausible = host_time.plus(CLOCK_CORRECTION_MIN) >= jump.time_without_jump(now);
     (plausible && now.since(host_time) >= CLOCK_CORRECTION_MIN).then_some(host_time)
 }
 
-/// Reverts the last jump. The clock is set to the voters' time if that was corrected, else to
-/// the time without the jump. Returns by how much it went back.
+/// Reverts the last jump of the cluster's clock, and returns how far the clock went back. The new
+/// time is that of the voters' hosts if their clocks have been corrected. Otherwise it is the time
+/// that the cluster would have without the jump.
 pub(crate) async fn set_clock_back(
     replica: &Replica,
     writes: &Writes,
 ) -> MembersResult<DurationMs> {
     replica.require_leader()?;
-    // The clock may have jumped without any entry that shows it yet.
+
+    // The state records a jump only when an entry is applied, so commit a harmless entry first.
     writes.propose_internal(Operation::DigestAt).await.map_err(MembersError::refused)?;
     let jump = replica.with_view(|view, _| Jump::last(view)).and_then(|jump| jump);
     let jump = jump.map_err(MembersError::refused)?;
@@ -118,6 +131,7 @@ pub(crate) async fn set_clock_back(
             "the clock has not jumped since it was last set back: there is nothing to undo",
         ));
     };
+
     match corrected_host_time(replica, &jump) {
         Some(host_time) => revert_jump(replica, writes, host_time).await,
         None if jump.is_doubted(now) => {
@@ -134,10 +148,12 @@ async fn revert_jump(replica: &Replica, writes: &Writes, to: UnixMs) -> MembersR
     if !replica.stamps().set_back(to) {
         return Err(MembersError::InProgress);
     }
+
     let operation = Operation::SetClockBack(SetClockBack { to });
     let command = Command { tenant: None, request: None, operation };
     let reply = writes.propose(command, Instant::now() + REVERT_TIMEOUT).await;
     replica.stamps().finish_set_back();
+
     match reply.map(|reply| reply.outcome) {
         Ok(Ok(Done::ClockSetBack(by))) => Ok(by),
         Ok(Err(refusal)) => Err(MembersError::Refused(format!("{refusal:?}"))),

@@ -1,13 +1,18 @@
 //! Log compaction, which reclaims disk space. [`crate::write::disk_space`] describes what happens
 //! while the disk is full.
 //!
-//! Space is reclaimed in this order, each step durable before the next: write a checkpoint (state
-//! up to `i`), build a base (file up to `i`), report it to openraft, purge the log up to `i`. A
-//! crash between any two steps leaves more on disk than needed, never less.
+//! Space is reclaimed up to a log index `i` in four steps, each durable before the next begins:
 //!
-//! After a key rotation, the same steps replace files with outdated encryption, regardless of free
-//! space: build a new base, then purge all log entries that it covers. `jeton_storage::encryption`
-//! describes what a crash leaves.
+//! 1. Write a checkpoint of the state at `i`.
+//! 2. Build a base file at `i`.
+//! 3. Register the base file with openraft as a snapshot.
+//! 4. Purge the log up to `i`.
+//!
+//! A crash between two steps may leave unneeded files, but never loses data.
+//!
+//! After the encryption keys change, the same steps replace the files that use an old key,
+//! regardless of free space: a new base file is built, and all log entries that it covers are
+//! purged. `jeton_storage::encryption` describes which files a crash can leave behind.
 
 use std::io;
 use std::sync::Arc;
@@ -28,19 +33,21 @@ use crate::replica::Replica;
 use crate::types::node_health::Health;
 use crate::write::disk_space::{DiskFullPeriod, DiskSpace};
 
-/// How often the storage is checked.
+/// The interval at which the node checks whether a compaction is due.
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of the log that is retained for lagging members, further limited to half of the
 /// available space. A member that needs older entries receives the base as a snapshot.
 const RETAINED_LOG_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-/// A new member must apply the log since the base, so that log should not be larger than this.
+/// The target maximum for the log written since the last base file. A new member has to replay all
+/// of that log.
 const REPLAYED_LOG_BYTES: u64 = 512 * 1024 * 1024;
-/// The log since the base may always grow to the base's size divided by this number.
+/// The log may always grow to the base file's size divided by this number before a new base file is
+/// due. This limits how often a very large base file is rewritten.
 const REPLAYED_LOG_DIVISOR: u64 = 8;
-/// Base files below this size are written quickly, so they need no permit.
+/// Base files below this size are written quickly, so a member doesn't wait for the [`BasePermit`].
 const PERMIT_BYTES_MIN: u64 = 16 * 1024 * 1024;
-/// How long a manual compaction waits for the next log segment, and for sealed entries to be
-/// applied.
+/// How long a manual compaction waits for the next log segment to be ready, and then for the
+/// entries of the closed segment to be applied.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
 const SEAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -50,7 +57,7 @@ pub(crate) struct Compaction {
     space: Arc<DiskSpace>,
     pub(crate) permit: BasePermit,
     bases: AtomicU64,
-    /// Microseconds that building base files took.
+    /// The total time spent building base files, in microseconds.
     base_micros: AtomicU64,
 }
 
@@ -78,16 +85,19 @@ impl Compaction {
         let mut full = DiskFullPeriod::default();
         let mut log_full = self.space.watch_log_full();
         self.space.measure();
+
         loop {
             tokio::select! {
                 biased;
                 changed = log_full.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(COMPACTION_CHECK_INTERVAL) => {}
             }
-            // Consensus has stopped: nothing is added any more.
+
+            // A removed node receives no more entries, so there is nothing left to compact.
             if matches!(self.replica.health(), Health::Removed(_)) {
                 return;
             }
+
             if let Err(error) = self.compact_if_due(is_lagging()).await {
                 let error = error_chain(&error);
                 tracing::error!(
@@ -96,24 +106,26 @@ impl Compaction {
                      If it can't repair its files then, replace it"
                 );
                 self.replica.fail("its state can't be made durable");
-                // A node that can't write must not delay the others: it stops taking part.
+                // Shut down Raft, so that a node which can't write doesn't delay the other members.
                 if let Err(error) = self.replica.raft().shutdown().await {
                     tracing::error!(%error, "consensus did not stop cleanly");
                 }
                 return;
             }
+
             self.finish_encryption().await;
             self.space.measure();
             self.space.update_full_state(&mut full);
         }
     }
 
-    /// After a key rotation, removes the old keys as soon as no file needs them.
+    /// After the encryption keys have changed, deletes the old keys as soon as no file needs them.
     async fn finish_encryption(&self) {
         let change = self.replica.disk().encryption().and_then(|encrypted| encrypted.change());
         if change.is_none_or(|change| change.is_complete()) {
             return;
         }
+
         let disk = Arc::clone(self.replica.disk());
         let finish = move || {
             let change = disk.encryption().and_then(|encrypted| encrypted.change());
@@ -122,42 +134,46 @@ impl Compaction {
         match worker::run("jeton-keys", finish).await {
             Ok(Ok(true)) => tracing::info!("the change of encryption_keys is complete"),
             Ok(Ok(false)) => {}
-            // Tried again a second later. The status shows that it is not complete.
+            // The next check retries. Until then, the status shows the key change as incomplete.
             Ok(Err(error)) => tracing::debug!(%error, "earlier keys can't be removed yet"),
             Err(error) => tracing::debug!(%error, "earlier keys can't be removed yet"),
         }
     }
 
-    /// Returns whether the log has entries with outdated encryption that no base covers yet.
+    /// Returns whether the log has entries that don't use the current encryption key, and can't be
+    /// purged until a new base file covers them.
     fn log_is_outdated(&self) -> bool {
         self.replica.log().outdated_upto()
             > self.replica.state().base().map(|base| base.marker.index)
     }
 
     async fn compact_if_due(&self, is_lagging: bool) -> io::Result<()> {
-        // Checkpoints run on a thread of the storage, which keeps the error that stops them.
+        // Checkpoints are written by a background thread. Fail if an error has stopped that thread.
         self.replica.state().check().map_err(io::Error::other)?;
+
         self.purge().await?;
         self.maintain_base().await?;
         if !self.is_time_for_base(is_lagging) {
             return Ok(());
         }
+
         let built = self.rebase().await;
         self.permit.release();
         match built {
-            // The storage layer has already logged the error.
+            // A full disk is not fatal, and the storage layer has already logged it.
             Err(error) if disk::is_full(&error) => Ok(()),
             other => other,
         }
     }
 
-    /// Returns whether to build a base now. A base is due once the log since the last base, or the
-    /// changes in memory, outweigh its cost, and earlier if the log is full. A large base also
-    /// waits until this member has caught up and holds the permit.
+    /// Returns whether to build a base file now. One is due when the log or the changes in memory
+    /// have grown large enough since the last one, and earlier if the disk is full. A large base
+    /// file also waits until this member has caught up and holds the permit, unless it is urgent.
     fn is_time_for_base(&self, is_lagging: bool) -> bool {
         let config = self.replica.config();
         let log = self.replica.log();
         let state = self.replica.state();
+
         let (base, bytes) = state.base().map_or((0, 0), |base| (base.marker.index, base.bytes));
         let replayed = bytes.min(REPLAYED_LOG_BYTES).max(bytes / REPLAYED_LOG_DIVISOR);
         let threshold = if log.is_disk_full() {
@@ -165,14 +181,19 @@ impl Compaction {
         } else {
             config.base_bytes_min.max(replayed)
         };
+
         let log_percent = log.bytes_since(base) * 100 / threshold.max(1);
         if log_percent < 100 && !state.wants_base() && !self.log_is_outdated() {
             self.permit.release();
             return false;
         }
+
+        // A lagging member catches up first, and lets another member have the permit meanwhile.
         if is_lagging {
             self.permit.release();
         }
+
+        // The permit is not needed for a small file, on a full disk, or when the file is overdue.
         bytes < PERMIT_BYTES_MIN
             || !is_lagging && self.permit.try_acquire()
             || log.is_disk_full()
@@ -180,13 +201,14 @@ impl Compaction {
             || state.base_due_percent().max(log_percent as usize) >= OVERDUE_PERCENT
     }
 
-    /// Writes the index of a large base, or verifies a part of the base that wasn't read at
-    /// startup.
+    /// Does pending background work on a large base file: writes its index file, or verifies a part
+    /// that wasn't read at startup.
     async fn maintain_base(&self) -> io::Result<()> {
         let state = self.replica.state().clone();
         if !state.base_needs_maintenance() {
             return Ok(());
         }
+
         let maintain = move || {
             background::lower_priority();
             state.maintain_base()
@@ -197,9 +219,11 @@ impl Compaction {
         }
     }
 
-    /// Builds a base, and removes the files that hold older rows and entries, such as those of
-    /// erased subjects. Only the log for members that lag stays, until they have caught up.
+    /// Builds a base file, and deletes the files with older rows and log entries, so that erased
+    /// data disappears from the disk. Log entries that lagging members still need are kept until
+    /// those members have caught up.
     pub(crate) async fn rebase_and_forget(&self) -> io::Result<()> {
+        // Close the current log segment, because only whole segments can be deleted.
         let log = self.replica.log();
         let deadline = Instant::now() + SEAL_TIMEOUT;
         while !log.can_seal() && !log.is_disk_full() && Instant::now() < deadline {
@@ -208,15 +232,19 @@ impl Compaction {
         if !log.can_seal() {
             tracing::warn!("the log has no next segment yet: old entries stay in the current one");
         }
+
         let (sender, sealed) = oneshot::channel();
         log.seal(Box::new(move |outcome| drop(sender.send(outcome))));
         sealed.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
-        // The sealed segment is removed only if the base contains its last entry.
+
+        // The closed segment can be deleted only if the base file covers its last entry, so wait
+        // until that entry is applied.
         let last = log.state().last;
         let applying = self.replica.raft().wait(Some(SEAL_TIMEOUT));
         if applying.applied_index_at_least(last, "the sealed entries are applied").await.is_err() {
             tracing::warn!("entries are not applied yet: their segment stays until the next base");
         }
+
         self.rebase().await?;
         let replica = Arc::clone(&self.replica);
         worker::run("jeton-forget", move || remove_older_files(&replica)).await?
@@ -227,7 +255,8 @@ impl Compaction {
         let started_at = Instant::now();
         let before = self.replica.state().base();
         let built = match self.replica.machine().build_base().await {
-            // Building a base from the last checkpoint frees space for the next checkpoint.
+            // There is no space for a new checkpoint. Build the base file from the previous
+            // checkpoint instead, which frees space for the next one.
             Err(error) if disk::is_full(&error) => {
                 self.replica.machine().build_base_of_checkpoint().await
             }
@@ -236,11 +265,14 @@ impl Compaction {
         let Some(base) = self.replica.state().base().filter(|_| matches!(built, Ok(true))) else {
             return built.map(drop);
         };
+
         if before.as_ref() != Some(&base) {
             let micros = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
             self.base_micros.fetch_add(micros, Ordering::Relaxed);
             self.bases.fetch_add(1, Ordering::Relaxed);
         }
+
+        // openraft purges only entries that a snapshot covers, so register the base file as one.
         let stopped = |error: openraft::errors::Fatal<_>| io::Error::other(error.to_string());
         self.replica.raft().trigger().snapshot().await.map_err(stopped)?;
         let waiter = self.replica.raft().wait(Some(Duration::from_secs(30)));
@@ -251,10 +283,11 @@ impl Compaction {
         if noticed.await.is_err() {
             return Ok(());
         }
+
         self.purge().await
     }
 
-    /// Purges the part of the log that neither the state nor a member needs.
+    /// Purges the log entries that the base file covers, except those retained for lagging members.
     async fn purge(&self) -> io::Result<()> {
         let Some(base) = self.replica.state().base() else { return Ok(()) };
         let upto = self.purge_upto(base.marker.index);
@@ -268,10 +301,12 @@ impl Compaction {
     /// Returns the index up to which the log may be purged. A leader retains some entries for
     /// lagging members.
     fn purge_upto(&self, base: u64) -> u64 {
-        // Members that lag receive the base instead.
+        // Entries with an old encryption key are never retained. Lagging members receive the base
+        // file as a snapshot instead.
         if self.replica.log().outdated_upto().is_some() {
             return base;
         }
+
         let slowest = {
             let metrics = self.replica.raft().metrics();
             let metrics = metrics.borrow_watched();
@@ -279,6 +314,8 @@ impl Compaction {
             replication.values().map(|id| id.as_ref().map_or(0, |id| id.index())).min()
         };
         let Some(slowest) = slowest else { return base };
+
+        // Keep what the slowest member lacks, up to the size limit for the retained log.
         let first_retained = self.replica.log().first_within(self.retained_log_bytes());
         base.min(slowest.max(first_retained.saturating_sub(1)))
     }
@@ -289,21 +326,25 @@ impl Compaction {
             self.replica.disk().free_bytes(&self.replica.config().data_dir).unwrap_or(u64::MAX);
         let free =
             free.saturating_sub(self.replica.state().reserved_disk_bytes().load(Ordering::Acquire));
+        // The space that the log already occupies counts as available.
         RETAINED_LOG_BYTES_MAX.min(free.saturating_add(self.replica.log().bytes_since(0)) / 2)
     }
 }
 
-/// Removes the files of the state from before its base, and what is left of interrupted transfers.
+/// Deletes the state files that are older than the base file, and the partial files of interrupted
+/// snapshot transfers.
 fn remove_older_files(replica: &Replica) -> io::Result<()> {
     let Some(base) = replica.state().base() else { return Ok(()) };
     let dir = replica.config().data_dir.join("state");
     for name in replica.disk().list(&dir)? {
-        // A newer file may be about to be installed.
+        // Keep a partial snapshot that is newer than the base file: it may be about to be
+        // installed.
         if name.ends_with(".part")
             && parse_snapshot_index(&name).is_some_and(|index| index <= base.marker.index)
         {
             disk::remove_if_exists(replica.disk().as_ref(), &dir.join(name))?;
         }
     }
+
     replica.state().remove_older_files().map_err(io::Error::other)
 }

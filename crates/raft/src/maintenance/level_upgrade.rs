@@ -1,16 +1,16 @@
 //! Raises the active [`Level`] when all members can read and apply a higher level.
 //!
-//! Every member reports the highest level that it knows to the leader. A member that reports none
-//! runs a release without levels. The leader proposes the highest level that all members know,
-//! voters and learners, if each has reported within the last three seconds.
+//! Every member reports the highest level that it supports to the leader. A member that reports no
+//! level runs a release from before levels existed. The leader proposes the highest level that all
+//! voters and learners support, provided that each has reported within the last three seconds.
 //!
-//! No member with a lower level may be added between this check and the entry. So invitations and
-//! level upgrades exclude each other ([`Membership::try_lock_changes`]). If a member is downgraded
-//! to an older release in that moment, it stops, since it can't apply the entry. That protects the
-//! other members.
+//! No member with a lower level may be added between that check and the commit of the new level. So
+//! adding a member and raising the level take the same lock ([`Membership::try_lock_changes`]). A
+//! member that is downgraded to an older release in that window can't apply the entry, and stops,
+//! which protects the other members.
 //!
-//! Nothing here is durable: the level in force is a row of the state, and members report their
-//! levels every second.
+//! This module stores nothing itself: the active level is a row of the state, and members report
+//! their supported levels every second.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,13 +25,14 @@ use crate::types::errors::ProposeError;
 use crate::types::{Member, NodeId};
 use crate::write::Writes;
 
-/// How often the node checks for an entry whose outcome is unknown.
+/// The interval at which the leader checks whether a level upgrade with an unknown outcome has been
+/// applied.
 const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Raises the active level whenever this node leads and all members support a higher level.
 pub(crate) async fn run(replica: &Replica, writes: &Writes, membership: &Membership) {
     loop {
-        // Members report every second, this one too.
+        // Every health report wakes this loop, including the leader's own report once a second.
         replica.progress().levels.reported.notified().await;
         raise_level(replica, writes, membership).await;
     }
@@ -39,20 +40,23 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes, membership: &Members
 
 async fn raise_level(replica: &Replica, writes: &Writes, membership: &Membership) {
     let levels = &replica.progress().levels;
-    // A member is being invited. Raising the level can wait.
+    // If a membership change holds the lock, try again after the next report.
     let Some(_guard) = membership.try_lock_changes() else { return };
     let leadership = replica.leadership();
     if !leadership.is_leader() || replica.not_serving_reason().is_some() {
         return;
     }
+
     let known = replica.liveness().recent_reports(Instant::now(), |report| report.level);
     let Some(level) = common_level(&known, &leadership.members) else { return };
     if level <= levels.in_force() {
         return;
     }
+
     match writes.propose_internal(Operation::RaiseLevel(level)).await {
         Ok(_) => tracing::info!(%level, "all members support this level: it is in force"),
-        // The entry may be in the log. No member may be invited before that is settled.
+        // The entry may still be committed. Keep the lock, so that no member is added, until the
+        // level has risen or this leadership has ended.
         Err(ProposeError::Unknown { .. } | ProposeError::DeadlineExceeded { sent: true }) => {
             let term = leadership.term;
             while levels.in_force() < level {
@@ -94,15 +98,18 @@ mod tests {
             let members: Vec<_> = members.iter().map(|node| (*node, Member::default())).collect();
             common_level(&liveness.recent_reports(now, |report| report.level), &members)
         };
+
         report(1, Level(3), now);
         report(2, Level(2), now);
         assert_eq!(common(&[1, 2], now), Some(Level(2)));
-        assert_eq!(common(&[1, 2, 3], now), None, "the third may know less");
+        assert_eq!(common(&[1, 2, 3], now), None, "node 3 has not reported its level");
+
         report(3, Level(0), now);
         assert_eq!(common(&[1, 2, 3], now), Some(Level(0)));
+
         let later = now + Duration::from_secs(2);
         let much_later = now + Duration::from_secs(6);
-        assert_eq!(common(&[1, 2], much_later), None, "they may have changed since");
+        assert_eq!(common(&[1, 2], much_later), None, "the reports are too old");
         report(2, Level(3), later);
         assert_eq!(common(&[1, 2], later), Some(Level(3)));
     }

@@ -1,12 +1,14 @@
-//! Expires leases and lock waiters. The leader proposes an entry when lease time reaches the next
-//! expiry, and the state machine checks again when it applies the entry.
+//! Expires lock leases and lock waiters. Both are timed by the state machine's *lease clock*. The
+//! leader proposes an entry when that clock reaches the next expiry, and the state machine checks
+//! the expiry again when it applies the entry.
 //!
-//! Lease time advances only with entries. Between two entries the leader extrapolates it with its
-//! monotonic clock. Each leader counts from its own first entry, and proposes that entry at once if
-//! an expiry is pending. So time without a leader does not count against any lease.
+//! The lease clock advances only with log entries. Between two entries, the leader extrapolates it
+//! with its monotonic clock. Each leader counts from its own first entry, and proposes that entry
+//! at once if an expiry is pending. So time without a leader doesn't shorten any lease.
 //!
-//! Nothing is stored: this node looks up the next expiry when it becomes leader, and after each
-//! proposal. In between, applied entries report the expiries that they add.
+//! This module stores nothing on disk. It looks up the next expiry when the node becomes leader,
+//! and after each proposal. In between, the state machine reports each new expiry as it applies
+//! entries.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,7 +25,8 @@ use crate::write::Writes;
 /// milliseconds.
 const PROPOSAL_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// As leader, proposes an entry whenever lease time has reached the next expiry.
+/// While this node is the leader, proposes an entry whenever a lock lease or waiter is due to
+/// expire.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let mut leadership = replica.watch_leadership();
     let mut leader_term = None;
@@ -39,10 +42,12 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             }
             continue;
         }
+
         if leader_term != Some(term) {
             find_next_expiry(replica);
             leader_term = Some(term);
         }
+
         let remaining = time_to_next_expiry(replica);
         if remaining == Some(Duration::ZERO) {
             let sweep = Sweep { rows_max: limits::SWEEP_ROWS_MAX };
@@ -52,6 +57,8 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             find_next_expiry(replica);
             continue;
         }
+
+        // Sleep until the next expiry, unless an earlier one is added or the leader changes.
         tokio::select! {
             biased;
             changed = leadership.changed() => if changed.is_err() { return },
@@ -61,9 +68,10 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     }
 }
 
-/// Looks up the next expiry. An expiry that an entry reports concurrently is not lost, since
-/// updates only move the stored time earlier.
+/// Reloads the cached time of the next expiry from the state. The cache is reset first, and all
+/// updates only move it earlier, so an expiry that is added concurrently is not lost.
 fn find_next_expiry(replica: &Replica) {
+    // `u64::MAX` means that no expiry is pending.
     replica.progress().lease_due.store(u64::MAX, Ordering::Release);
     match replica.with_view(|view, _| read::next_lease_due(view)) {
         Ok(Ok(Some(due))) => replica.progress().record_lease_due(due),
@@ -85,10 +93,12 @@ fn time_to_next_expiry(replica: &Replica) -> Option<Duration> {
     if due == u64::MAX {
         return None;
     }
-    // Read first: an entry that is applied in between makes the sum smaller, never larger.
+
+    // Read the applied lease clock before the time elapsed since. If an entry is applied between
+    // the two reads, the sum is too small rather than too large, so no expiry is proposed early.
     let counted = replica.progress().lease_clock.load(Ordering::Acquire);
     let uncounted = replica.stamps().uncounted_lease_time(Instant::now());
-    // Lease time doesn't advance before this leader's first entry, so propose one now.
+    // The lease clock is stopped until this leader's first entry, so have one proposed now.
     let Some(uncounted) = uncounted else { return Some(Duration::ZERO) };
     Some(Duration::from_millis(due.saturating_sub(counted.saturating_add(millis(uncounted)))))
 }

@@ -1,11 +1,12 @@
-//! Marks the families that a revocation by predicate matches. This is too much work for one log
-//! entry, so it runs in the background.
+//! Finds the families that match a revocation by predicate, and marks each of them as revoked. This
+//! is too much work for one log entry, so it runs in the background.
 //!
-//! The leader proposes small [steps](super::steps) as long as there is something to mark.
-//! Unlike other sweeps, these never wait for a quiet moment, since watchers learn of a revoked
-//! family by its mark. While clients write, a step is followed by a pause several times as long, so
-//! that the clients keep their speed. With many predicates at once the pause is only as long as the
-//! step, so that they don't accumulate. A new leader resumes from the cursor stored in the rows.
+//! The leader proposes small [steps](super::steps) until all matching families are marked. Unlike
+//! the expiry sweep, this sweep is never deferred under load, because watchers learn of a revoked
+//! family only when it is marked. While clients write, each step is followed by a delay of several
+//! times its duration, so that they keep their throughput. If many predicates are pending, the
+//! delay is only as long as the step, so that no backlog builds up. A new leader resumes from the
+//! cursor stored in the state.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use super::sweeps::has_spent_budget;
 use crate::replica::Replica;
 use crate::write::Writes;
 
-/// Delay after a step, as a multiple of its work time, while clients write or the rows are large.
+/// The delay after a sweep step, as a multiple of the step's work time. It applies while clients
+/// are writing, or when the step's rows were large.
 const BUSY_DELAY_FACTOR: u32 = 4;
 /// How often a leader checks for a new predicate.
 const PREDICATE_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,13 +34,16 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     loop {
         let applied = replica.applied_index();
         let leads = replica.leads_and_serves();
+        // No new predicate can exist unless an entry has been applied since the last check.
         if !leads || checked_at == Some(applied) {
             tokio::time::sleep(PREDICATE_POLL_INTERVAL).await;
             continue;
         }
+
         checked_at = Some(applied);
         let step = || sweep_step(replica, writes, next_due(replica, &mut last));
         let delay = steps::repeat(replica, step).await;
+        // Any other delay means that a step failed, so retry even if nothing new is applied.
         if delay != PREDICATE_POLL_INTERVAL {
             checked_at = None;
         }
@@ -46,20 +51,22 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     }
 }
 
-/// Returns the due sweep of the next tenant after the cursor `last`, and advances the cursor. If
-/// there is none, the error holds the delay before the next check.
+/// Returns the pending sweep of the next tenant after `tenant_cursor`, and advances the cursor. If
+/// no sweep can run now, returns `Err` with the delay before the next check.
 fn next_due(replica: &Replica, last: &mut Option<TenantId>) -> Result<DueSweep, Duration> {
     let next = replica.with_view(|rows, _| read::next_revocation_sweep(rows, last.as_ref()));
     let next = next.flatten().map_err(|error| {
         tracing::error!(%error, "the state could not be read");
         STEP_RETRY_DELAY
     })?;
+
     let due = next.filter(|_| replica.leads_and_serves()).ok_or(PREDICATE_POLL_INTERVAL)?;
     *last = Some(due.tenant.clone());
     Ok(due)
 }
 
-/// Runs one step. The final step returns the delay before the next check.
+/// Proposes one step of the sweep `due`. If there is no sweep or the proposal fails, returns `Done`
+/// with the delay before the next check.
 async fn sweep_step(
     replica: &Replica,
     writes: &Writes,
@@ -69,6 +76,7 @@ async fn sweep_step(
         Ok(due) => due,
         Err(delay) => return StepOutcome::Done(delay),
     };
+
     let rows_max = replica.config().revocation_step_rows;
     let sweep = SweepRevocation { tenant, revocation, rows_max };
     match writes.propose_internal(Operation::SweepRevocation(sweep)).await {

@@ -15,21 +15,26 @@ use crate::replica::distances::{PACING_INTERVAL_MIN, REMOTE_ROUND_TRIP_MIN};
 
 /// The outcome of a sweep step.
 pub(super) enum StepOutcome<T> {
-    /// Run another step, after a delay of this multiple of the step's work time.
+    /// More work remains. The delay before the next step is the step's work time multiplied by this
+    /// factor.
     Continue(u32),
     /// The sweep has finished with this result.
     Done(T),
 }
 
-/// Runs steps until one returns `Done`. Steps that are still in flight then must be harmless.
+/// Runs `step` repeatedly until one call returns `Done`, and returns its result. Other steps may
+/// still be in flight at that point. They are abandoned but may still be applied, so an extra step
+/// must be safe.
 pub(super) async fn repeat<T, F>(replica: &Replica, mut step: impl FnMut() -> F) -> T
 where
     F: Future<Output = StepOutcome<T>>,
 {
     let mut in_flight = FuturesUnordered::new();
-    // The second step waits for the first, since most sweeps need only one.
+    // Steps are pipelined only after the first has returned and set `interval`, because most sweeps
+    // need only one step.
     let mut last_start = Instant::now();
     let mut interval = None::<Duration>;
+
     loop {
         let in_flight_max =
             if interval.is_some() { replica.distances().window(1).capacity } else { 1 };
@@ -37,6 +42,7 @@ where
             biased;
             Some((outcome, elapsed)) = in_flight.next() => match outcome {
                 StepOutcome::Continue(factor) => {
+                    // The interval runs from start to start, so it covers the work and the delay.
                     interval = Some(work_time(elapsed, replica) * (1 + factor));
                 }
                 StepOutcome::Done(result) => return result,
@@ -56,7 +62,7 @@ where
 fn work_time(elapsed: Duration, replica: &Replica) -> Duration {
     match replica.distances().call_latency() {
         near if near < REMOTE_ROUND_TRIP_MIN => elapsed,
-        // A step also waits for its batch to start.
+        // Across regions, also subtract the time that the step waited for its batch to be sent.
         far => elapsed.saturating_sub(far + PACING_INTERVAL_MIN).max(PACING_INTERVAL_MIN),
     }
 }

@@ -12,65 +12,78 @@ use crate::replica::Replica;
 use crate::replica::distances::REMOTE_ROUND_TRIP_MIN;
 use crate::write::Writes;
 
-/// After a sweep that found nothing, the next one waits this many periods, or until a row is due.
+/// After a sweep that removed nothing, the next sweep waits for this many sweep intervals, unless a
+/// row expires earlier.
 const SWEEP_IDLE_FACTOR: u32 = 10;
-/// Maximum number of periods for which a sweep is deferred under load. Then it runs anyway, because
-/// space must be reclaimed even if the load never ends.
+/// The maximum number of consecutive sweep intervals for which a sweep is deferred under load. It
+/// then runs anyway, because space must be reclaimed even under constant load.
 const SWEEP_DEFERRALS_MAX: u32 = 5;
 /// Delay after a step under load, as a multiple of the step's work time.
 const SWEEP_DELAY_FACTOR: u32 = 3;
-/// Minimum rows per step. It is small, because client commands queue behind a step. Each command
-/// since the last step adds one row, so that the sweep keeps up with the load.
+/// The minimum number of rows per sweep step. It is small, because client commands queue behind a
+/// step. Each client command since the previous step raises the limit by one row, so that the sweep
+/// keeps up with the load.
 const STEP_ROWS_MIN: u32 = 16;
-/// Steps grow only when no client has written for this long.
+/// The cluster counts as idle when no client has written for this long. Sweep steps then double in
+/// size.
 const IDLE_THRESHOLD: Duration = Duration::from_millis(20);
-/// Steps that take longer than this shrink even without load, since they may be reading from disk.
+/// If a sweep step takes longer than this, the next step is halved even without load, because the
+/// rows may be coming from disk.
 const STEP_TIME_MAX: Duration = Duration::from_millis(40);
-/// Interval at which a sweep doubles its minimum step size, or halves it if the expiry index has
-/// shrunk.
+/// The interval at which a long-running sweep adjusts its minimum step size. The size is halved if
+/// the expiry index has shrunk since the last adjustment, and doubled otherwise.
 const STEP_REVIEW_INTERVAL: Duration = Duration::from_secs(45);
 
-/// As leader, proposes a digest whenever something has changed.
+/// While this node is the leader, periodically makes all members compute a digest of their state,
+/// if any entry has been applied since the last digest.
 pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
     let interval = replica.config().digest_interval;
     let mut due = Instant::now() + interval;
     let mut digested = 0;
+
     // An interval of zero disables digests.
     while !interval.is_zero() {
         sleep_until(due).await;
         due = Instant::now() + interval;
+
         let applied = replica.applied_index();
         if replica.leads_and_serves() && applied > digested {
             let result = writes.propose_internal(Operation::DigestAt).await;
+            // Count the digest's own entry, so that it doesn't trigger another digest.
             digested = applied + u64::from(result.is_ok());
         }
     }
 }
 
-/// As leader, sweeps expired rows.
+/// While this node is the leader, periodically proposes sweeps that remove expired rows.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let period = replica.config().sweep_interval;
     let mut delay = period;
     let mut deferrals = 0;
+
     // An interval of zero disables sweeps.
     while !delay.is_zero() {
         sleep(period).await;
+        // After an empty sweep, skip intervals until the delay is used up or a row expires.
         if delay > period && !is_due(replica) {
             delay -= period;
             continue;
         }
+
         delay = period;
         if writes.is_busy() && deferrals < SWEEP_DEFERRALS_MAX {
             deferrals += 1;
         } else {
             deferrals = 0;
             let growth = || replica.state().view().expiry_growth();
+            // `counts()[1]` is the number of commands that this node has proposed.
             let mut size = StepSize::new(writes.counts()[1], growth());
             let next = || {
                 if replica.distances().call_latency() < REMOTE_ROUND_TRIP_MIN {
                     step(replica, writes, size.next(writes.counts()[1], growth))
                 } else {
-                    // Even the largest step is short compared with a round trip.
+                    // Across regions, always use the largest step: it is short compared with a
+                    // round trip.
                     step(replica, writes, (limits::SWEEP_ROWS_MAX, false))
                 }
             };
@@ -79,15 +92,18 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     }
 }
 
-/// Whether a row has expired. Subscribers may be waiting for its event.
+/// Returns whether any row has expired. The sweep should then not stay idle, because subscribers
+/// may be waiting for the expiry event.
 fn is_due(replica: &Replica) -> bool {
     let due = replica.with_view(|rows, _| read::next_expiry_due(rows)).flatten().ok().flatten();
     due.is_some() && due <= replica.stamps().estimate()
 }
 
-/// Keeps the steps of a sweep small while clients write, and lets them grow while none does.
+/// Chooses the number of rows for each sweep step: few while clients write, and more while the
+/// cluster is idle.
 struct StepSize {
-    /// When `rows_min` was chosen, and how much the expiry index had grown by then.
+    /// When `rows_min` was last adjusted, and the net number of entries that the expiry index had
+    /// gained by then.
     last_review: (Instant, i64),
     rows_min: u32,
     last_step: Instant,
@@ -112,6 +128,7 @@ impl StepSize {
         }
     }
 
+    /// Halves the minimum step size if the expiry index has shrunk, and doubles it otherwise.
     fn review(&mut self, growth: i64) {
         let rows_min =
             if growth < self.last_review.1 { self.rows_min / 2 } else { self.rows_min * 2 };
@@ -124,6 +141,7 @@ impl StepSize {
         if self.last_review.0.elapsed() >= STEP_REVIEW_INTERVAL {
             self.review(growth());
         }
+
         let rows_min = u64::from(self.rows_min);
         let now = Instant::now();
         let client_commands = commands.saturating_sub(self.commands);
@@ -133,17 +151,21 @@ impl StepSize {
         } else {
             self.last_client_write.filter(|written_at| now < *written_at + IDLE_THRESHOLD)
         };
+
         let rows = match self.last_client_write {
             Some(_) => rows_min + client_commands,
             None if elapsed > STEP_TIME_MAX => rows_min.max((self.rows / 2).into()),
             None => u64::from(2 * self.rows),
         };
+
+        // Count the step's own command, so that the next call doesn't mistake it for a client's.
         (self.rows, self.commands) = (rows.min(limits::SWEEP_ROWS_MAX.into()) as u32, commands + 1);
         (self.rows, self.last_client_write.is_some())
     }
 }
 
-/// Runs one step. The last one returns how long the next sweep may wait.
+/// Proposes one step of the expiry sweep. When the sweep is finished or can't continue, returns
+/// `Done` with the delay before the next sweep.
 async fn step(
     replica: &Replica,
     writes: &Writes,
@@ -153,6 +175,7 @@ async fn step(
     if !replica.leads_and_serves() {
         return StepOutcome::Done(period);
     }
+
     let swept = writes.propose_internal(Operation::Sweep(Sweep { rows_max })).await;
     let is_costly = swept.as_ref().is_ok_and(|reply| has_spent_budget(reply, rows_max));
     match swept.map(|reply| reply.outcome) {
@@ -167,7 +190,8 @@ async fn step(
     }
 }
 
-/// Whether a step of a sweep has ended before its `rows_max`, because its rows were large.
+/// Returns whether a sweep step stopped before visiting `rows_max` rows, because large rows used up
+/// its work budget.
 pub(crate) fn has_spent_budget(reply: &Reply, rows_max: u32) -> bool {
     matches!(reply.outcome, Ok(Done::Swept { visited, more: true, .. }) if visited < rows_max)
 }
@@ -180,7 +204,10 @@ mod tests {
     async fn step_size_tracks_the_load_and_grows_when_idle() {
         let mut size = StepSize::new(0, 0);
         let mut next = |client_commands| size.next(size.commands + client_commands, || 0).0;
+        // Steps double while idle. Under load they are 16 rows plus one per client command.
         assert_eq!([0, 0, 0, 1, 0, 20, 5_000].map(&mut next), [32, 64, 128, 17, 16, 36, 1_000]);
+
+        // A slow step halves the next one.
         sleep(STEP_TIME_MAX * 2).await;
         assert_eq!([0, 0].map(&mut next), [500, 1_000]);
     }

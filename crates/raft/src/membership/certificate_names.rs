@@ -16,10 +16,12 @@ use crate::replica::Replica;
 use crate::types::errors::{StartError, boxed};
 use crate::write::Writes;
 
-/// How often the leader looks up the names and stores missing ones.
+/// The interval at which a node reloads the members' certificate names, and the leader stores
+/// missing ones.
 const NAME_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Looks up the names, and as leader stores missing ones.
+/// Periodically loads the members' certificate names from the state. On the leader, also stores the
+/// names that are missing.
 pub(crate) async fn run(replica: &Replica, writes: &Writes, names: &MemberNames) {
     loop {
         if let Ok(Ok(known)) = replica.with_view(|rows, _| member_names(rows)) {
@@ -39,13 +41,14 @@ async fn store_missing_names(replica: &Replica, writes: &Writes, names: &MemberN
     let leadership = replica.leadership();
     let level_supports_names = replica.progress().levels.in_force() >= Level::OF_IDENTITIES;
     if !leadership.is_leader() {
-        // The next leader collects the members' certificates anew.
+        // Only the leader needs the presented certificates, and a new leader collects them again.
         names.forget_presented();
         return;
     }
     if !level_supports_names || replica.not_serving_reason().is_some() {
         return;
     }
+
     for registration in names.pending_assignments(&leadership.members) {
         let node = registration.member;
         let name = registration.name.clone();
@@ -62,8 +65,9 @@ async fn store_missing_names(replica: &Replica, writes: &Writes, names: &MemberN
     }
 }
 
-/// Checks that this node may require TLS from its peers, which needs all members to have presented
-/// a certificate. A node that is new, or already required TLS, passes.
+/// Checks at startup that this node's peer TLS settings are usable, and stores whether it requires
+/// TLS. Switching to required TLS fails unless all other members have presented a certificate. That
+/// rule doesn't apply to a new node, or to one that already required TLS.
 pub(crate) async fn check_required_tls(
     replica: &Replica,
     names: &MemberNames,
@@ -76,6 +80,8 @@ pub(crate) async fn check_required_tls(
     if let Err(misnamed) = names.check_own_name() {
         return Err(StartError::Config(misnamed));
     }
+
+    // Find a member without a stored certificate name, which required TLS would lock out.
     let effective =
         replica.raft().with_raft_state(|state| state.membership_state.effective().clone());
     let effective = effective.await.map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
@@ -90,6 +96,8 @@ pub(crate) async fn check_required_tls(
             member.peer_addr
         )
     });
+
+    // Refuse only the switch to required TLS, not a restart with the same setting.
     let persist = move || {
         if let Some(refusal) = refusal.filter(|_| required)
             && !dir.requires_tls().map_err(boxed(StartError::DataDir))?

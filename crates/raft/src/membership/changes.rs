@@ -1,12 +1,13 @@
 //! Changes of the cluster's members.
 //!
-//! A node always joins as a learner, and is promoted when it has caught up. openraft changes voters
-//! through a joint configuration. If the leader crashes in between, majorities of both sets are
-//! needed until the next leader finishes the change ([`crate::membership::resume_changes`]).
+//! A node always joins as a learner, and is promoted when it has caught up. openraft changes the
+//! voters in two steps, through joint consensus. If the leader crashes between the steps,
+//! majorities of both the old and the new voters are needed until the next leader finishes the
+//! change ([`crate::membership::resume_changes`]).
 //!
-//! If too few voters would respond after a change, it is refused before anything is written. Such a
-//! change would stop the cluster, and reverting it would need the missing majority. There is no
-//! `--force`, since such a change could not even be committed.
+//! A change is refused, before anything is written, if the responding voters would not be a
+//! majority afterwards. Such a change would stop the cluster, and reverting it would need the
+//! missing majority. There is no `--force`, because such a change could not even be committed.
 //!
 //! A new node's id comes from the index of a log entry written for it. So no id is ever reused,
 //! whichever members were removed meanwhile.
@@ -24,15 +25,15 @@ use crate::types::errors::{MembersError, MembersResult};
 use crate::types::leadership::Leadership;
 use crate::types::{Member, NodeId, TypeConfig};
 
-/// A learner may lack at most this many entries when it is promoted.
+/// The maximum replication lag, in entries, with which a learner may be promoted.
 const PROMOTE_LAG_MAX: u64 = 1_000;
 
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
 impl Membership {
     fn convert_write_error(&self, error: WriteError) -> MembersError {
-        // The change may have been written before consensus stopped here, and other nodes may keep
-        // it.
+        // A fatal error means that Raft has stopped on this node. The change may already have been
+        // replicated, so its outcome is unknown.
         let RaftError::APIError(error) = error else { return MembersError::InDoubt };
         match error {
             ClientWriteError::ChangeMembershipError(error) => match error {
@@ -42,8 +43,8 @@ impl Membership {
                 }
                 other => MembersError::refused(other),
             },
-            // This error may know the leader better than `leadership`, which is updated a moment
-            // later.
+            // Prefer the leader named in the error, because this node's cached leadership is
+            // updated slightly later.
             ClientWriteError::ForwardToLeader(forward) => {
                 match forward.leader_node.filter(|_| forward.leader_id != Some(self.replica.id())) {
                     Some(leader) => MembersError::not_leader(Some(leader)),
@@ -72,6 +73,8 @@ impl Membership {
         if !current.is_changing() {
             return Ok((guard, current));
         }
+
+        // Complete the interrupted change, and wait until this node sees the result.
         self.finish_change(deadline).await?;
         let settled = leadership.wait_for(|current| !current.is_leader() || !current.is_changing());
         let current = timeout_at(deadline, settled).await?;
@@ -90,7 +93,9 @@ impl Membership {
     ) -> MembersResult<NodeId> {
         let levels = &self.replica.progress().levels;
         let (_guard, leadership) = self.lock_changes(deadline).await?;
-        // An earlier leader may have raised the level in an entry that is not applied here yet.
+
+        // Catch up before reading the level: an earlier leader may have raised it in an entry that
+        // this node has not applied yet.
         self.reads.linearizable_point(deadline).await.map_err(MembersError::refused)?;
         let invitation = Invitation {
             cluster: self.replica.cluster(),
@@ -99,11 +104,13 @@ impl Membership {
             level: levels.in_force(),
             voter,
         };
+
         let connector = Arc::clone(&self.connector);
         let offered =
             offer_membership(connector, &invitation, &member.peer_addr, || self.allocate_id());
         let offered = timeout_at(deadline, offered).await?;
         let (node, advertised) = match offered {
+            // An earlier attempt added the node. Promote it now, unless it will be promoted anyway.
             Err(JoinError::AlreadyMember { node, .. }) => {
                 if voter && !self.requests_promotion(node) {
                     self.promote_locked(&leadership, node, deadline).await?;
@@ -112,20 +119,25 @@ impl Membership {
             }
             offered => offered.map_err(MembersError::refused)?,
         };
-        // The node's own client address takes precedence.
+
+        // Prefer the client address that the new node advertises to the one in the request.
         let client_addr = if advertised.client_addr.is_empty() {
             member.client_addr
         } else {
             advertised.client_addr
         };
         let member = Member { peer_addr: member.peer_addr, client_addr };
+
         self.replica.require_leader()?;
+        // `false` makes the call return without waiting for the learner to catch up.
         let added = self.replica.raft().add_learner(node, member, false);
         timeout_at(deadline, added).await?.map_err(|error| self.convert_write_error(error))?;
-        // Callers that count the members after this must also count the new one.
+
+        // Wait until this node lists the new member, so that the caller's next status request shows
+        // it.
         let mut leadership = self.replica.watch_leadership();
         let known = leadership.wait_for(|current| current.has_member(node));
-        // The node is added, even if this node doesn't see it in time.
+        // Ignore a timeout, because the member has been added either way.
         let _ = timeout_at(deadline, known).await;
         Ok(node)
     }
@@ -149,28 +161,33 @@ impl Membership {
         if current.is_voter(node) {
             return Ok(());
         }
+
         let lag = if node == self.replica.id() { Some(0) } else { self.replica.lag(node) };
         if lag.is_none_or(|lag| lag > PROMOTE_LAG_MAX) {
             return Err(MembersError::Lagging { node, lag: lag.unwrap_or(u64::MAX) });
         }
+
         let mut new_voters = current.voters();
         new_voters.insert(node);
         self.replica.check_quorum(current, &new_voters).await?;
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([node])), deadline).await
     }
 
-    /// Removes a member, voter or learner. Its data directory can't be used again.
+    /// Removes a voter or learner from the cluster. The removed node can't rejoin with its data
+    /// directory.
     pub(crate) async fn remove(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
         let (_guard, leadership) = self.lock_changes(deadline).await?;
         let Some((_, member)) = leadership.members.iter().find(|(id, _)| *id == node) else {
             return Err(MembersError::Unknown(node));
         };
+
         let mut new_voters = leadership.voters();
         let is_voter = new_voters.remove(&node);
         if new_voters.is_empty() {
             return Err(MembersError::refused("it is the last voter"));
         }
         self.replica.check_quorum(&leadership, &new_voters).await?;
+
         let remove =
             if is_voter { ChangeMembers::RemoveVoters } else { ChangeMembers::RemoveNodes };
         self.change(remove(BTreeSet::from([node])), deadline).await?;
@@ -180,7 +197,8 @@ impl Membership {
 
     /// Leaves the joint configuration, which completes a change of voters.
     pub(super) async fn finish_change(&self, deadline: Instant) -> MembersResult<()> {
-        // An empty change: openraft then moves on to the later of the two sets.
+        // Proposing an empty change makes openraft move from the joint configuration to the new
+        // voters.
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), deadline).await
     }
 
@@ -189,12 +207,13 @@ impl Membership {
         change: ChangeMembers<NodeId, Member>,
         deadline: Instant,
     ) -> MembersResult<()> {
+        // `false` removes former voters from the cluster, instead of keeping them as learners.
         let changed = self.replica.raft().change_membership(change, false);
         match timeout_at(deadline, changed).await?.map_err(|error| self.convert_write_error(error))
         {
             Ok(_) => Ok(()),
-            // A change takes two entries, and the error doesn't say for which of them this node was
-            // not the leader.
+            // A change takes two log entries, and leadership may have been lost after the first. So
+            // the outcome is unknown.
             Err(MembersError::NotLeader { .. }) => Err(MembersError::InDoubt),
             Err(error) => Err(error),
         }

@@ -1,22 +1,28 @@
 //! Introductions: the handshake by which members find each other after an address change.
 //!
-//! The log contains each member's address. But a node that returns with a new address can't change
-//! the log before there is a leader, and a node that can't be reached is not elected. So a member
-//! introduces itself: at its start, and while no leader accepts its reports or knows its address.
-//! It calls every address that it knows, including those of `--join`. It sends its identity and
-//! address, and receives those of the other node. The next leader then writes the new address to
-//! the log ([`crate::membership::resume_changes`]).
+//! The log contains each member's address. But a node that restarts with a new address can't update
+//! the log until there is a leader, and an election needs the nodes to reach each other. So a
+//! member introduces itself at startup, and for as long as no leader accepts its reports or knows
+//! its address. It calls every address that it knows, including those of `--join`, and both sides
+//! exchange their identity and address. The next leader then writes the new address to the log
+//! ([`crate::membership::resume_changes`]).
 //!
-//! A name and an id can be copied. So each side also sends the incarnation of its directory, which
-//! distinguishes it from other directories. It also sends the directory's boot history, which
-//! distinguishes it from an old copy. A node trusts the first directory that it sees for a member,
-//! and later accepts only that directory. One case remains: a copy made since the latest boot. If
-//! the original still responds at its address, the copy is refused. Otherwise no node can
-//! distinguish them.
+//! A node's name and id can be copied, so they don't prove that it has the member's data. Each side
+//! therefore also sends:
 //!
-//! A removed member learns of its removal here, from a leader that a quorum has just confirmed.
+//! - the *incarnation* of its data directory, an id that distinguishes it from other directories;
+//! - the directory's *boot history*, the ids of its starts, which distinguishes it from an old
+//!   copy.
 //!
-//! This protects from mistakes. TLS protects from attackers: see [`crate::peer::member_names`].
+//! A node trusts the first directory that it sees for a member, and later accepts only that
+//! directory. This doesn't detect a copy made since the latest start. Such a copy is refused if the
+//! original still responds at its address. Otherwise no node can tell the two apart.
+//!
+//! An introduction is also how a removed member learns of its removal. Only a leader that a quorum
+//! has just confirmed gives that response.
+//!
+//! These checks protect against operator mistakes. TLS protects against attackers: see
+//! [`crate::peer::member_names`].
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,28 +50,31 @@ use crate::types::{Member, NodeId};
 
 /// How often a node checks whether a leader accepts its reports.
 const CONTACT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Timeout of an introduction, during which a leader may have to confirm its quorum.
+/// Timeout for an introduction request. It includes the time that a leader may need to confirm its
+/// quorum before it responds.
 const INTRODUCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for confirming leadership with a quorum.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for probing the old address of a member that reports a new address.
+/// Timeout for checking whether a member that reports a new address still runs at its old address.
 const OLD_ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A leader has lost its quorum if no majority has acknowledged it for this multiple of
 /// `election_max`.
 const QUORUM_TIMEOUT_ELECTIONS: u32 = 3;
 
-/// Introduces this node to the other members, and checks their introductions.
+/// Announces this node's identity and address to the other members, and verifies their
+/// announcements.
 pub(crate) struct Introductions {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
     connector: Arc<dyn Connector>,
     resolver: Arc<dyn Resolver>,
     own_member: Member,
-    /// The incarnation of this node's directory.
+    /// The id that distinguishes this node's data directory from all other directories.
     incarnation: Incarnation,
     boot_history: Mutex<BootHistory>,
-    /// The node's directory. Weak, since a stopping node releases it.
+    /// The data directory. The reference is weak, so that a stopping node can release the
+    /// directory.
     dir: Weak<DataDir>,
     /// Whether the leader has accepted this node's last report, and knows its address.
     known_to_leader: AtomicBool,
@@ -108,7 +117,8 @@ impl Introductions {
         resolver::resolve_all(&*self.resolver, &self.replica.config().join).await.addresses
     }
 
-    /// Returns whether `incarnation` matches the first incarnation seen for this member, if any.
+    /// Returns whether `incarnation` identifies the data directory that is on record for `node`.
+    /// Also returns true if none is on record yet.
     pub(crate) fn accepts_incarnation(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let boot_history = self.boot_history.lock();
         boot_history.peers.get(&node).is_none_or(|known| known.incarnation == incarnation)
@@ -121,13 +131,15 @@ impl Introductions {
         (peer.boot_ids.last() != Some(&known.boot_id)).then_some(known.boot_id)
     }
 
-    /// Verifies the peer's data directory, and records its current boot id. Returns whether the
-    /// boot id is new, or why the peer can't be that member.
+    /// Verifies that the peer runs on the member's current data directory, and records its boot id.
+    /// Returns whether that boot id is new. Fails with a message if the directory is a different
+    /// one, or an old copy.
     fn verify_and_record_boot(&self, peer: &Introduction) -> Result<bool, String> {
         let node = peer.identity.node;
         let boot_id = peer.boot_ids.last().copied();
         let boot_id = boot_id
             .ok_or_else(|| format!("node {node} doesn't report which copy of its data it runs"))?;
+
         let new = PeerBoot { incarnation: peer.incarnation, boot_id };
         let mut boot_history = self.boot_history.lock();
         match boot_history.peers.get(&node) {
@@ -144,11 +156,13 @@ impl Introductions {
             )),
             _ => Ok(()),
         }?;
+
         boot_history.peers.insert(node, new);
         Ok(true)
     }
 
-    /// Persists the members' boot ids, so that this node still refuses old copies after a restart.
+    /// Persists the members' boot ids, so that this node still detects outdated copies of their
+    /// data directories after it restarts.
     async fn persist_boot_history(&self) {
         let Some(dir) = self.dir.upgrade() else { return };
         let boot_history = self.boot_history.lock().clone();
@@ -167,7 +181,7 @@ impl Introductions {
         }
     }
 
-    /// Records the leader's response to this node's report.
+    /// Records whether the leader accepted this node's health report and has its current address.
     pub(crate) fn record_report_response(&self, response: &Result<ReportResponse, CallError>) {
         let own_address = &self.own_member.peer_addr;
         let is_known = response.as_ref().is_ok_and(|response| {
@@ -196,10 +210,13 @@ impl Introductions {
         let mut hints = BTreeSet::new();
         let mut logged = BTreeSet::new();
         let mut leadership = self.replica.watch_leadership();
-        // A node that was not added yet knows no members, and no member knows it.
+
+        // Wait until this node has been added to a cluster. Before that, no member would recognise
+        // it.
         if leadership.wait_for(|current| !current.members.is_empty()).await.is_err() {
             return;
         }
+
         while self.replica.not_serving_reason().is_none() {
             hints = self.introduce(&client, hints, &mut logged).await;
             sleep(CONTACT_CHECK_INTERVAL).await;
@@ -210,8 +227,8 @@ impl Introductions {
         }
     }
 
-    /// Introduces this node at all known addresses at once. Returns the addresses that others have
-    /// named.
+    /// Introduces this node concurrently at all known addresses. Returns the member addresses in
+    /// the responses, which the next attempt also contacts.
     async fn introduce(
         &self,
         client: &JoinClient,
@@ -222,10 +239,12 @@ impl Introductions {
         addresses.extend(self.replica.peers().addresses().all());
         addresses.extend(self.join_addresses().await);
         addresses.remove(&self.own_member.peer_addr);
+
         let introduction = self.introduction();
         let requests = addresses
             .iter()
             .map(|address| client.introduce(address, &introduction, INTRODUCE_TIMEOUT));
+
         let mut new_hints = BTreeSet::new();
         for response in futures::future::join_all(requests).await {
             match response {
@@ -234,7 +253,7 @@ impl Introductions {
                     self.handle_result(result, logged).await;
                 }
                 // The node is down, has moved, or runs a release that doesn't know introductions.
-                Err(error) => tracing::debug!(%error, "no member was found there"),
+                Err(error) => tracing::debug!(%error, "an introduction request failed"),
             }
         }
         new_hints
@@ -254,12 +273,14 @@ impl Introductions {
             }
             IntroductionResult::RetryLater(reason) => reason,
         };
+
         if logged.insert(why.clone()) {
             tracing::info!(why, "a member has not answered yet");
         }
     }
 
-    /// Accepts a member's new address, if the caller is that member.
+    /// Verifies that `peer` is the member that it claims to be, and records its address. Fails with
+    /// the reason otherwise.
     async fn accept_peer(&self, peer: &Introduction) -> Result<(), String> {
         let Identity { cluster, node } = peer.identity;
         let member = &peer.member;
@@ -269,6 +290,9 @@ impl Introductions {
         if node == self.replica.id() {
             return Ok(());
         }
+
+        // If a member has restarted at a new address while its previous process still runs at the
+        // old one, the new process runs on a copy.
         let before = self.replica.peers().addresses().get(node);
         let moved = before.filter(|before| before.peer_addr != member.peer_addr);
         if let (Some(boot_id), Some(before)) = (self.previous_boot_id(peer), &moved)
@@ -279,9 +303,11 @@ impl Introductions {
                 before.peer_addr
             ));
         }
+
         if self.verify_and_record_boot(peer)? {
             self.persist_boot_history().await;
         }
+
         if self.replica.peers().addresses().record_move(node, member)
             && let Some(before) = moved
         {
@@ -317,11 +343,13 @@ impl Introductions {
             let reason = format!("{address} belongs to cluster {own_cluster}, not to {cluster}");
             return IntroductionResult::RetryLater(reason);
         }
+
+        // The same boot id means that this node has called itself through another address.
         if node == self.replica.id() {
             return if introduction.boot_ids.last() == caller.boot_ids.last() {
                 IntroductionResult::Accepted(introduction)
             } else {
-                // The other members can find out which of the two is the copy.
+                // Two nodes have the same id. Only the other members can tell which is the copy.
                 IntroductionResult::RetryLater(format!(
                     "node {node} runs at {}, too, with a copy of the same data directory: stop one \
                      of them",
@@ -329,8 +357,10 @@ impl Introductions {
                 ))
             };
         }
+
         if !self.has_member(node) {
-            // Only a leader can know this, and only one that a quorum has just confirmed.
+            // This node's member list may be stale. Report a removal only as the leader, after
+            // confirming leadership with a quorum and checking the list again.
             let leads = self.replica.leads();
             if leads
                 && self.reads.linearizable_point(Instant::now() + CONFIRM_TIMEOUT).await.is_ok()
@@ -343,6 +373,7 @@ impl Introductions {
                 return IntroductionResult::RetryLater(reason);
             }
         }
+
         match self.accept_peer(caller).await {
             Ok(()) => IntroductionResult::Accepted(introduction),
             Err(reason) => IntroductionResult::Impostor(reason),

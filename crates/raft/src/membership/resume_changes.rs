@@ -1,10 +1,11 @@
-//! Finishes the changes of members that a crashed leader has begun:
+//! Completes the membership changes that a crashed leader left unfinished:
 //!
-//! | the leader crashed | what is left | the next leader |
-//! |---|---|---|
-//! | between two steps of a change of voters | both sets must agree | takes the second step |
-//! | before a learner that is to vote had caught up | a learner that reports so | promotes it |
-//! | before it had written a member's new address | a member that introduces itself | writes it |
+//! - If it crashed between the two steps of a change of voters, the cluster is in joint consensus.
+//!   The next leader commits the second step.
+//! - If it crashed before a future voter had caught up, that learner still requests promotion in
+//!   its health reports. The next leader promotes it.
+//! - If it crashed before writing a member's new address, that member keeps introducing itself. The
+//!   next leader writes the address to the log.
 //!
 //! A leader also finishes its own changes whose callers have given up.
 
@@ -23,12 +24,12 @@ use crate::types::leadership::Leadership;
 
 /// How often the leader checks for unfinished changes.
 const RESUME_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Timeout of a step, after which it is tried again.
+/// Timeout for one attempt to complete a membership change. The next check retries.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Membership {
-    /// On the leader, finishes interrupted changes. On a new voter, withdraws its promotion
-    /// request.
+    /// Periodically completes unfinished membership changes while this node is the leader. Also
+    /// clears this node's own promotion request once it has become a voter.
     pub(crate) async fn run_resuming(&self) {
         loop {
             sleep(RESUME_CHECK_INTERVAL).await;
@@ -36,6 +37,7 @@ impl Membership {
             if self.wants_vote() && self.is_committed_voter() {
                 self.withdraw_vote_request().await;
             }
+
             if leadership.is_leader() && self.replica.not_serving_reason().is_none() {
                 match self.finish(&leadership).await {
                     // The learner lags, or another change is not committed yet: try again soon.
@@ -47,22 +49,27 @@ impl Membership {
     }
 
     async fn finish(&self, leadership: &Leadership) -> MembersResult<()> {
-        // Another task is changing members, and finishes earlier changes itself.
+        // If another task holds the lock, leave it to that task, which first completes any
+        // interrupted change.
         let Some(_guard) = self.try_lock_changes() else { return Ok(()) };
         let deadline = Instant::now() + STEP_TIMEOUT;
+
         if leadership.is_changing() {
             self.finish_change(deadline).await?;
             tracing::info!("an interrupted change of members was completed");
             return Ok(());
         }
+
         let mut moved = self.replica.peers().addresses().uncommitted_moves();
-        // A member that was removed meanwhile would be added again.
+        // Write new addresses only for current members: `SetNodes` would add a removed member
+        // again.
         let membership =
             Arc::clone(&self.replica.raft().metrics().borrow_watched().membership_config);
         moved.retain(|node, _| membership.membership().get_node(node).is_some());
         if !moved.is_empty() {
             return self.change(ChangeMembers::SetNodes(moved), deadline).await;
         }
+
         let mut learners =
             leadership.members.iter().filter(|(node, _)| !leadership.is_voter(*node));
 

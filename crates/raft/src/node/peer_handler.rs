@@ -29,9 +29,10 @@ use crate::types::node_health::Health;
 use crate::types::reply_sink::ReplySink;
 use crate::types::{LogId, NodeId, Vote};
 
-/// Answers reads that other nodes forward, and describes this node to them.
+/// The server layer's callbacks for peer requests. They serve the reads that other nodes forward,
+/// and describe this node for the cluster status.
 pub trait RelayHandler: Send + Sync {
-    /// Returns this node's encoded description of itself, which `status` doesn't contain yet.
+    /// Encodes the server's description of this node. The caller then adds it to `status`.
     fn report(&self, status: &Status) -> Bytes;
 
     /// Serves one encoded read. Returns `None` if that isn't possible before the deadline.
@@ -77,6 +78,7 @@ impl PeerHandler for Parts {
         if !leadership.is_leader() {
             return Err(leadership.role.not_leader().into());
         }
+
         match self.reads.index_for_follower(counted, deadline).await {
             Ok(index) => {
                 self.replica.progress().follower_waiters.record_waiter();
@@ -92,7 +94,7 @@ impl PeerHandler for Parts {
     }
 
     async fn serve_relayed_read(&self, operation: Bytes, deadline: Instant) -> Option<Bytes> {
-        // A member that lags itself could only forward the read again.
+        // Decline the read if this node lags too, because it could only forward the read again.
         self.relay.get().filter(|_| !self.reads.lags())?.handle_read(operation, deadline).await
     }
 
@@ -106,11 +108,13 @@ impl PeerHandler for Parts {
         if !leadership.is_leader() {
             return Err(leadership.role.not_leader());
         }
-        // The node was removed. If its reports were accepted, it would not introduce itself, and so
-        // not learn of its removal.
+
+        // Refuse the reports of a removed node. That makes it send an introduction, whose response
+        // tells it that it was removed.
         if !leadership.has_member(report.node) {
             return Err(NotLeader { leader: None });
         }
+
         Ok(self.monitor.evaluate_report(report))
     }
 
@@ -142,9 +146,11 @@ impl PeerHandler for Parts {
         let state = self.replica.state().clone();
         let disk = Arc::clone(self.replica.disk());
         let path = file.path.clone();
+
         let read = worker::run("jeton-verify", move || match state.receive(&path) {
             Ok(received) => Ok((received.marker().clone(), Some(Box::new(received)))),
-            // This node has already applied as much: openraft will see that there is nothing to do.
+            // This node's state is already at least as new. Read only the file's metadata, because
+            // openraft will not install the snapshot.
             Err(StateError::NotNewer { .. }) => {
                 Ok((BaseReader::open(disk.as_ref(), &path)?.marker().clone(), None))
             }
@@ -154,17 +160,21 @@ impl PeerHandler for Parts {
             .await
             .map_err(|error| error.to_string())?
             .map_err(|error: StateError| error.to_string())?;
+
+        // The snapshot must use a supported level, and match the metadata that the leader sent.
         let form = MarkerForm::decode(&marker.opaque).map_err(|error| error.to_string())?;
         let membership = form.membership().map_err(|error| error.to_string())?;
         if let Err(unsupported) = form.level().check_supported(self.replica.progress().levels.known)
         {
-            // This node can only catch up through this snapshot, so it can't continue.
+            // This node can catch up only through this snapshot, but its release can't read it. So
+            // the node has to stop.
             self.replica.fail(unsupported.to_string());
             return Err(unsupported.to_string());
         }
         if form.applied() != meta.last_log_id || membership != meta.last_membership {
-            return Err("the file is at another index than announced".to_owned());
+            return Err("the snapshot file does not match its metadata".to_owned());
         }
+
         *file.received.lock() = received;
         Ok(())
     }
@@ -178,6 +188,7 @@ impl PeerHandler for Parts {
         let tenants = self.replica.with_view(|rows, _| read::ever_had_tenant(rows));
         let logins = self.replica.with_view(|rows, _| read::has_logins(rows));
         let is_used = matches!(tenants, Ok(Ok(true)));
+
         ClusterView {
             members: leadership.members.as_ref().clone(),
             leader: leadership.role.leader(self.replica.id()),

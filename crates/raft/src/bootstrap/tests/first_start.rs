@@ -15,11 +15,13 @@ async fn starts_in_order(order: [usize; 3]) {
         forming.push((index, node.form(flags(&addresses))));
         nodes.push(node);
     }
+
     let mut clusters = BTreeSet::new();
     for (index, forming) in forming {
         let formed = expect_formed(forming).await;
         assert_eq!(formed.identity.node, index as NodeId + 1);
         clusters.insert(formed.identity.cluster);
+
         let Some(members) = formed.first_members else {
             assert_ne!(index, 0, "the first address forms the cluster");
             continue;
@@ -50,14 +52,16 @@ async fn single_node_needs_no_join_list() {
     let addresses = addresses(1).await;
     let disk = MemDisk::new();
     let node = Node::start(&addresses[0], &disk, false).await;
+
     let formed = expect_formed(node.form(Flags { expect: 1, join: vec![] })).await;
     assert_eq!(formed.identity.node, 1);
     assert_eq!(formed.first_members.unwrap().len(), 1);
+
     node.crash(None).await;
-    assert_eq!(read_stamp(&disk), Some(formed.identity), "stamped before it is formed");
+    assert_eq!(read_stamp(&disk), Some(formed.identity), "the identity must be stored on disk");
 }
 
-/// Step 1: nothing is written before all nodes are there.
+/// In step 1 of the bootstrap, no node writes an identity until all initial members respond.
 #[tokio::test]
 async fn an_initiator_that_still_waits_has_written_nothing() {
     let addresses = addresses(3).await;
@@ -66,15 +70,18 @@ async fn an_initiator_that_still_waits_has_written_nothing() {
     let second = Node::start(&addresses[1], &disks[1], false).await;
     let first_task = first.form(flags(&addresses));
     let second_task = second.form(flags(&addresses));
+
     // The third address accepts a connection, but never responds.
     let third = TcpListener::bind(&addresses[2]).await.unwrap();
     timeout(TEST_TIMEOUT, third.accept()).await.unwrap().unwrap();
     drop(third);
     assert!(!first_task.is_finished() && !second_task.is_finished());
+
     first.crash(Some(first_task)).await;
     second.crash(Some(second_task)).await;
     assert_eq!((read_stamp(&disks[0]), read_stamp(&disks[1])), (None, None));
-    // Once the third node is there, the cluster is formed.
+
+    // Restart with all three nodes, which now form the cluster.
     let mut nodes = Vec::new();
     for (address, disk) in addresses.iter().zip(&disks) {
         nodes.push(Node::start(address, disk, false).await);
@@ -85,7 +92,7 @@ async fn an_initiator_that_still_waits_has_written_nothing() {
     }
 }
 
-/// Steps 2 and 3, for each number of nodes that had accepted when the initiator crashed.
+/// The initiator crashes after one, two or all three nodes have stored their identity.
 #[tokio::test]
 async fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
     for accepted in 1..=3 {
@@ -100,10 +107,12 @@ async fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
                 }
             })
             .collect();
+
         let mut nodes = Vec::new();
         for (address, disk) in addresses.iter().zip(&disks) {
             nodes.push(Node::start(address, disk, false).await);
         }
+
         let forming: Vec<_> = nodes.iter().map(|node| node.form(flags(&addresses))).collect();
         for (index, forming) in forming.into_iter().enumerate() {
             let formed = expect_formed(forming).await;
@@ -113,12 +122,13 @@ async fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
     }
 }
 
-/// Step 4 was completed: no node gets another offer.
+/// After Raft has been initialised, the initiator sends no more offers when it restarts.
 #[tokio::test]
 async fn initiator_of_a_formed_cluster_restarts_as_an_ordinary_member() {
     let addresses = addresses(3).await;
     let identity =
         Identity { cluster: with_members_digest(ClusterId([9; 16]), &addresses), node: 1 };
+    // `true` means that the node already has a log.
     let node = Node::start(&addresses[0], &stamped_disk(identity), true).await;
     let formed = expect_formed(node.form(flags(&addresses))).await;
     assert_eq!(formed, BootstrapOutcome { identity, first_members: None });
@@ -131,19 +141,22 @@ async fn acceptor_that_lost_its_disk_receives_the_offer_again() {
     let first =
         Node::start(&addresses[0], &stamped_disk(Identity { cluster, node: 1 }), false).await;
     let second = Node::start(&addresses[1], &MemDisk::new(), false).await;
+
     let first_task = first.form(flags(&addresses));
     let second_task = second.form(flags(&addresses));
     assert_eq!(expect_formed(second_task).await.identity, Identity { cluster, node: 2 });
     assert_eq!(expect_formed(first_task).await.identity, Identity { cluster, node: 1 });
 }
 
-/// The initiator generates a new cluster id. Nodes that are already stamped refuse it, with advice.
+/// An initiator with an empty disk generates a new cluster id. Nodes that have stored the old id
+/// refuse the offer, and the error tells the operator what to do.
 #[tokio::test]
 async fn initiator_that_lost_its_disk_is_refused_by_stamped_nodes() {
     let addresses = addresses(2).await;
     let before = Identity { cluster: with_members_digest(ClusterId([9; 16]), &addresses), node: 2 };
     let first = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let second = Node::start(&addresses[1], &stamped_disk(before), false).await;
+
     let second_task = second.form(flags(&addresses));
     let error = expect_failure(first.form(flags(&addresses))).await;
     assert!(matches!(error, BootstrapError::Refused { node: 2, .. }), "{error}");
@@ -151,7 +164,8 @@ async fn initiator_that_lost_its_disk_is_refused_by_stamped_nodes() {
     assert_eq!(expect_formed(second_task).await.identity, before);
 }
 
-/// Two lists that overlap: node b is first in its own list and second in a's.
+/// Nodes `a` and `b` have different `--join` lists, and each sorts first in its own. So both try to
+/// form a cluster.
 #[tokio::test]
 async fn overlapping_bootstraps_form_at_most_one_cluster() {
     let addresses = addresses(3).await;
@@ -162,11 +176,13 @@ async fn overlapping_bootstraps_form_at_most_one_cluster() {
     for (address, disk) in addresses.iter().zip(&disks) {
         nodes.push(Node::start(address, disk, false).await);
     }
+
     let a = nodes[0].form(all.clone());
     let b = nodes[1].form(subset);
     let c = nodes[2].form(all);
     let outcomes = [timeout(TEST_TIMEOUT, a).await, timeout(TEST_TIMEOUT, b).await];
     c.abort();
+
     let clusters: Vec<BTreeSet<String>> = outcomes
         .into_iter()
         .filter_map(|outcome| outcome.unwrap().unwrap().ok()?.first_members)
@@ -185,6 +201,7 @@ async fn flag_mismatch_error_lists_the_differing_addresses() {
         second.join_handler.expected_members().is_some()
     })
     .await;
+
     let error = expect_failure(first.form(flags(&addresses[..2]))).await;
     let message = error.to_string();
     assert!(message.contains("use the same flags") && message.contains(&addresses[2]), "{message}");
@@ -196,6 +213,7 @@ async fn flags_that_changed_while_a_cluster_was_formed_are_refused() {
     let cluster = with_members_digest(ClusterId([9; 16]), &addresses[..2]);
     let disk = stamped_disk(Identity { cluster, node: 1 });
     let node = Node::start(&addresses[0], &disk, false).await;
+
     let error = expect_failure(node.form(flags(&addresses))).await;
     assert!(matches!(error, BootstrapError::FlagsChanged { cluster: c } if c == cluster));
 }
@@ -210,6 +228,7 @@ async fn inconsistent_flags_are_refused_before_stamping() {
         (Flags { expect: 101, join: vec![] }, "at most 100"),
         (Flags { expect: 3, join: vec![] }, "names 0 different addresses"),
     ];
+
     for (flags, message) in cases {
         let error = expect_failure(node.form(flags)).await;
         assert!(error.to_string().contains(message), "{message}: {error}");
@@ -217,7 +236,8 @@ async fn inconsistent_flags_are_refused_before_stamping() {
     assert_eq!(node.join_handler.identity(), None);
 }
 
-/// The initiator's log is gone though its cluster runs: it must not initialise a second time.
+/// The initiator has lost its log while its cluster is running. It must not initialise Raft a
+/// second time.
 #[tokio::test]
 async fn an_initiator_whose_log_is_lost_does_not_form_its_cluster_again() {
     let addresses = addresses(2).await;
@@ -225,14 +245,15 @@ async fn an_initiator_whose_log_is_lost_does_not_form_its_cluster_again() {
     let second =
         Node::start(&addresses[1], &stamped_disk(Identity { cluster, node: 2 }), true).await;
     second.run(&[(1, addresses[0].clone()), (2, addresses[1].clone())]);
+
     let first =
         Node::start(&addresses[0], &stamped_disk(Identity { cluster, node: 1 }), false).await;
     let error = expect_failure(first.form(flags(&addresses))).await;
     assert!(matches!(error, BootstrapError::LostLog { .. }), "{error}");
 }
 
-/// The disk of the initiator, or of a node that receives an offer, stops after this many calls.
-/// Then the power fails. Whatever was on the disk by then, the next start ends with one cluster.
+/// The disk of either node fails after an increasing number of operations, and then both nodes lose
+/// power. Whatever reached the disks, the next start must form exactly one cluster.
 #[tokio::test]
 async fn bootstrap_resumes_after_a_crash_at_any_disk_operation() {
     for crashing in [0, 1] {
@@ -241,48 +262,56 @@ async fn bootstrap_resumes_after_a_crash_at_any_disk_operation() {
         for calls in 0..12 {
             let addresses = addresses(2).await;
             let disks = [MemDisk::new(), MemDisk::new()];
-            // Empty directories that were opened before.
+            // Create the data directories first, so that the failure hits only the bootstrap's
+            // writes.
             disks.iter().for_each(|disk| drop(open(disk)));
             let first = Node::start(&addresses[0], &disks[0], false).await;
             let second = Node::start(&addresses[1], &disks[1], false).await;
+
             disks[crashing].stop_after(calls);
             let first_task = first.form(flags(&addresses));
             let second_task = second.form(flags(&addresses));
-            // The initiator always comes to an end: formed, refused, or unable to stamp.
+            // The initiator always finishes: it succeeds, is refused, or fails to write its
+            // identity.
             let outcome = timeout(TEST_TIMEOUT, first_task).await.unwrap().unwrap();
+
             first.crash(None).await;
             second.crash(Some(second_task)).await;
             disks.iter().for_each(|disk| disk.crash(jeton_storage::disk::Loss::Unsynced));
+
             let before = read_stamp(&disks[0]);
             *(if outcome.is_ok() { &mut completed } else { &mut interrupted }) += 1;
             if outcome.is_ok() {
                 let stamps = [before, read_stamp(&disks[1])].map(|stamp| stamp.unwrap().cluster);
-                assert_eq!(stamps[0], stamps[1], "formed without the stamps of all");
+                assert_eq!(stamps[0], stamps[1], "both nodes must have stored the same cluster id");
             }
 
+            // Restart both nodes with working disks.
             let first = Node::start(&addresses[0], &disks[0], false).await;
             let second = Node::start(&addresses[1], &disks[1], false).await;
             let first_task = first.form(flags(&addresses));
             let second_task = second.form(flags(&addresses));
+
             let first_task = expect_formed(first_task).await;
             let second_task = expect_formed(second_task).await;
             assert!(first_task.first_members.is_some() && second_task.first_members.is_none());
             assert_eq!(first_task.identity.cluster, second_task.identity.cluster);
             if let Some(before) = before {
-                assert_eq!(first_task.identity, before, "a stamp was taken back");
+                assert_eq!(first_task.identity, before, "the stored identity changed");
             }
         }
         assert!(interrupted > 1 && completed > 1, "{interrupted} interrupted, {completed} not");
     }
 }
 
-/// The peer port opens before the flags are known. The initiator must retry its offer to such a
-/// node.
+/// A node opens its peer port before its join handler knows the bootstrap flags. The initiator must
+/// retry an offer that arrives in between.
 #[tokio::test]
 async fn offer_is_retried_while_the_receiver_is_starting() {
     let addresses = addresses(2).await;
     let first = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let second = Node::start(&addresses[1], &MemDisk::new(), false).await;
+
     let first_task = first.form(flags(&addresses));
     wait_until("the initiator offers", || first.join_handler.identity().is_some()).await;
     let second_task = second.form(flags(&addresses));

@@ -31,7 +31,7 @@ fn spawn_init(
 async fn expect_refusal(call: JoinHandle<Result<ClusterId, InitError>>) -> String {
     match timeout(TEST_TIMEOUT, call).await.unwrap().unwrap() {
         Err(InitError::Refused(message)) => message,
-        other => panic!("it was not refused: {other:?}"),
+        other => panic!("expected a refusal: {other:?}"),
     }
 }
 
@@ -49,6 +49,7 @@ async fn any_node_can_form_the_cluster_on_an_init_request() {
             progresses.push(progress);
             tasks.push(forming);
         }
+
         let call = spawn_init(&progresses[initiator], &addresses, TEST_TIMEOUT);
         let mut clusters = std::collections::BTreeSet::new();
         for (index, forming) in tasks.into_iter().enumerate() {
@@ -62,6 +63,8 @@ async fn any_node_can_form_the_cluster_on_an_init_request() {
             assert_eq!(members, (index == initiator).then_some(listed));
         }
         assert_eq!(clusters.len(), 1);
+
+        // The init call returns only when the node has started, so simulate the start.
         let cluster = *clusters.first().unwrap();
         progresses[initiator].change(|state| state.phase = Phase::Started(cluster));
         assert_eq!(timeout(TEST_TIMEOUT, call).await.unwrap().unwrap().unwrap(), cluster);
@@ -73,14 +76,16 @@ async fn init_with_a_missing_member_times_out_and_writes_nothing() {
     let addresses = addresses(2).await;
     let disk = MemDisk::new();
     let (node, progress, forming) = start_waiting_node(&addresses[0], &disk).await;
+
     let call = spawn_init(&progress, &addresses, Duration::from_secs(3));
     let Err(InitError::DeadlineExceeded(message)) =
         timeout(TEST_TIMEOUT, call).await.unwrap().unwrap()
     else {
-        panic!("it went on without a member")
+        panic!("expected a timeout, because one member is unreachable")
     };
     assert!(message.contains(&format!("no answer from {}", addresses[1])), "{message}");
     assert_eq!(progress.requested_members(), None);
+
     // The expired request doesn't block a new request with other members.
     let alone = spawn_init(&progress, &addresses[..1], TEST_TIMEOUT);
     assert_eq!(expect_formed(forming).await.first_members.unwrap().len(), 1);
@@ -93,6 +98,7 @@ async fn init_with_a_missing_member_times_out_and_writes_nothing() {
 async fn invalid_member_lists_are_refused_with_a_reason() {
     let addresses = addresses(2).await;
     let (_node, progress, _forming) = start_waiting_node(&addresses[0], &MemDisk::new()).await;
+
     let many: Vec<String> = (0..101).map(|port| format!("127.0.0.1:{port}")).collect();
     for (list, message) in [
         (&addresses[1..], "is not among the members"),
@@ -116,8 +122,8 @@ async fn node_with_bootstrap_expect_refuses_init() {
     assert!(message.contains("--bootstrap-expect 2"), "{message}");
 }
 
-/// After a power failure at any point, the node either resumes or accepts a new request. Once it is
-/// stamped, it refuses a request with other members.
+/// After a power failure at any point, the node either resumes the init or accepts a new request.
+/// Once it has stored its identity, it refuses a request with different members.
 #[tokio::test]
 async fn init_resumes_or_can_be_retried_after_a_crash_at_any_disk_operation() {
     let mut resumed = 0;
@@ -128,23 +134,26 @@ async fn init_resumes_or_can_be_retried_after_a_crash_at_any_disk_operation() {
         disks.iter().for_each(|disk| drop(open(disk)));
         let (first, progress, first_task) = start_waiting_node(&addresses[0], &disks[0]).await;
         let (second, _, second_task) = start_waiting_node(&addresses[1], &disks[1]).await;
+
         disks[0].stop_after(calls);
         let call = spawn_init(&progress, &addresses, TEST_TIMEOUT);
-        // Either formed, or unable to write.
+        // The bootstrap finishes either way: it succeeds, or fails on a disk write.
         let _ = timeout(TEST_TIMEOUT, first_task).await.unwrap().unwrap();
         call.abort();
         let _ = call.await;
+
         first.crash(None).await;
         second.crash(Some(second_task)).await;
         disks.iter().for_each(|disk| disk.crash(Loss::Unsynced));
         let before = read_stamp(&disks[0]);
 
+        // Restart. A node that has stored its identity resumes; otherwise it needs a new request.
         let (first, progress, first_task) = start_waiting_node(&addresses[0], &disks[0]).await;
         let (second, _, second_task) = start_waiting_node(&addresses[1], &disks[1]).await;
         let call = match before {
             Some(_) => {
                 resumed += 1;
-                wait_until("it goes on", || progress.state().forming.is_some()).await;
+                wait_until("the init resumes", || progress.state().forming.is_some()).await;
                 let message =
                     expect_refusal(spawn_init(&progress, &addresses[..1], TEST_TIMEOUT)).await;
                 assert!(message.contains("with the same members"), "{message}");
@@ -155,20 +164,22 @@ async fn init_resumes_or_can_be_retried_after_a_crash_at_any_disk_operation() {
                 Some(spawn_init(&progress, &addresses, TEST_TIMEOUT))
             }
         };
+
         let first_outcome = expect_formed(first_task).await;
         let second_outcome = expect_formed(second_task).await;
         assert!(first_outcome.first_members.is_some() && second_outcome.first_members.is_none());
         assert_eq!(first_outcome.identity.cluster, second_outcome.identity.cluster);
         assert!(
             before.is_none_or(|before| before == first_outcome.identity),
-            "a stamp was taken back"
+            "the stored identity changed"
         );
+
         call.inspect(|call| call.abort());
         drop((first, second));
     }
     assert!(
         resumed > 1 && requested_again > 1,
-        "{resumed} went on, {requested_again} were ordered again"
+        "{resumed} runs resumed, {requested_again} needed a new request"
     );
 }
 
@@ -183,19 +194,21 @@ async fn concurrent_init_requests_form_at_most_one_cluster() {
         let (second_node, second, mut forming_second) =
             start_waiting_node(&addresses[1], &disks[1]).await;
         let (third_node, _, third) = start_waiting_node(&addresses[2], &disks[2]).await;
+
         let calls = [
             spawn_init(&first, &addresses, TEST_TIMEOUT),
             spawn_init(&second, &addresses, TEST_TIMEOUT),
         ];
         let refusal = |progress: &Arc<StartProgress>| progress.state().refusal;
-        // One of them wins, or both have reported why they don't.
+        // Wait until one bootstrap finishes, or both nodes have reported a refusal.
         let deadline = Instant::now() + TEST_TIMEOUT;
         while !(forming_first.is_finished() || forming_second.is_finished())
             && (refusal(&first).is_none() || refusal(&second).is_none())
         {
-            assert!(Instant::now() < deadline, "nobody wins, and nobody says why");
+            assert!(Instant::now() < deadline, "the requests neither finished nor were refused");
             tokio::task::yield_now().await;
         }
+
         let mut initiators = 0;
         for forming in [&mut forming_first, &mut forming_second] {
             if forming.is_finished() {
@@ -206,6 +219,7 @@ async fn concurrent_init_requests_form_at_most_one_cluster() {
             }
         }
         assert!(initiators <= 1, "both formed a cluster");
+
         calls.iter().for_each(|call| call.abort());
         third.abort();
         drop((first_node, second_node, third_node));
@@ -219,8 +233,10 @@ async fn init_with_a_member_of_another_cluster_is_refused_and_writes_nothing() {
     let second = Node::start(&addresses[1], &stamped_disk(other), false).await;
     let disk = MemDisk::new();
     let (node, progress, forming) = start_waiting_node(&addresses[0], &disk).await;
+
     let message = expect_refusal(spawn_init(&progress, &addresses, TEST_TIMEOUT)).await;
     assert!(message.contains(&addresses[1]) && message.contains("node 7"), "{message}");
+
     node.crash(Some(forming)).await;
     assert_eq!(read_stamp(&disk), None);
     drop(second);
@@ -235,13 +251,14 @@ async fn refused_init_does_not_block_a_corrected_member_list() {
     let second_disk = MemDisk::new();
     let (_first, progress, forming) = start_waiting_node(&addresses[0], &first_disk).await;
     let (_second, _, joining) = start_waiting_node(&addresses[1], &second_disk).await;
+
     let wrong = [addresses[0].clone(), addresses[2].clone()];
     let message = expect_refusal(spawn_init(&progress, &wrong, TEST_TIMEOUT)).await;
     assert!(message.contains(&addresses[2]) && message.contains("node 7"), "{message}");
     assert_eq!(progress.state().identity, None);
 
     let right = spawn_init(&progress, &addresses[..2], TEST_TIMEOUT);
-    assert_eq!(expect_formed(forming).await.first_members.expect("it forms the cluster").len(), 2);
+    assert_eq!(expect_formed(forming).await.first_members.expect("this node is the initiator").len(), 2);
     assert_eq!(expect_formed(joining).await.identity.node, 2);
     assert_eq!(progress.state().refusal, None);
     right.abort();
@@ -253,7 +270,8 @@ async fn init_on_a_recovering_node_does_not_report_success() {
     let progress = StartProgress::new("a:1".to_owned(), Flags::default());
     progress.change(|state| state.phase = Phase::Recovering);
     let call = spawn_init(&progress, &[], TEST_TIMEOUT);
-    wait_until("it waits", || progress.requested_members().is_some()).await;
+    wait_until("the init request is pending", || progress.requested_members().is_some()).await;
+
     progress.change(|state| state.phase = Phase::Started(ClusterId([5; 16])));
     let result = timeout(TEST_TIMEOUT, call).await.unwrap().unwrap();
     assert!(matches!(result, Err(InitError::Started)), "{result:?}");

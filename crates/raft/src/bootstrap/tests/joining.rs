@@ -43,7 +43,8 @@ async fn empty_disk_at_a_member_address_is_refused_with_advice() {
     let members: Vec<_> = members.into_iter().map(|(i, a)| (i as NodeId + 1, a)).collect();
     let _second = formed_member(&addresses[1], &members[1..]).await;
     _second.run(&members);
-    // Whether or not the node would be the initiator.
+
+    // Test both the node that would form the cluster (index 0) and one that would not.
     for lost in [0, 2] {
         let disk = MemDisk::new();
         let node = Node::start(&addresses[lost], &disk, false).await;
@@ -51,6 +52,7 @@ async fn empty_disk_at_a_member_address_is_refused_with_advice() {
         let BootstrapError::LostDisk { cluster, node: id, .. } = &error else { panic!("{error}") };
         assert_eq!((*cluster, *id), (CLUSTER, lost as NodeId + 1));
         assert!(error.to_string().contains("jeton cluster remove"), "{error}");
+
         node.crash(None).await;
         assert_eq!(read_stamp(&disk), None);
     }
@@ -64,6 +66,7 @@ async fn a_node_that_finds_a_cluster_which_does_not_know_it_waits_to_be_added() 
     let members = [(2, addresses[1].clone()), (3, addresses[2].clone())];
     let _second = formed_member(&addresses[1], &members).await;
     let _third = formed_member(&addresses[2], &members).await;
+
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let forming = node.form(flags(&addresses));
     wait_until("the cluster was seen", || node.join_handler.foreign_cluster() == Some(CLUSTER))
@@ -77,15 +80,19 @@ async fn a_node_that_finds_a_cluster_which_does_not_know_it_waits_to_be_added() 
     assert_eq!(formed, BootstrapOutcome { identity, first_members: None });
 }
 
-/// A crash between the stamp and the membership: the same node gets the same id.
+/// The leader crashes after the new node has stored its id, but before it becomes a member. The
+/// retry must reuse that id.
 #[tokio::test]
 async fn an_addition_that_was_interrupted_can_be_repeated() {
     let addresses = addresses(2).await;
     let mut members = vec![(2, addresses[0].clone())];
     let node = Node::start(&addresses[1], &MemDisk::new(), false).await;
+
     let (first, _) = offer(&new_invitation(&members), &addresses[1], 57).await.unwrap();
     let (again, _) = offer(&new_invitation(&members), &addresses[1], 58).await.unwrap();
     assert_eq!((first, again), (node_id_at(57), node_id_at(57)));
+
+    // Once the node is a member, another offer is refused.
     members.push((first, addresses[1].clone()));
     let error = offer(&new_invitation(&members), &addresses[1], 59).await.unwrap_err();
     assert!(matches!(error, JoinError::AlreadyMember { node, .. } if node == first), "{error}");
@@ -96,11 +103,13 @@ async fn an_addition_that_was_interrupted_can_be_repeated() {
 async fn wiped_or_removed_node_cannot_rejoin_with_its_old_id() {
     let addresses = addresses(3).await;
     let members = [(2, addresses[0].clone()), (3, addresses[1].clone())];
-    // The cluster still knows this node, but its disk is empty.
+
+    // Node 3 is still a member, but its disk is empty.
     let _lost = Node::start(&addresses[1], &MemDisk::new(), false).await;
     let error = offer(&new_invitation(&members), &addresses[1], 60).await.unwrap_err();
     assert!(matches!(error, JoinError::LostDisk { node: 3, .. }), "{error}");
-    // The node was removed, but its disk still has its data.
+
+    // Node 4 was removed from the cluster, but still has its data.
     let disk = stamped_disk(Identity { cluster: CLUSTER, node: 4 });
     let _removed = Node::start(&addresses[2], &disk, true).await;
     let error = offer(&new_invitation(&members), &addresses[2], 60).await.unwrap_err();
@@ -114,6 +123,7 @@ async fn a_node_of_another_cluster_is_not_added() {
     let other = ClusterId([6; 16]);
     let disk = stamped_disk(Identity { cluster: other, node: 1 });
     let _node = Node::start(&addresses[1], &disk, false).await;
+
     let error = offer(&new_invitation(&members), &addresses[1], 60).await.unwrap_err();
     assert!(matches!(error, JoinError::OtherCluster { cluster, .. } if cluster == other));
 }
@@ -123,6 +133,7 @@ async fn a_node_is_added_under_the_address_that_it_advertises() {
     let addresses = addresses(2).await;
     let members = [(2, addresses[0].clone())];
     let _node = Node::start(&addresses[1], &MemDisk::new(), false).await;
+
     let alias = addresses[1].replace("127.0.0.1", "localhost");
     let error = offer(&new_invitation(&members), &alias, 60).await.unwrap_err();
     assert!(
@@ -142,13 +153,15 @@ fn bootstrap_offer(addresses: &[String], node: NodeId, boot_id: u64) -> Offer {
     }
 }
 
-/// An offer was in flight when its receiver lost its disk. It must not stamp the new disk.
+/// An offer was in flight while its receiver restarted with an empty disk. The receiver must not
+/// store the offered identity.
 #[tokio::test]
 async fn offer_with_a_stale_boot_id_is_refused() {
     let addresses = addresses(2).await;
     let node = Node::start(&addresses[1], &MemDisk::new(), false).await;
     let _forming = node.form(flags(&addresses));
     wait_until("the node knows its flags", || node.join_handler.expected_members().is_some()).await;
+
     let delayed =
         bootstrap_offer(&addresses, 2, node.join_handler.probe_response().boot_id + 1_000_000);
     let refused = node.join_handler.clone().offer(delayed).await.unwrap_err();
@@ -164,30 +177,36 @@ async fn offer_from_a_non_initiator_or_with_a_wrong_id_is_refused() {
     wait_until("the node knows its flags", || node.join_handler.expected_members().is_some()).await;
     let boot_id = node.join_handler.probe_response().boot_id;
     let good = bootstrap_offer(&addresses, 2, boot_id);
+
     let from_non_initiator = Offer { caller: addresses[1].clone(), ..good.clone() };
     let refused = node.join_handler.clone().offer(from_non_initiator).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::NotInitiator(_)), "{refused}");
+
     let wrong_id = bootstrap_offer(&addresses, 3, boot_id);
     let refused = node.join_handler.clone().offer(wrong_id).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::WrongNodeId(3)), "{refused}");
+
+    // Even a valid offer is refused once the node knows of an existing cluster.
     node.join_handler.record_foreign_cluster(ClusterId([6; 16]), "elsewhere");
     let refused = node.join_handler.clone().offer(good).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::ClusterExists { .. }), "{refused}");
     assert_eq!(node.join_handler.identity(), None);
 }
 
-/// An accepted offer is durable: a node whose disk can't write accepts none.
+/// A node may accept an offer only after it has stored the identity durably.
 #[tokio::test]
 async fn an_offer_that_can_not_be_made_durable_is_refused() {
     let addresses = addresses(2).await;
     let members = [(2, addresses[0].clone())];
     let disk = MemDisk::new();
     let node = Node::start(&addresses[1], &disk, false).await;
+
     disk.fail_syncs(true);
     let error = offer(&new_invitation(&members), &addresses[1], 60).await.unwrap_err();
     assert!(matches!(error, JoinError::Refused { .. }), "{error}");
     assert_eq!(node.join_handler.identity(), None);
-    // The offer is repeated once the disk works again.
+
+    // Once fsync works again, the offer is accepted, and the identity survives a power loss.
     disk.fail_syncs(false);
     let (id, _) = offer(&new_invitation(&members), &addresses[1], 61).await.unwrap();
     node.crash(None).await;
@@ -195,7 +214,8 @@ async fn an_offer_that_can_not_be_made_durable_is_refused() {
     assert_eq!(read_stamp(&disk), Some(Identity { cluster: CLUSTER, node: id }));
 }
 
-/// A node without a leader may have been removed, and its list of members may be out of date.
+/// A member that knows no leader may have an outdated member list. So an empty node that finds its
+/// own address there must not conclude that it has lost its disk.
 #[tokio::test]
 async fn empty_node_waits_while_the_cluster_has_no_leader() {
     let addresses = addresses(2).await;
@@ -208,13 +228,15 @@ async fn empty_node_waits_while_the_cluster_has_no_leader() {
         ..ClusterView::default()
     };
     second.join_handler.set_view_source(Arc::new(move || leaderless.clone()));
+
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let forming = node.form(flags(&addresses));
     wait_until("the cluster was seen", || node.join_handler.foreign_cluster() == Some(CLUSTER))
         .await;
     assert!(!forming.is_finished());
     assert_eq!(node.join_handler.identity(), None);
-    // A member that knows a leader is trusted.
+
+    // Once the member knows a leader, its member list is trusted, and the lost disk is reported.
     second.run(&members);
     assert!(matches!(expect_failure(forming).await, BootstrapError::LostDisk { node: 1, .. }));
 }

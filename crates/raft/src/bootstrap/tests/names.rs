@@ -13,7 +13,7 @@ fn discovery_flags(join: &str) -> Flags {
     Flags { expect: 3, join: vec![join.to_owned()] }
 }
 
-/// The nodes appear in the name service one after the other.
+/// The nodes' addresses are added to DNS one at a time.
 #[tokio::test]
 async fn discovered_nodes_form_one_cluster_once_all_respond() {
     for join in ["jeton:0", SERVICE] {
@@ -28,11 +28,12 @@ async fn discovered_nodes_form_one_cluster_once_all_respond() {
             forming.push(node.form(discovery_flags(join)));
             nodes.push(node);
         }
+
         let mut clusters = std::collections::BTreeSet::new();
         for (node_id, forming) in (1..=3).rev().zip(forming) {
             let formed = expect_formed(forming).await;
             assert_eq!(formed.identity.node, node_id);
-            assert_eq!(formed.first_members.is_some(), node_id == 1, "the first one begins");
+            assert_eq!(formed.first_members.is_some(), node_id == 1, "only node 1 initiates");
             clusters.insert(formed.identity.cluster);
         }
         assert_eq!(clusters.len(), 1);
@@ -47,8 +48,9 @@ async fn name_that_resolves_to_too_many_nodes_is_reported() {
     for address in &addresses {
         nodes.push(start_with_resolver(address, &names).await);
     }
+
     let (progress, forming) = nodes[0].form_with_progress(discovery_flags("jeton:0"));
-    wait_until("it says why", || progress.state().refusal.is_some()).await;
+    wait_until("the node reports a refusal", || progress.state().refusal.is_some()).await;
     let message = progress.not_ready_reason();
     assert!(
         message.contains("--bootstrap-expect is 3") && message.contains(&addresses[3]),
@@ -57,7 +59,8 @@ async fn name_that_resolves_to_too_many_nodes_is_reported() {
     assert!(!forming.is_finished() && nodes[0].join_handler.identity().is_none());
 }
 
-/// A cluster has grown from one node to three. Two are down, and the third has lost its disk.
+/// A cluster has grown from one node to three. Two are down, and the third has lost its disk, but
+/// still has `--bootstrap-expect 1`. It must not form a second cluster.
 #[tokio::test]
 async fn no_cluster_forms_while_extra_discovered_nodes_are_unreachable() {
     let addresses = addresses(3).await;
@@ -65,9 +68,10 @@ async fn no_cluster_forms_while_extra_discovered_nodes_are_unreachable() {
     let node = start_with_resolver(&addresses[0], &names).await;
     let (progress, forming) =
         node.form_with_progress(Flags { expect: 1, ..discovery_flags(SERVICE) });
-    wait_until("it has probed the only name", || !progress.state().missing.is_empty()).await;
+    wait_until("the peer is reported missing", || !progress.state().missing.is_empty()).await;
+
     names.0.lock().clone_from(&addresses);
-    wait_until("it says why", || progress.state().refusal.is_some()).await;
+    wait_until("the node reports a refusal", || progress.state().refusal.is_some()).await;
     assert!(
         progress.not_ready_reason().contains("--join names 3 nodes"),
         "{}",
@@ -75,6 +79,7 @@ async fn no_cluster_forms_while_extra_discovered_nodes_are_unreachable() {
     );
     assert!(node.join_handler.identity().is_none());
 
+    // Once DNS lists only this node, it may form a cluster alone.
     names.0.lock().truncate(1);
     assert!(expect_formed(forming).await.first_members.is_some());
 }
