@@ -21,7 +21,7 @@ use jeton_core::reply::Reply;
 use openraft::vote::RaftLeaderId as _;
 use serde::{Deserialize, Serialize};
 
-/// Number of a node, from 1. Never reused with another data directory.
+/// The id of a node, starting at 1. An id is never reused with another data directory.
 pub type NodeId = u64;
 
 /// The parameters of openraft's generic types.
@@ -54,28 +54,29 @@ impl openraft::RaftTypeConfig for TypeConfig {
 pub type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, NodeId>;
 /// Identifies a log entry: leader and index.
 pub type LogId = openraft::LogId<LeaderId>;
-/// A vote, given or requested.
+/// A Raft vote: a term, a candidate, and whether a quorum has granted the vote.
 pub type Vote = openraft::Vote<LeaderId>;
 /// The content of a log entry.
 pub type Payload = openraft::EntryPayload<Proposal, NodeId, Member>;
 /// An entry of the log as openraft sees it.
 pub type Entry = openraft::Entry<LeaderId, Payload>;
-/// Voters and learners.
+/// The voters and learners of a cluster.
 pub type RaftMembership = openraft::Membership<NodeId, Member>;
 /// A membership with the log entry that set it.
 pub type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, Member>;
 /// The position and membership of a snapshot.
 pub type SnapshotMeta = openraft::SnapshotMeta<LeaderId, NodeId, Member>;
 
-/// Entries for a follower's log, or a heartbeat.
+/// Raft's `AppendEntries` request. It carries entries for a follower's log, or none as a heartbeat.
 pub type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
-/// How far a follower's log matches, or why it doesn't.
+/// The response to an [`AppendRequest`]: the last entry at which the follower's log matches the
+/// leader's, or the reason for a rejection.
 pub type AppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
 /// A candidate's request for a vote.
 pub type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 /// Whether the vote was granted.
 pub type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
-/// A leader's request that another node lead.
+/// A leader's request to transfer leadership to another node.
 pub type TransferRequest = openraft::raft::TransferLeaderRequest<TypeConfig>;
 /// Whether the target of a leadership transfer starts an election.
 pub type TransferResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
@@ -142,8 +143,8 @@ pub struct Applied {
     pub elapsed: std::time::Duration,
 }
 
-/// Receives the outcome of a write from openraft: a closure, called on the applying thread. Dropped
-/// without a call if the outcome will never be known.
+/// A closure that receives the outcome of a write from openraft, on the thread that applies
+/// entries. If the outcome will never be known, openraft drops the closure without calling it.
 pub struct Callback<T>(pub Box<dyn FnOnce(T) + Send>);
 
 impl<T: openraft::OptionalSend + 'static> openraft::raft::responder::Responder<TypeConfig, T>

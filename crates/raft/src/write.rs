@@ -45,7 +45,8 @@ pub(crate) struct Writes {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
     local_checks: Arc<LocalChecks>,
-    /// Replies may arrive on a thread that has no runtime.
+    /// Used to spawn tasks while replying, because replies may arrive on a thread without a
+    /// runtime.
     runtime: Handle,
     space: Arc<DiskSpace>,
     queue: CommandQueue,
@@ -60,9 +61,12 @@ pub(crate) struct Writes {
     login_refusal_reason: Mutex<Option<Arc<str>>>,
     /// Cache of the tenants that rotations look up.
     tenants: Mutex<DecodedTenants>,
-    /// Counters since startup: proposed batches, proposed commands, and collapsed rotations.
+    /// Number of batches proposed since startup.
     batches: AtomicU64,
+    /// Number of commands proposed since startup.
     commands: AtomicU64,
+    /// Number of duplicate rotations since startup that waited for an identical rotation instead of
+    /// being proposed.
     collapsed: AtomicU64,
 }
 
@@ -99,8 +103,9 @@ impl Writes {
         &self.local_checks
     }
 
-    /// Routes a command. `received` is the arrival time of its request, or `None` if it is
-    /// internal.
+    /// Accepts a command, and refuses it, queues it, or hands it to a confirmed read. The result is
+    /// delivered to `sink` under `tag`. `received` is the arrival time of the request, or `None`
+    /// for an internal command.
     pub(crate) fn submit(
         &self,
         command: Command,
@@ -114,18 +119,22 @@ impl Writes {
             return;
         }
         let Some(sink) = self.check_older_cluster(&command, tag, sink) else { return };
+
         let mut pending = PendingCommand::new(Arc::new(command), deadline, tag, sink, None);
         pending.received = received;
         pending.age_updated_at = received
             .map_or(pending.age_updated_at, |received| received.min(pending.age_updated_at));
+
         let needed = pending.level;
         let in_force = self.replica.progress().levels.in_force();
         if needed > in_force {
             pending.reply(Err(ProposeError::BeyondLevel { needed, in_force }));
             return;
         }
-        // This node's state may be old, so the check decides only the route. The rate limiter is
-        // the exception: from an older state, a rate only ever looks slower.
+
+        // This node's state may be stale, so the check only chooses between the queue and a
+        // confirmed read. Only a rate limit refusal is returned at once: stale state can
+        // underestimate a rate, but never overestimate it.
         let now = self.replica.stamps().estimate().unwrap_or_default();
         match self.check_rotation(&pending.command, now) {
             Ok(None) => self.enqueue(pending),
@@ -135,6 +144,7 @@ impl Writes {
                 self.reply(pending, Ok(reply));
             }
             Ok(Some(read)) => {
+                // After a stall, every rotation is checked by a read first. See `rotations`.
                 pending.stall_delay = self.replica.stalls().poll();
                 if matches!(read, RotationRead::Settled(_)) || pending.stall_delay.0 > 0 {
                     self.queue_for_read([pending])
@@ -146,12 +156,14 @@ impl Writes {
         }
     }
 
-    /// Declines the commands of a batch whose callers may have given up. Such a command could undo
-    /// what its caller has done since. Every batch passes here before it is proposed or forwarded.
+    /// Removes and fails the commands of a batch whose callers may have stopped waiting. If such a
+    /// command were applied, it could undo a later write of its caller. Called for every batch
+    /// before it is proposed or forwarded.
     fn decline_late(&self, batch: &mut Vec<PendingCommand>) {
         let Some(first) = batch.iter().filter_map(|pending| pending.received).min() else { return };
         let stalls = self.replica.stalls().since(first);
         let now = Instant::now();
+
         let mut errors = Vec::new();
         let late = batch.extract_if(.., |pending| {
             let Some(received) = pending.received else { return false };
@@ -167,7 +179,9 @@ impl Writes {
             }
         });
         let late: Vec<PendingCommand> = late.collect();
+
         for (pending, error) in late.into_iter().zip(errors) {
+            // Refund the estimated work that the tenant was charged in advance.
             let ticket = WorkTicket::new(&pending);
             if ticket.is_prepaid() {
                 self.queue.settle(&ticket, None);
@@ -176,13 +190,15 @@ impl Writes {
         }
     }
 
-    /// Replies with a local result. The reply to a revocation first waits for local checks.
+    /// Delivers a result that this node has produced. The reply to a revocation is delayed until no
+    /// node's local checks can miss the revocation.
     fn reply(&self, pending: PendingCommand, result: Result<Reply, ProposeError>) {
         self.release_duplicates(&pending, result.is_ok());
         let awaited = |reply| self.local_checks.awaited_by(&pending.command.operation, reply);
         let Some(position) = result.as_ref().ok().and_then(awaited) else {
             return pending.reply(result);
         };
+
         let local_checks = Arc::clone(&self.local_checks);
         self.runtime.spawn(async move {
             let waited = timeout_at(pending.deadline, local_checks.wait(position)).await;
@@ -191,13 +207,15 @@ impl Writes {
         });
     }
 
-    /// Relays the leader's result. The leader has already waited for local checks.
+    /// Delivers the leader's result for a forwarded command. Unlike [`Self::reply`], it doesn't
+    /// wait for local checks, because the leader has already done so.
     fn relay_reply(&self, pending: PendingCommand, result: Result<Reply, ProposeError>) {
         self.release_duplicates(&pending, result.is_ok());
         pending.reply(result);
     }
 
-    /// Releases the duplicate rotations that waited for this command.
+    /// Resumes the duplicate rotations that waited for this command. If the command got a reply, a
+    /// read decides the duplicates. Otherwise they are queued again.
     fn release_duplicates(&self, pending: &PendingCommand, has_reply: bool) {
         if let Some(key) = &pending.group {
             let group = self.queue.take_group(key);
@@ -206,7 +224,8 @@ impl Writes {
                     self.collapsed.fetch_add(group.len() as u64, Ordering::Relaxed);
                     self.queue_for_read(group);
                 } else {
-                    // None of the group was proposed, whatever the outcome of the first.
+                    // The duplicates were never proposed, so it is safe to queue them. `true` lets
+                    // them collapse into a new group.
                     for pending in group {
                         self.queue.push(pending, true);
                     }
@@ -229,21 +248,24 @@ impl Writes {
     fn enqueue(&self, pending: PendingCommand) {
         match self.space.disk_full_error(&pending) {
             Some(error) => self.reply(pending, Err(error)),
+            // `true`: a rotation waits for an identical one that is already pending.
             None => self.queue.push(pending, true),
         }
     }
 
-    /// Proposes again the commands that may have been lost with a leader. A command with a request
-    /// id takes effect only once. For a command without one, or from another node, the answer is
-    /// that its outcome is unknown.
+    /// Requeues commands whose outcome is unknown, for example after a leader change. A retry is
+    /// safe with a request id, which makes the command take effect only once. Commands that have no
+    /// request id, or that another node has forwarded, fail with [`ProposeError::Unknown`].
     fn retry_in_doubt(&self, lost: Vec<PendingCommand>, reason: &'static str) {
         let stopping = self.replica.health() == Health::Stopping
             || self.replica.not_serving_reason().is_some();
         let repeatable = |pending: &PendingCommand| {
             !stopping && pending.origin.is_none() && pending.command.request.is_some()
         };
+
         let (mut retries, unknown): (Vec<_>, Vec<_>) = lost.into_iter().partition(repeatable);
         self.fail_all(unknown, ProposeError::Unknown { why: reason });
+
         for pending in &mut retries {
             pending.in_doubt = true;
         }
@@ -270,7 +292,7 @@ impl Writes {
         self.propose(command, Instant::now() + INTERNAL_PROPOSAL_TIMEOUT).await
     }
 
-    /// Wakes the batcher, which may have been waiting for the clocks of a majority.
+    /// Wakes the batcher, which can't timestamp entries until a majority has reported its clocks.
     pub(crate) fn wake_batcher(&self) {
         self.queue.wakeup.notify_one();
     }
@@ -280,7 +302,8 @@ impl Writes {
         self.queue.backlog().0 > 0 || !self.open_batches.is_empty()
     }
 
-    /// Whether client commands keep the nodes busy. Waiting for a distant quorum doesn't count.
+    /// Whether the nodes are busy with client commands. If the quorum is distant, batches in flight
+    /// mostly wait for the network, so only queued commands count.
     pub(crate) fn is_busy(&self) -> bool {
         if self.queue.is_quorum_distant.load(Ordering::Relaxed) {
             self.queued() > 0
@@ -289,7 +312,7 @@ impl Writes {
         }
     }
 
-    /// Whether any other tenant has submitted commands recently.
+    /// Whether a tenant other than `tenant` has submitted commands recently.
     pub(crate) fn has_other_tenant(&self, tenant: &TenantId) -> bool {
         self.queue.has_other_tenant(tenant)
     }
@@ -305,7 +328,8 @@ impl Writes {
             .map(|counter| counter.load(Ordering::Relaxed))
     }
 
-    /// Refuses the queued and all later commands, and waits for those that were proposed.
+    /// Closes the queue for shutdown, fails the queued commands, and waits up to [`DRAIN_TIMEOUT`]
+    /// for the proposed batches to complete.
     pub(crate) async fn drain(&self) {
         self.fail_all(self.queue.close(), ProposeError::Shutdown);
         let deadline = Instant::now() + DRAIN_TIMEOUT;

@@ -1,10 +1,10 @@
-//! Sealing of tokens. A rotation stores the successor's secret in the store, encrypted so that the
-//! store can't read it.
+//! Sealing of tokens. A rotation stores the successor's secret in the cluster, encrypted so that
+//! the cluster can't read it.
 //!
 //! The client that rotates encrypts the successor's secret with a key that can only be derived from
-//! the *presented* token. The store keeps the result, the seal. If another instance of the client
-//! presents the same token, it receives the seal, opens it, and so gets the identical successor.
-//! The store can never open it.
+//! the *presented* token. The cluster stores the ciphertext, which is called the seal. If another
+//! instance of the client presents the same token, it receives the seal, decrypts ("opens") it, and
+//! so gets the identical successor. The cluster can't open a stored seal.
 //!
 //! ```text
 //! context = u16 len(tenant) ‖ tenant ‖ family (16) ‖ u64 generation      of the presented token
@@ -24,9 +24,9 @@
 //! seal    = 0x02 ‖ nonce (24) ‖ XChaCha20-Poly1305(key, nonce, aad, successor's text)
 //! ```
 //!
-//! If a node mints a family's first token for a caller, it derives the token from the request's id
-//! ([`derive_family`]), so that a retry gets the same token. The id stored for the request is
-//! derived too. Neither the token nor the original id can be computed from it.
+//! If a node generates a family's first token for a caller, it derives the token from the request's
+//! id ([`derive_family`]), so that a retry gets the same token. The node stores the request under a
+//! second, derived id, from which neither the token nor the original id can be computed.
 //!
 //! Numbers are big endian; lengths are in bytes. `docs/reference/seal.md` has a test vector.
 //!
@@ -44,19 +44,21 @@ use zeroize::Zeroizing;
 
 pub use sealer::{KEY_BYTES, NONCE_BYTES, OVERHEAD_BYTES, Sealer, TAG_BYTES, encode_names};
 
-/// First byte of every seal with this layout.
+/// The version byte at the start of a native token's seal.
 const VERSION: u8 = 1;
-/// Purpose and layout, as input for HKDF.
+/// HKDF's `info` parameter for the seals of native tokens.
 const INFO: &[u8] = b"jeton/seal/1";
-/// Version and HKDF input for the seals of opaque tokens.
+/// The version byte at the start of an opaque token's seal.
 const TEXT_VERSION: u8 = 2;
+/// HKDF's `info` parameter for the seals of opaque tokens.
 const TEXT_INFO: &[u8] = b"jeton/seal/2";
 /// Length of a secret in bytes.
 pub const SECRET_BYTES: usize = 32;
 /// Length of a native token's seal in bytes.
 const SEAL_BYTES: usize = OVERHEAD_BYTES + SECRET_BYTES;
 
-/// The context of a seal. Together with the presented secret, it is required to open the seal.
+/// The values to which a native token's seal is bound. Opening the seal requires the same values
+/// and the presented token's secret.
 #[derive(Clone, Copy)]
 pub struct SealContext<'a> {
     /// Tenant of the family.
@@ -65,7 +67,7 @@ pub struct SealContext<'a> {
     pub family: FamilyId,
     /// Generation of the presented token, not of the successor.
     pub generation: Generation,
-    /// The client that rotates.
+    /// The OAuth client that presents the token.
     pub client: &'a ClientId,
 }
 
@@ -102,7 +104,8 @@ pub enum SealError {
     Authentication,
 }
 
-/// Seals `successor`, so that only holders of `presented` can open it.
+/// Encrypts `successor` and returns the seal, which only holders of `presented` can open. `nonce`
+/// must be random.
 pub fn seal(
     presented: &Secret,
     context: SealContext<'_>,
@@ -112,7 +115,7 @@ pub fn seal(
     context.sealer(presented).seal_versioned(VERSION, nonce, successor.expose())
 }
 
-/// Opens a seal made by [`seal`].
+/// Decrypts a seal made by [`seal`], and returns the successor's secret.
 ///
 /// # Errors
 /// [`SealError`] if the seal does not belong to this token and context.
@@ -128,7 +131,8 @@ pub fn open(
     Ok(Secret::new(*successor))
 }
 
-/// The context of the seal of an opaque token's successor. It is required to open the seal.
+/// The values to which the seal of an opaque token's successor is bound. Opening the seal requires
+/// the same values.
 #[derive(Clone, Copy)]
 pub struct TextSealContext<'a> {
     /// Tenant of the family.
@@ -137,7 +141,7 @@ pub struct TextSealContext<'a> {
     pub presented: &'a [u8],
     /// The digest by which the cluster identifies the presented token.
     pub digest: SecretDigest,
-    /// The client that rotates.
+    /// The OAuth client that presents the token.
     pub client: &'a ClientId,
 }
 
@@ -154,7 +158,7 @@ pub fn seal_text(context: TextSealContext<'_>, text: &[u8], nonce: &[u8; NONCE_B
     context.sealer().seal_versioned(TEXT_VERSION, nonce, text)
 }
 
-/// Opens a seal made by [`seal_text`].
+/// Decrypts a seal made by [`seal_text`], and returns the successor's text.
 ///
 /// # Errors
 /// [`SealError`] if the seal does not belong to this token and context.
@@ -164,15 +168,17 @@ pub fn open_text(
 ) -> Result<Zeroizing<String>, SealError> {
     let opened =
         context.sealer().open_versioned(TEXT_VERSION, .., seal).map_err(|error| match error {
-            // The text may have any length, so only authentication can detect a wrong one.
+            // These seals have no fixed length, so a seal that is too short is reported like any
+            // other altered seal.
             SealError::Length { .. } => SealError::Authentication,
             error => error,
         })?;
+
     let text = std::str::from_utf8(&opened).map_err(|_| SealError::Authentication)?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 
-/// The parts of a family that a node mints for a caller.
+/// The ids and the first secret of a family, as a node derives them with [`derive_family`].
 pub struct DerivedFamily {
     /// The id under which the request is stored.
     pub request: RequestId,
@@ -182,8 +188,8 @@ pub struct DerivedFamily {
     pub secret: Secret,
 }
 
-/// Derives a family from the id that the caller sent with its request. The same id gives the same
-/// family. The store keeps the derived request id, never the one that was sent.
+/// Derives a family's id and first secret from the caller's request id, so that a retry yields the
+/// same family. The cluster stores only the derived request id, never the caller's.
 #[must_use]
 pub fn derive_family(pepper: &[u8; 32], tenant: &TenantId, sent: RequestId) -> DerivedFamily {
     let mut output = Zeroizing::new([0; 64]);
@@ -191,6 +197,7 @@ pub fn derive_family(pepper: &[u8; 32], tenant: &TenantId, sent: RequestId) -> D
     Hkdf::<Sha256>::new(Some(tenant.as_str().as_bytes()), &key_material)
         .expand(b"jeton/mint/1", &mut output[..])
         .expect("64 bytes are below HKDF's limit of 8,160");
+
     let mut request = [0; 16];
     let mut family = [0; 16];
     let mut secret = Zeroizing::new([0; 32]);
@@ -248,14 +255,16 @@ mod tests {
     fn seal_matches_documented_test_vector() {
         let names = test_ids("acme", "web");
         let sealed = seal(&presented(), context(&names), &successor(), &NONCE);
+
         let reference = include_str!("../../../docs/reference/seal.md");
         let vector: String = reference
             .split("<!-- vector -->")
             .nth(1)
             .and_then(|rest| rest.split("```").nth(1))
-            .expect("the reference holds a vector")
+            .expect("seal.md should contain a test vector")
             .split_whitespace()
             .collect();
+
         assert_eq!(hex::encode(&sealed), vector);
     }
 
@@ -272,14 +281,16 @@ mod tests {
     fn text_seal_matches_documented_test_vector() {
         let names = test_ids("acme", "web");
         let sealed = seal_text(text_context(&names, OPAQUE), NEXT.as_bytes(), &NONCE);
+
         let reference = include_str!("../../../docs/reference/seal.md");
         let vector: String = reference
             .split("<!-- text vector -->")
             .nth(1)
             .and_then(|rest| rest.split("```").nth(1))
-            .expect("the reference holds a vector")
+            .expect("seal.md should contain a test vector")
             .split_whitespace()
             .collect();
+
         assert_eq!(hex::encode(&sealed), vector);
     }
 
@@ -291,6 +302,7 @@ mod tests {
         let own_context = text_context(&names, OPAQUE);
         let sealed = seal_text(own_context, NEXT.as_bytes(), &NONCE);
         assert_eq!(open_text(own_context, &sealed).unwrap().as_str(), NEXT);
+
         let other_contexts = [
             text_context(&other_tenant, OPAQUE),
             text_context(&other_client, OPAQUE),
@@ -299,15 +311,18 @@ mod tests {
         for context in other_contexts {
             assert_eq!(open_text(context, &sealed), Err(SealError::Authentication));
         }
+
         for bit in 0..sealed.len() * 8 {
             let mut bytes = sealed.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
             assert!(open_text(own_context, &bytes).is_err(), "bit {bit}");
         }
+
         for len in 0..sealed.len() {
             assert!(open_text(own_context, &sealed[..len]).is_err(), "{len} bytes");
         }
-        // Neither layout is accepted as the other.
+
+        // A native token's seal can't be opened as an opaque token's seal, and vice versa.
         let native = seal(&presented(), context(&names), &successor(), &NONCE);
         assert_eq!(open_text(own_context, &native), Err(SealError::Version { version: 1 }));
         let opened = open(&presented(), context(&names), &sealed);
@@ -322,6 +337,7 @@ mod tests {
         let again = derive_family(&[1; 32], &acme, RequestId([7; 16]));
         assert_eq!((same.request, same.family), (again.request, again.family));
         assert_eq!(same.secret, again.secret);
+
         for another in [
             derive_family(&[2; 32], &acme, RequestId([7; 16])),
             derive_family(&[1; 32], &other, RequestId([7; 16])),
@@ -330,7 +346,8 @@ mod tests {
             assert_ne!(same.secret, another.secret);
             assert_ne!(same.request, another.request);
         }
-        assert_ne!(same.request, RequestId([7; 16]), "the name that was sent is not stored");
+
+        assert_ne!(same.request, RequestId([7; 16]), "the caller's id must not be stored");
     }
 
     #[test]
@@ -338,6 +355,7 @@ mod tests {
         let names = test_ids("acme", "web");
         let own_context = context(&names);
         let sealed = seal(&presented(), own_context, &successor(), &NONCE);
+
         let other_tenant = test_ids("acmf", "web");
         let other_client = test_ids("acme", "app");
         // The same bytes, but divided differently between tenant and client.
@@ -352,6 +370,7 @@ mod tests {
         for context in other_contexts {
             assert_eq!(open(&presented(), context, &sealed), Err(SealError::Authentication));
         }
+
         let mut other_secret = [0x11; 32];
         other_secret[31] ^= 1;
         let other_secret = Secret::new(other_secret);
@@ -362,10 +381,12 @@ mod tests {
     fn every_flipped_bit_is_detected() {
         let names = test_ids("acme", "web");
         let sealed = seal(&presented(), context(&names), &successor(), &NONCE);
+
         for bit in 0..sealed.len() * 8 {
             let mut bytes = sealed.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
             let opened = open(&presented(), context(&names), &bytes);
+            // The first byte is the version.
             if bit < 8 {
                 assert_eq!(opened, Err(SealError::Version { version: bytes[0] }));
             } else {
@@ -378,10 +399,12 @@ mod tests {
     fn every_truncation_is_detected() {
         let names = test_ids("acme", "web");
         let sealed = seal(&presented(), context(&names), &successor(), &NONCE);
+
         for len in 0..sealed.len() {
             let opened = open(&presented(), context(&names), &sealed[..len]);
             assert_eq!(opened, Err(SealError::Length { len }));
         }
+
         let longer = [&sealed[..], &[0]].concat();
         let opened = open(&presented(), context(&names), &longer);
         assert_eq!(opened, Err(SealError::Length { len: longer.len() }));

@@ -34,7 +34,7 @@ pub fn encode_names(names: &[&str]) -> Vec<u8> {
     bytes
 }
 
-/// Seals messages, so that only holders of a secret can open them, in one context.
+/// Encrypts and decrypts messages with one key, and binds them to fixed associated data.
 pub struct Sealer {
     cipher: XChaCha20Poly1305,
     /// Data that the tag authenticates in addition to the message.
@@ -54,14 +54,14 @@ impl Sealer {
         Self::from_key(&key, salt)
     }
 
-    /// Uses an existing random key instead of a derived one.
+    /// Creates a sealer from an existing random key, without key derivation.
     #[must_use]
     pub fn from_key(key: &[u8; KEY_BYTES], aad: Vec<u8>) -> Self {
         Self { cipher: XChaCha20Poly1305::new(Key::from_slice(key)), aad }
     }
 
-    /// Returns the nonce, followed by the encrypted message. A nonce must never be used twice with
-    /// one key.
+    /// Encrypts `message`, and returns the nonce followed by the ciphertext and its tag. A nonce
+    /// must never be used twice with one key.
     #[must_use]
     pub fn seal(&self, nonce: &[u8; NONCE_BYTES], message: &[u8]) -> Vec<u8> {
         let payload = Payload { msg: message, aad: &self.aad };
@@ -78,7 +78,8 @@ impl Sealer {
     /// Opens a seal made by [`Self::seal_versioned`], if its message's length is in `lengths`.
     ///
     /// # Errors
-    /// [`SealError`] if it was altered, or has another secret, context or version.
+    /// [`SealError`] if the seal was altered, has an unexpected length or version, or was made with
+    /// another secret or context.
     pub fn open_versioned(
         &self,
         version: u8,
@@ -95,8 +96,8 @@ impl Sealer {
         }
     }
 
-    /// Opens a seal made by [`Self::seal`]. Returns `None` if it was altered, or has another secret
-    /// or context.
+    /// Decrypts a seal made by [`Self::seal`]. Returns `None` if the seal was altered, or was made
+    /// with another secret or context.
     #[must_use]
     pub fn open(&self, sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let (nonce, msg) = sealed.split_at_checked(NONCE_BYTES)?;

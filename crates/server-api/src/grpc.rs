@@ -1,6 +1,7 @@
 //! The gRPC services. Each method validates the request, calls the dispatcher or the node, and
-//! responds. [`routes`] passes all operations to the dispatcher. Other methods are in the
-//! [`method_table`]. The pipeline and the watch are separate services.
+//! responds. [`routes`] passes operations, such as `Rotate`, to the dispatcher. Most other methods,
+//! such as the admin methods, are in the [`method_table`]. The bidirectional streams [`pipeline`]
+//! and [`watch`] are separate services.
 
 pub mod admin;
 pub mod before_start;

@@ -1,4 +1,5 @@
-//! HTTP beside gRPC, on the same port: the whole API as JSON, probes, metrics and the console.
+//! The HTTP interface, which shares the client port with gRPC. It serves the whole API as JSON,
+//! health checks, metrics and the console.
 //!
 //! ```text
 //!  router ─┬─ /livez /readyz /metrics /openapi.json /console

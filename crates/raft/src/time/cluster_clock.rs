@@ -1,12 +1,13 @@
-//! The cluster's clock, with which the leader stamps entries.
+//! The cluster's clock, from which the leader takes the timestamp of each log entry.
 //!
 //! It advances with a clock that can't be set, and that includes the time while a machine is
 //! suspended ([`Clock::uptime`](crate::time::clock::Clock::uptime)). The voters' wall clocks only
 //! correct it, by at most a hundredth of the time that passes. So a lifetime of three seconds lasts
 //! three seconds, even if a time service or an operator sets the hosts' clocks.
 //!
-//! If no node of a cluster was running, no node knows for how long. Then the wall clocks are
-//! accepted. This clock exists only in memory; [`crate::time::clock`] passes it between nodes.
+//! After all nodes of a cluster were down, no node knows how long the outage lasted, so the clock
+//! restarts from the wall clocks. This clock exists only in memory; [`crate::time::clock`] passes
+//! it between nodes.
 
 use std::time::Duration;
 
@@ -16,16 +17,18 @@ use jeton_core::ids::{DurationMs, UnixMs, millis};
 const CORRECTION_INTERVAL: DurationMs = DurationMs::from_secs(1);
 /// A correction slews the clock by at most the elapsed time divided by this number.
 const SLEW_DIVISOR: u64 = 100;
-/// If more time than this passed between two corrections, the node was suspended, or its clock
-/// jumped. The time counts only as far as the wall clocks show it, too.
+/// Longest gap between two corrections that is trusted. A longer gap means that the node was
+/// suspended, or that its uptime jumped. The cluster's clock then advances no further than the wall
+/// clocks did.
 const CORRECTION_GAP_MAX: DurationMs = DurationMs::from_secs(60);
-/// If the wall clocks are further behind an applied stamp than this, they are wrong and will be
-/// corrected.
+/// Maximum lag of the wall clocks behind the timestamp of the last applied entry. Wall clocks that
+/// lag more are assumed to be set incorrectly, and are expected to be fixed soon.
 const WALL_CLOCK_LAG_MAX: DurationMs = DurationMs::from_secs(60);
 /// For this long after startup, the clock may jump forward when lagging wall clocks are fixed.
 const STARTUP_CORRECTION_WINDOW: Duration = Duration::from_secs(600);
 
-/// The cluster's clock at the last correction, and the other clocks at that time.
+/// The cluster's clock. Stores the cluster time, wall time and uptime of its last correction, and
+/// derives the current time from the uptime that has elapsed since.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClusterClock {
     time: UnixMs,
@@ -41,26 +44,27 @@ impl ClusterClock {
         Self { time, wall_time, uptime, correction_deadline: None }
     }
 
-    /// Creates a clock after the whole cluster was down. It starts at the wall time, or at the last
-    /// applied stamp if that is later.
+    /// Creates a clock after the whole cluster was down. It starts at the wall time, or at the
+    /// timestamp of the last applied entry if that is later.
     pub(crate) fn from_wall_time(wall_time: UnixMs, last_stamp: UnixMs, uptime: Duration) -> Self {
         let behind = wall_time.plus(WALL_CLOCK_LAG_MAX) < last_stamp;
         let correction_deadline = behind.then_some(uptime + STARTUP_CORRECTION_WINDOW);
         Self { time: wall_time.max(last_stamp), wall_time, uptime, correction_deadline }
     }
 
-    /// The current time.
+    /// Returns the cluster time at the given uptime of this node.
     pub(crate) fn now(&self, uptime: Duration) -> UnixMs {
         self.time.plus(self.elapsed(uptime).min(CORRECTION_GAP_MAX))
     }
 
-    /// Whether the clock may be sent to other nodes. While it waits for a correction it is not
-    /// sent, so that the next leader waits for the correction, too.
+    /// Whether the clock may be sent to other nodes. This is false while the clock waits for
+    /// lagging wall clocks to be fixed. The next leader then starts from the wall time, and waits
+    /// for the fix, too.
     pub(crate) fn is_certain(&self) -> bool {
         self.correction_deadline.is_none()
     }
 
-    /// Returns the clock, set forward to `last_stamp` if it is behind.
+    /// Returns the clock, set forward to `last_timestamp` if it shows an earlier time.
     pub(crate) fn advanced_to(self, last_stamp: UnixMs, uptime: Duration) -> Self {
         let behind = last_stamp.since(self.now(uptime));
         Self { time: self.time.plus(behind), ..self }
@@ -76,15 +80,20 @@ impl ClusterClock {
         if elapsed < CORRECTION_INTERVAL {
             return self;
         }
+
+        // After a long gap, count only the time that the wall clocks confirm.
         let confirmed_elapsed = if elapsed > CORRECTION_GAP_MAX {
             elapsed.min(wall_time.since(self.wall_time))
         } else {
             elapsed
         };
-        // A remaining fraction of a millisecond counts for the next correction.
+
+        // Advance by whole milliseconds. The remaining fraction is left for the next correction.
         self.uptime += Duration::from_millis(elapsed.0);
         self.time = self.time.plus(confirmed_elapsed);
         self.wall_time = wall_time;
+
+        // The wall clocks lagged at startup. If they have been fixed, jump to their time.
         if let Some(deadline) = self.correction_deadline {
             if wall_time.plus(WALL_CLOCK_LAG_MAX) >= self.time {
                 return Self::from_wall_time(wall_time, self.time, self.uptime);
@@ -93,13 +102,15 @@ impl ClusterClock {
                 self.correction_deadline = None;
             }
         }
+
+        // Slew towards the wall time.
         let step = DurationMs(confirmed_elapsed.0 / SLEW_DIVISOR);
         self.time = wall_time.clamp(self.time.minus(step), self.time.plus(step));
         self
     }
 }
 
-/// `a − b` in milliseconds.
+/// Returns `a − b` in milliseconds, which is negative if `a` is earlier.
 pub(crate) fn signed_difference_ms(a: UnixMs, b: UnixMs) -> i64 {
     i64::try_from(a.0).unwrap_or(i64::MAX) - i64::try_from(b.0).unwrap_or(i64::MAX)
 }
@@ -111,7 +122,7 @@ mod tests {
     const START: UnixMs = UnixMs(1_700_000_000_000);
     const DAYS_40: i64 = 40 * 86_400_000;
 
-    /// A cluster's clock, and the hosts' clocks, which a test can set wrong.
+    /// A cluster's clock, together with a simulated wall time and uptime that tests can change.
     struct TestClocks {
         clock: ClusterClock,
         wall_time: UnixMs,
@@ -132,7 +143,8 @@ mod tests {
             self.wall_time = UnixMs(self.wall_time.0.saturating_add_signed(by_ms));
         }
 
-        /// Lets time pass with a correction every second. Returns how far the clock advanced.
+        /// Lets time pass with a correction every second. Returns the milliseconds by which the
+        /// cluster's clock advanced.
         fn run(&mut self, seconds: u64) -> u64 {
             let before = self.clock.now(self.uptime);
             for _ in 0..seconds {
@@ -152,6 +164,7 @@ mod tests {
         }
     }
 
+    /// Returns the range of milliseconds that lies within 1 % of `seconds`.
     fn about(seconds: u64) -> std::ops::RangeInclusive<u64> {
         seconds * 990..=seconds * 1_010
     }
@@ -184,13 +197,16 @@ mod tests {
     fn suspended_time_counts_but_uptime_jump_does_not() {
         let mut world = TestClocks::new();
         world.advance(Duration::from_secs(8 * 3_600));
-        assert_eq!(world.ahead_ms(), 0, "a night that all have slept through");
-        // After that, the hosts' clocks are forty days ahead.
+        assert_eq!(world.ahead_ms(), 0, "a suspension of eight hours must be counted");
+
+        // A suspension is also counted correctly if the wall clocks jump forty days ahead.
         world.shift_wall_clocks(DAYS_40);
         let before = world.clock.now(world.uptime);
         world.advance(Duration::from_secs(3_600));
         assert!(about(3_600).contains(&world.clock.now(world.uptime).since(before).0));
-        // This node's clock jumps by a year, and no other one does.
+
+        // This node's uptime jumps by a year. The wall clocks don't confirm the jump, so it is
+        // ignored.
         let before = world.clock.now(world.uptime);
         world.uptime += Duration::from_secs(365 * 86_400);
         world.clock = world.clock.corrected(world.wall_time, world.uptime);
@@ -201,16 +217,19 @@ mod tests {
     fn wall_clocks_lagging_at_startup_are_accepted_once_corrected() {
         let uptime = Duration::from_secs(5);
         let last_stamp = START;
-        // No battery: the wall clocks show 1970. Two days have passed.
+        // Hosts without a clock battery restart after two days, and their wall clocks show 1970.
         let clock = ClusterClock::from_wall_time(UnixMs(7_000), last_stamp, uptime);
         let mut world = TestClocks { clock, wall_time: UnixMs(7_000), uptime };
         assert!(!world.clock.is_certain());
-        assert!(about(30).contains(&world.run(30)), "it goes on from where it was");
+        assert!(about(30).contains(&world.run(30)), "the clock must keep its rate");
+
+        // Once the wall clocks are fixed, the cluster's clock jumps to their time.
         let correct_time = START.plus(DurationMs::from_secs(2 * 86_400));
         world.wall_time = correct_time;
         world.run(1);
         assert_eq!(world.clock.now(world.uptime), correct_time.plus(DurationMs::from_secs(1)));
         assert!(world.clock.is_certain());
+
         // The clock accepts only one such jump.
         world.shift_wall_clocks(DAYS_40);
         assert!(about(10).contains(&world.run(10)));
@@ -223,6 +242,8 @@ mod tests {
         let mut world = TestClocks { clock, wall_time: UnixMs(7_000), uptime };
         world.run(601);
         assert!(world.clock.is_certain());
+
+        // The wall clocks are fixed too late, so the cluster's clock doesn't jump.
         world.wall_time = START.plus(DurationMs::from_secs(40 * 86_400));
         assert!(about(10).contains(&world.run(10)));
     }

@@ -1,16 +1,18 @@
 //! Detects stalls of this process: it was stopped, swapped out, or its machine was suspended.
-//! Requests that arrived meanwhile have waited in its sockets, and no clock has counted that time.
-//! A stall's length is only an upper bound for the wait, so it must never extend a grace.
+//! Requests that arrive during a stall wait in the sockets, and their measured age doesn't include
+//! that wait. A stall's length is only an upper bound for the wait, so it must never extend a
+//! token's grace.
 //!
-//! The time counts against the deadline of each write that may have waited:
+//! The stall's length is subtracted from the deadline of each write that may have waited:
 //!
 //! ```text
 //!  ──────┤   stall    ├─ sockets are read ─┤──────────────────
 //!          a write read by then is charged   later ones are new
 //! ```
 //!
-//! No socket is read during a further stall, so the window for reading grows. Only long stalls are
-//! added up. Otherwise a busy machine would decline fresh writes.
+//! The period in which the waiting requests are read is the drain window. A further stall extends
+//! the window, because no socket is read meanwhile. Of several stalls, only the long ones are added
+//! up. Otherwise the many short stalls of a busy machine would make it decline new writes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,9 +32,10 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(300);
 /// Time that the node needs after a stall to read the requests that waited in its sockets.
 pub(crate) const SOCKET_DRAIN_WINDOW: Duration =
     Duration::from_millis(outages::STALL_RECOVERY_PERIOD.0);
-/// The part of each stall that counts as running time, so that the drain window always ends.
+/// The time that the process is assumed to have spent reading sockets during each stall. It ensures
+/// that a drain window ends even if stalls follow each other without a break.
 const DRAIN_PROGRESS_PER_STALL: Duration = Duration::from_millis(100);
-/// Stalls of at least this length are added up.
+/// Minimum length of the stalls whose delays are summed when a write has waited through several.
 const LONG_STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// Maximum number of recorded stalls. Enough to cover more than a minute.
 const STALL_HISTORY_MAX: usize = 256;
@@ -45,11 +48,12 @@ pub(crate) struct StallDetector {
 
 struct StallHistory {
     last: ClockSample,
-    /// Oldest first.
+    /// The recorded stalls, oldest first.
     stalls: VecDeque<Stall>,
 }
 
-/// A moment at which the process ran. Only the uptime counts a suspension of the machine.
+/// Two clock readings from a moment at which the process ran. `uptime` keeps advancing while the
+/// machine is suspended, but `instant` does not.
 #[derive(Clone, Copy)]
 struct ClockSample {
     uptime: Duration,
@@ -87,23 +91,29 @@ impl StallDetector {
         RecentStalls(self.record_sample().since(received).copied().collect())
     }
 
+    /// Reads the clocks, and records a stall if too much time has passed since the previous sample.
+    /// Returns the locked history.
     fn record_sample(&self) -> MutexGuard<'_, StallHistory> {
         let mut history = self.inner.lock();
         let ended = ClockSample { uptime: self.clock.uptime(), instant: Instant::now() };
         let began = std::mem::replace(&mut history.last, ended);
         let gap = Stall { began, ended, drain_start: ended.instant };
+
         if gap.length() > STALL_THRESHOLD && !Fault::UnnoticedStandstill.is_planted() {
+            // This stall has interrupted the reading of sockets, so extend the open drain windows.
             for earlier in &mut history.stalls {
                 if began.instant < earlier.drained_at() {
                     earlier.drain_start +=
                         (ended.instant - began.instant).saturating_sub(DRAIN_PROGRESS_PER_STALL);
                 }
             }
+
             if history.stalls.len() == STALL_HISTORY_MAX {
                 history.stalls.pop_front();
             }
             history.stalls.push_back(gap);
         }
+
         history
     }
 }
@@ -123,12 +133,14 @@ impl Stall {
         self.ended.uptime.saturating_sub(self.began.uptime)
     }
 
-    /// Returns the time by which all delayed requests have been read. A short stall drains sooner.
+    /// Returns the time by which all requests that this stall delayed have been read. Reading them
+    /// is assumed to take no longer than the stall itself.
     fn drained_at(&self) -> Instant {
         self.drain_start + self.length().min(SOCKET_DRAIN_WINDOW)
     }
 
-    /// Returns the part of this stall not yet charged to a request that was read at `received`.
+    /// Returns the part of this stall that is missing from the measured age of a request that was
+    /// read at `received`.
     fn uncounted_delay(&self, received: Instant) -> Duration {
         let counted =
             self.ended.instant.saturating_duration_since(self.began.instant.max(received));
@@ -137,8 +149,8 @@ impl Stall {
 }
 
 impl RecentStalls {
-    /// Returns when the caller of a write that was read at `received` may give up, or fails if
-    /// that may have happened by `now`.
+    /// Returns the deadline of a write that was read at `received`, minus the time that stalls may
+    /// have delayed it. Fails if that deadline has passed, because the caller may have given up.
     pub(crate) fn shorten_deadline(
         &self,
         received: Instant,
@@ -148,6 +160,9 @@ impl RecentStalls {
         if deadline <= now {
             return Err(ProposeError::DeadlineExceeded { sent: false });
         }
+
+        // The delay is the longest single stall or the sum of the long stalls, whichever is
+        // greater.
         let delays = self.0.iter().filter(|gap| received < gap.drained_at());
         let long_stalls = delays.clone().filter(|gap| gap.length() >= LONG_STALL_THRESHOLD);
         let sum: Duration = long_stalls.map(|gap| gap.uncounted_delay(received)).sum();
@@ -155,6 +170,7 @@ impl RecentStalls {
         let Some(longest) = longest.filter(|_| !Fault::LateWrite.is_planted()) else {
             return Ok(deadline);
         };
+
         let retry_after = longest.drained_at().saturating_duration_since(now);
         let shortened = deadline.checked_sub(longest.uncounted_delay(received).max(sum));
         shortened
@@ -193,6 +209,7 @@ mod tests {
         (Arc::clone(&clock), StallDetector::new(clock))
     }
 
+    /// Simulates running without a stall for the given tenths of a second.
     async fn run_for(stalls: &StallDetector, tenths: u32) {
         for _ in 0..tenths {
             stalls.poll();
@@ -218,11 +235,13 @@ mod tests {
         let woke = Instant::now();
         assert_eq!(remaining_time(&stalls, woke, SECOND * 5), None);
         assert_eq!(remaining_time(&stalls, woke, SECOND * 10), Some(SECOND * 2));
+
+        // Two seconds later, the delayed write has run out of time. New writes are unaffected.
         run_for(&stalls, 20).await;
         assert_eq!(
             remaining_time(&stalls, woke, SECOND * 10),
             None,
-            "it has waited for a leader, too"
+            "the stall and the time in the queue together use up the timeout"
         );
         assert_eq!(remaining_time(&stalls, Instant::now(), SECOND), Some(SECOND));
     }
@@ -235,6 +254,7 @@ mod tests {
                 advance(SECOND * *length).await;
                 stalls.poll();
             }
+
             assert_eq!(remaining_time(&stalls, Instant::now(), SECOND * 5), None, "{seconds:?}");
             run_for(&stalls, 20).await;
             assert_eq!(
@@ -251,6 +271,7 @@ mod tests {
         let received = Instant::now();
         advance(SECOND * 3).await;
         assert_eq!(remaining_time(&stalls, received, SECOND * 5), Some(SECOND * 2));
+
         *clock.suspended_for.lock() = SECOND;
         assert_eq!(remaining_time(&stalls, received, SECOND * 5), Some(SECOND));
     }
@@ -262,6 +283,7 @@ mod tests {
             advance(SECOND / 2).await;
             assert_eq!(remaining_time(&stalls, Instant::now(), SECOND), Some(SECOND / 2));
         }
+
         run_for(&stalls, 5).await;
         assert_eq!(remaining_time(&stalls, Instant::now(), SECOND / 10), Some(SECOND / 10));
     }

@@ -1,14 +1,16 @@
-//! Converts between counted work and the time that it may take.
+//! Converts the measured running time of a command into work units, for pacing.
 
 use std::time::Duration;
 
 use jeton_core::budget::Work;
 
-/// The costly work that a tenant may do in a second: four commands with their whole budget.
+/// A tenant's rate limit for costly work. It equals four commands per second that each use their
+/// whole budget.
 pub(crate) const WORK_PER_SECOND: Work = Work(4 * Work::COMMAND.0);
-/// A tenant's costly work may use 1/N of a thread's time.
+/// A tenant's costly work may use a thread's time divided by this number.
 const TIME_SHARE_DIVISOR: u128 = 6;
-/// [Heavy](Work::HEAVY) work gets a smaller share, because it noticeably delays other callers.
+/// Replaces [`TIME_SHARE_DIVISOR`] for [heavy](Work::HEAVY) work, which gets a smaller share of a
+/// thread's time because it noticeably delays other callers.
 const HEAVY_TIME_SHARE_DIVISOR: u128 = 16;
 
 /// Returns the work to charge for pacing: the counted work, or more if it ran slowly. Static costs

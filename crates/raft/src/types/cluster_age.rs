@@ -1,24 +1,26 @@
-//! The age of a cluster, by which two clusters that meet decide which of them yields.
+//! The age of a cluster. If two clusters exist at the same addresses, the younger cluster stops
+//! accepting logins.
 //!
-//! The id of a newly formed cluster contains the time of its forming, so all members know that
-//! time, and it never changes:
+//! The id of a newly formed cluster contains its creation time, so all members know that time, and
+//! it never changes. The id's parts, with their sizes in bytes:
 //!
 //! ```text
 //!  random 4 ‖ Unix milliseconds 8, big endian ‖ digest of the first members 4
 //! ```
 //!
 //! Ids of release 0.2.0 and earlier have random bytes instead of the time. One in four million of
-//! them looks like a time.
+//! those ids is mistaken for an id with a timestamp.
 
 use std::ops::Range;
 
 use jeton_core::ids::{ClusterId, UnixMs};
 
 const TIME_BYTES: Range<usize> = 4..12;
-/// The year 2109. A larger number is not a timestamp.
+/// Upper bound of the timestamp in a cluster id (the year 2109). Larger values are random bytes.
 const TIME_MS_MAX: u64 = 1 << 42;
 
-/// Orders clusters by age, the oldest first. Between equal times the id decides.
+/// Orders clusters by age, the oldest first. Clusters with the same creation time are ordered by
+/// id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ClusterAge {
     /// The creation time, or `None` if an older release formed the cluster.
@@ -27,7 +29,8 @@ pub(crate) struct ClusterAge {
 }
 
 impl ClusterAge {
-    /// `base` is where the cluster's positions begin: 0, or the Unix microsecond of its restore.
+    /// Determines a cluster's age. `base` is the cluster's first position: the time of its restore
+    /// in Unix microseconds, or 0 if it was never restored.
     pub(crate) fn new(cluster: ClusterId, base: u64) -> Self {
         let created = match base {
             0 => formed_at(cluster),
@@ -36,7 +39,8 @@ impl ClusterAge {
         Self { created, cluster }
     }
 
-    /// A cluster of unknown age is never the younger one, so an upgrade stops no cluster.
+    /// Whether this cluster was created after `other`. Returns false if this cluster's age is
+    /// unknown, so that an upgrade from an older release never makes a cluster refuse logins.
     pub(crate) fn is_younger_than(self, other: Self) -> bool {
         self.created.is_some() && self > other
     }
@@ -64,12 +68,14 @@ mod tests {
         let formed = |byte, ms| ClusterAge::new(with_creation_time(id(byte), UnixMs(ms)), 0);
         let restored = |byte, ms: u64| ClusterAge::new(id(byte), ms * 1_000);
         let undated = |byte| ClusterAge::new(id(byte), 0);
+
         let by_age = [undated(9), formed(8, 5), restored(6, 6), restored(7, 6), formed(1, 7)];
         for (index, age) in by_age.into_iter().enumerate() {
             for (other_index, other) in by_age.into_iter().enumerate() {
                 assert_eq!(age.is_younger_than(other), index > other_index, "{age:?}, {other:?}");
             }
         }
+
         assert!(!undated(2).is_younger_than(undated(1)));
     }
 }

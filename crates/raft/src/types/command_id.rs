@@ -49,7 +49,8 @@ impl CommandId {
         log_id(self.term, self.leader, self.index)
     }
 
-    /// Whether a node of this cluster has printed exactly this id.
+    /// Whether the id's checksum is valid for `cluster`, which means that one of its nodes made the
+    /// id.
     pub(crate) fn belongs_to(&self, cluster: ClusterId) -> bool {
         *self == Self::new(cluster, self.entry(), self.place)
     }
@@ -70,6 +71,7 @@ impl FromStr for CommandId {
         let [index, place, term, leader, checksum] = parts[..] else {
             return Err(ParseCommandIdError);
         };
+
         let parsed = || {
             Some(Self {
                 index: index.parse().ok()?,
@@ -88,7 +90,7 @@ impl FromStr for CommandId {
 pub struct CommandToSkip {
     /// The command's id.
     pub id: CommandId,
-    /// Whether to skip it even if its caller may have been answered.
+    /// Whether to skip the command even if its caller may already have received a reply.
     pub is_forced: bool,
 }
 
@@ -123,12 +125,13 @@ impl CommandSummary {
             Operation::EraseSubject(erasure) => Some(erasure.tenant.clone()),
             _ => command.tenant.clone(),
         };
+
         let operation = command.operation.name();
         let may_revoke = command.operation.may_revoke();
         Self { id, operation, tenant, bytes: CommandRequirements::new(command).bytes, may_revoke }
     }
 
-    /// Logs a message about the command.
+    /// Logs `message` as an error, with the summary as structured fields.
     pub(crate) fn log(&self, message: fmt::Arguments<'_>) {
         let Self { id, operation, tenant, bytes, may_revoke } = self;
         let CommandId { index, term, place, .. } = id;
@@ -145,7 +148,7 @@ mod tests {
 
     const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-    /// Ids are kept in data directories and in settings.
+    /// The format must not change, because ids are stored in data directories and in settings.
     #[test]
     fn command_id_format_is_stable() {
         let id = CommandId::new(CLUSTER, log_id(2, 1, 4711), 3);
@@ -159,10 +162,13 @@ mod tests {
     fn single_character_typo_never_matches_another_command() {
         let id = CommandId::new(CLUSTER, log_id(12, 3, 4711), 30);
         let text = id.to_string();
+
         for index in 0..text.len() {
             let before = &text[..index];
             let from = &text[index..];
             let after = &text[index + 1..];
+
+            // Replace the character at `index`, insert one before it, or (in the loop) delete it.
             let typed = "0123456789abcdef-"
                 .chars()
                 .flat_map(|c| [format!("{before}{c}{after}"), format!("{before}{c}{from}")]);
@@ -171,6 +177,7 @@ mod tests {
                 assert!(other.is_none_or(|other| !other.belongs_to(CLUSTER)), "{typo}");
             }
         }
+
         for text in ["", "4711", "4711-3", "1-2-3-4-5-6", "1-2-3-4-xyz"] {
             assert_eq!(text.parse::<CommandId>(), Err(ParseCommandIdError), "{text}");
         }

@@ -35,13 +35,13 @@ impl DurationHistogram {
         })
     }
 
-    /// The number of all durations.
+    /// Returns the number of recorded durations.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
     }
 
-    /// The sum of all durations.
+    /// Returns the sum of the recorded durations.
     #[must_use]
     pub fn sum(&self) -> Duration {
         Duration::from_micros(self.micros.load(Ordering::Relaxed))
@@ -55,7 +55,7 @@ pub struct StageLatencies {
     pub log: Arc<DurationHistogram>,
     /// Time from this node's proposal of a batch until it is applied here.
     pub commit: Arc<DurationHistogram>,
-    /// Time of rounds that confirm a read index.
+    /// Time to confirm a read index with a quorum.
     pub read: Arc<DurationHistogram>,
 }
 
@@ -69,6 +69,7 @@ mod tests {
         for micros in [0, 100, 101, 10_000_000, 10_000_001] {
             durations.add(Duration::from_micros(micros));
         }
+
         let counts: Vec<_> = durations.cumulative_counts().map(|(_, count)| count).collect();
         assert_eq!((counts[0], counts[1], counts[15]), (2, 3, 4));
         assert_eq!((durations.count(), durations.sum().as_micros()), (5, 20_000_202));

@@ -14,10 +14,11 @@ use super::{
     Entry, LeaderId, LogId, Member, NodeId, Payload, Proposal, RaftMembership, Vote, log_id, vote,
 };
 
-/// Bytes that could not be decoded. They passed a checksum, so another program version wrote them.
+/// An error while decoding stored or received bytes. The bytes have passed a checksum, so they are
+/// not corrupt: another release wrote them.
 #[derive(Debug, thiserror::Error)]
 pub enum FormError {
-    /// Shorter than its fixed part.
+    /// The input is shorter than the fixed-size part of its encoding.
     #[error("{what} ends too early, after {len} bytes")]
     Short { what: &'static str, len: usize },
     /// A version or kind that this program does not know.
@@ -26,15 +27,15 @@ pub enum FormError {
     /// The inner value does not decode.
     #[error("{what} can't be decoded")]
     Decode { what: &'static str, source: codec::DecodeError },
-    /// A state that this release can't read.
+    /// The state has a level that this release doesn't support.
     #[error(transparent)]
     Beyond(#[from] UnsupportedLevel),
-    /// A membership that contradicts itself.
+    /// A membership lists a voter for which it has no node entry.
     #[error("a membership without nodes for all of its voters")]
     Membership,
 }
 
-/// A log id as bytes: term, leader's node id, index; big endian.
+/// Size of an encoded log id: term, leader's node id and index, each as a big-endian `u64`.
 pub const LOG_ID_BYTES: usize = 24;
 
 /// Encodes a log id.
@@ -51,6 +52,7 @@ pub fn decode_log_id(mut bytes: &[u8]) -> Result<LogId, FormError> {
     if bytes.len() < LOG_ID_BYTES {
         return Err(FormError::Short { what: "a log id", len: bytes.len() });
     }
+
     let term = bytes.get_u64();
     let node = bytes.get_u64();
     Ok(log_id(term, node, bytes.get_u64()))
@@ -68,15 +70,17 @@ pub fn encode_vote(vote: &Vote) -> Bytes {
 /// # Errors
 /// [`FormError::Short`] if bytes are missing.
 pub fn decode_vote(mut bytes: &[u8]) -> Result<Vote, FormError> {
+    // Eight bytes each for the term and the node id, and one for the flag.
     if bytes.len() < 17 {
         return Err(FormError::Short { what: "a vote", len: bytes.len() });
     }
+
     let term = bytes.get_u64();
     let node = bytes.get_u64();
     Ok(vote(term, node, bytes.get_u8() != 0))
 }
 
-/// A membership as stored: plain lists.
+/// The stored form of a membership, which uses plain lists instead of openraft's types.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct MembershipForm {
     configs: Vec<Vec<NodeId>>,
@@ -101,13 +105,14 @@ pub fn encode_membership(membership: &RaftMembership) -> Bytes {
 /// Decodes a membership.
 ///
 /// # Errors
-/// [`FormError`] if it does not decode or contradicts itself.
+/// [`FormError`] if the bytes can't be decoded, or if a voter has no node entry.
 pub fn decode_membership(bytes: &[u8]) -> Result<RaftMembership, FormError> {
     let form: MembershipForm = codec::decode(bytes, MEMBERSHIP_BYTES_MAX)
         .map_err(|source| FormError::Decode { what: "a membership", source })?;
     let configs: Vec<BTreeSet<NodeId>> =
         form.configs.into_iter().map(|config| config.into_iter().collect()).collect();
     let nodes: BTreeMap<NodeId, Member> = form.nodes.into_iter().collect();
+
     if configs.is_empty() && nodes.is_empty() {
         return Ok(RaftMembership::default());
     }
@@ -118,7 +123,7 @@ const KIND_BLANK: u8 = 0;
 const KIND_NORMAL: u8 = 1;
 const KIND_MEMBERSHIP: u8 = 2;
 
-/// Encodes a payload as (kind, bytes). A normal one shares its bytes without a copy.
+/// Encodes a payload as (kind, bytes). The bytes of a `Payload::Normal` are shared, not copied.
 pub fn encode_payload(payload: &Payload) -> (u8, Bytes) {
     match payload {
         Payload::Blank => (KIND_BLANK, Bytes::new()),
@@ -127,8 +132,8 @@ pub fn encode_payload(payload: &Payload) -> (u8, Bytes) {
     }
 }
 
-/// Decodes a payload. A normal one keeps `bytes` unchanged: the core entry in it is decoded when it
-/// is applied.
+/// Decodes a payload. A `Payload::Normal` keeps `bytes` unchanged, because its commands are decoded
+/// only when the entry is applied.
 ///
 /// # Errors
 /// [`FormError`] if the kind is unknown or a membership does not decode.
@@ -144,7 +149,8 @@ pub fn decode_payload(kind: u8, bytes: Bytes) -> Result<Payload, FormError> {
 const RECORD_VERSION: u8 = 1;
 const RECORD_HEADER_BYTES: usize = 18;
 
-/// Encodes a log record: version, kind, term, leader's node id, payload. The log stores the index.
+/// Encodes a log record: version, kind, term, leader's node id, payload. The index is omitted,
+/// because the log stores it separately.
 pub fn encode_record(entry: &Entry) -> Bytes {
     let (kind, payload) = encode_payload(&entry.payload);
     let mut out = BytesMut::with_capacity(RECORD_HEADER_BYTES + payload.len());
@@ -159,7 +165,7 @@ pub fn encode_record(entry: &Entry) -> Bytes {
 /// Decodes a log record.
 ///
 /// # Errors
-/// [`FormError`] if another program version wrote it.
+/// [`FormError`] if the record is in a form that this release doesn't know.
 pub fn decode_record(index: u64, mut bytes: Bytes) -> Result<Entry, FormError> {
     let (kind, id) = decode_record_header(index, &bytes)?;
     bytes.advance(RECORD_HEADER_BYTES);
@@ -169,7 +175,7 @@ pub fn decode_record(index: u64, mut bytes: Bytes) -> Result<Entry, FormError> {
 /// Decodes the kind and log id of a log record, without its payload.
 ///
 /// # Errors
-/// [`FormError`] if another program version wrote it.
+/// [`FormError`] if the record is too short, or has an unknown version.
 pub fn decode_record_header(index: u64, mut bytes: &[u8]) -> Result<(u8, LogId), FormError> {
     if bytes.len() < RECORD_HEADER_BYTES {
         return Err(FormError::Short { what: "a log record", len: bytes.len() });
@@ -178,6 +184,7 @@ pub fn decode_record_header(index: u64, mut bytes: &[u8]) -> Result<(u8, LogId),
         RECORD_VERSION => {}
         found => return Err(FormError::Unknown { what: "a log record's version", found }),
     }
+
     let kind = bytes.get_u8();
     let term = bytes.get_u64();
     let node = bytes.get_u64();

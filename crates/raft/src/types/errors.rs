@@ -17,8 +17,8 @@ pub const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// The command entered no log. It is safe to try again after this time, here or on another
-    /// node.
+    /// The command was not appended to any log. It is safe to retry after `retry_after`, on this
+    /// node or on another one.
     #[error(
         "there is no leader at the moment, or this node stood still; the command was not proposed"
     )]
@@ -28,7 +28,8 @@ pub enum ProposeError {
         "whether it took effect is unknown ({why}); only a retry under the same request id is safe"
     )]
     Unknown { why: &'static str },
-    /// The deadline passed. `sent`: the command may have entered a log.
+    /// The deadline passed. If `sent` is true, the command may be in a log and may still take
+    /// effect.
     #[error(
         "the deadline passed; it {}",
         if *sent { "may have taken effect" } else { "was not proposed" }
@@ -43,36 +44,39 @@ pub enum ProposeError {
     /// The leader rejects the command. Contains the reason.
     #[error("the leader refused the command: {why}; it was not proposed")]
     Rejected { why: Arc<str> },
-    /// An older cluster exists at the addresses of this one. Until an operator has decided, this
-    /// cluster accepts no logins.
+    /// An older cluster exists at this cluster's addresses. This cluster accepts no logins until an
+    /// operator has decided which of the two to keep.
     #[error("{why}")]
     OlderCluster { why: Arc<str> },
-    /// A logout was applied here while an older cluster exists, and may be missing in that cluster.
+    /// This cluster has applied a logout, but an older cluster exists at the same addresses and may
+    /// not have received the logout.
     #[error(
         "this change has reached only one of two clusters: repeat it in the other one, or once \
          only one is left; {why}"
     )]
     Unconfirmed { why: Arc<str> },
-    /// Not all members can apply the command yet.
+    /// The command needs a higher level than the one in force, so not all members can apply it yet.
     #[error(
         "this needs level {needed}, but level {in_force} stays in force until all nodes run a \
          release that supports {needed}; the command was not proposed"
     )]
     BeyondLevel { needed: Level, in_force: Level },
-    /// Too many commands wait; this one was not proposed. Try again after this time.
+    /// The command was not proposed, because too many commands are queued. Retry after
+    /// `retry_after`.
     #[error(
         "too many commands are waiting, or too many costly ones of this tenant; this one was not \
          proposed: send fewer at once"
     )]
     Overloaded { retry_after: Duration },
-    /// The leader's disk is full, or those of too many voters. The command was not proposed.
+    /// The command was not proposed, because the leader or too many voters have a full disk.
     /// Revocations are still accepted.
     #[error(
-        "the disk of node {node} is full: only revocations are accepted until there is room; the \
+        "the disk of node {node} is full: only revocations are accepted until there is space; the \
          command was not proposed"
     )]
     DiskFull { node: u64 },
-    /// This node must not serve: its state is in doubt, or its disk failed.
+    /// This node must not serve requests, because its state may be incorrect or its disk has
+    /// failed.
     #[error("this node is not ready: {why}")]
     NotServing { why: Arc<str> },
 }
@@ -87,17 +91,18 @@ pub enum ReadError {
     /// The node is stopping.
     #[error("the node is stopping")]
     Shutdown,
-    /// This node must not serve: its state is in doubt, or its disk failed.
+    /// This node must not serve requests, because its state may be incorrect or its disk has
+    /// failed.
     #[error("this node is not ready: {why}")]
     NotServing { why: Arc<str> },
 }
 
-/// Why a node did not start, for the operator.
+/// The reason why a node failed to start. The messages are written for the operator.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     /// The settings contradict each other.
-    #[error("the configuration is wrong: {0}")]
+    #[error("the configuration is invalid: {0}")]
     Config(String),
     /// Another process uses the data directory.
     #[error("the data directory can't be used")]
@@ -105,17 +110,17 @@ pub enum StartError {
     /// The data directory belongs to another cluster or node, or has another format.
     #[error("the data directory can't be used")]
     DataDir(#[source] BoxError),
-    /// The data directory is encrypted, and its key is missing, or another one was given.
+    /// The data directory is encrypted, and the configured key is missing or doesn't match.
     #[error("the data directory can't be decrypted")]
     Key(#[source] BoxError),
-    /// The log does not open.
+    /// The Raft log can't be opened.
     #[error("the Raft log can't be opened")]
     Log(#[source] BoxError),
-    /// The state does not open.
+    /// The stored state can't be opened.
     #[error("the state can't be opened")]
     State(#[source] BoxError),
-    /// Log or state are missing, or belong to another node. A start with them could vote a second
-    /// time.
+    /// The log or the state is missing, or belongs to another node. If the node started anyway, it
+    /// could vote twice in one term.
     #[error("this node can't continue with its data directory")]
     Ownership(#[source] BoxError),
     /// The state is gone, and the log does not reach back far enough to rebuild it.
@@ -124,7 +129,7 @@ pub enum StartError {
          lost. Remove it from the cluster, empty its directory, and add it as a new node"
     )]
     StateLost { applied: Option<u64>, purged: u64 },
-    /// The log, or its end, is gone, and with it votes and entries that other nodes rely on.
+    /// The log is missing or truncated, so votes and entries that other nodes rely on are lost.
     #[error(
         "the state is at {applied}, but the log ends at {last:?}: its log, and the votes in \
          it, are lost. Remove it from the cluster, empty its directory, and add it as a new node"
@@ -148,13 +153,14 @@ pub enum StartError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MembersError {
-    /// Only the leader changes members. Contains its client address, if known.
+    /// This node can't change the membership, because it is not the leader. Contains the leader's
+    /// client address, if known.
     #[error(
         "this node is not the leader; call {}",
         leader.as_deref().unwrap_or("again when there is a leader")
     )]
     NotLeader { leader: Option<String> },
-    /// Another change is under way.
+    /// Another membership change is in progress.
     #[error("another change of members is in progress; try again when it has finished")]
     InProgress,
     /// No such member.
@@ -181,7 +187,7 @@ pub enum MembersError {
         describe_unreachable(silent), silent.first().copied().unwrap_or_default()
     )]
     WouldStop { silent: Vec<u64>, voters: usize },
-    /// No other voter can take over.
+    /// No other voter is available to take over leadership.
     #[error("no other voter answers: add one, or wait for one")]
     NoTransferTarget,
     /// The target of a leadership transfer does not respond.
@@ -189,7 +195,7 @@ pub enum MembersError {
     Unreachable(u64),
     /// The transfer target's disk is full, so it would hand leadership back at once.
     #[error(
-        "the disk of node {0} is full: leadership stays where it is. Make room, or name another \
+        "the disk of node {0} is full: leadership stays where it is. Free space, or name another \
          node"
     )]
     DiskFull(u64),
@@ -205,7 +211,7 @@ pub enum MembersError {
 }
 
 impl MembersError {
-    /// Names the leader's client address in the error, unless the leader has none.
+    /// Creates a [`Self::NotLeader`] error, with the leader's client address if that is known.
     pub(crate) fn not_leader(leader: Option<Member>) -> Self {
         let leader = leader.map(|member| member.client_addr).filter(|address| !address.is_empty());
         Self::NotLeader { leader }
@@ -226,7 +232,7 @@ impl From<Elapsed> for MembersError {
 /// Describes a node's lag. `u64::MAX` means that the node has not responded to the leader yet.
 fn describe_lag(lag: u64) -> String {
     match lag {
-        u64::MAX => "has not answered the leader yet".to_owned(),
+        u64::MAX => "has not responded to the leader yet".to_owned(),
         lag => format!("is {lag} entries behind"),
     }
 }
@@ -246,7 +252,7 @@ pub(crate) type MembersResult<T> = Result<T, MembersError>;
 /// The cause of a [`StartError`].
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 
-/// For `map_err`: wraps an error in a variant of [`StartError`].
+/// Returns a closure for `map_err` that boxes an error and wraps it in a variant of [`StartError`].
 pub(crate) fn boxed<E: Into<BoxError>>(
     wrap: fn(BoxError) -> StartError,
 ) -> impl FnOnce(E) -> StartError {
@@ -254,7 +260,8 @@ pub(crate) fn boxed<E: Into<BoxError>>(
 }
 
 impl From<&ReadError> for ProposeError {
-    /// Converts the error of a read that was to decide a command. The command was not proposed.
+    /// Converts the error of a read that was made instead of proposing a command, such as for a
+    /// replayed rotation. The resulting error reports that the command was not proposed.
     fn from(error: &ReadError) -> Self {
         match error {
             ReadError::DeadlineExceeded { .. } => Self::DeadlineExceeded { sent: false },

@@ -19,12 +19,12 @@ pub enum Role {
     Nobody,
 }
 
-/// Role, term and members, which change together.
+/// A consistent view of this node's role, the current term and the members.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Leadership {
     pub(crate) role: Role,
     pub(crate) term: u64,
-    /// The voters: one set, or two while they change.
+    /// The voters: normally one set, or the old and the new set during joint consensus.
     pub(crate) configs: Arc<Vec<BTreeSet<NodeId>>>,
     /// All members, including learners.
     pub(crate) members: Arc<Vec<(NodeId, Member)>>,
@@ -40,7 +40,8 @@ impl Role {
         }
     }
 
-    /// The error for a caller that treats this node as the leader.
+    /// Returns the error for a request that only the leader can serve. The error names the leader
+    /// if this node follows one.
     pub(crate) fn not_leader(self) -> NotLeader {
         match self {
             Self::Follower { leader, member } => NotLeader { leader: Some((leader, member)) },
@@ -54,7 +55,7 @@ impl Leadership {
         self.configs.iter().any(|config| config.contains(&node))
     }
 
-    /// Whether a node is a member, voter or learner.
+    /// Whether `node` is a member, either as a voter or as a learner.
     pub(crate) fn has_member(&self, node: NodeId) -> bool {
         self.members.iter().any(|(member, _)| *member == node)
     }
@@ -69,7 +70,7 @@ impl Leadership {
         self.configs.len() > 1
     }
 
-    /// Logs the leader.
+    /// Logs the current term and which node is the leader.
     pub(crate) fn log(&self, local_id: NodeId) {
         let term = self.term;
         match self.role.leader(local_id) {
@@ -93,7 +94,7 @@ impl Leadership {
     }
 }
 
-/// This node does not lead. It may know the leader.
+/// The error for a request that only the leader can serve, when this node is not the leader.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("this node is not the leader")]
 pub struct NotLeader {
@@ -106,10 +107,10 @@ pub struct NotLeader {
 pub struct ConfirmedIndex {
     /// The node must have applied this index before it reads.
     pub index: u64,
-    /// The leader's term. A node that has applied an entry of a later term has also applied
-    /// everything acknowledged before the index was requested. 0: unknown.
+    /// The leader's term, or 0 if unknown. A node that has applied an entry of a later term has
+    /// also applied every write that was acknowledged before the index was requested.
     pub term: u64,
-    /// The leader's stamp at the confirmation.
+    /// The time on the leader's cluster clock when the index was confirmed.
     pub stamp: UnixMs,
 }
 
@@ -118,7 +119,7 @@ pub struct ConfirmedIndex {
 pub struct LeadershipId {
     /// The leader's vote.
     pub vote: Vote,
-    /// The entry that has set the voters.
+    /// The id of the log entry that contains the current membership.
     pub membership: Option<LogId>,
 }
 

@@ -1,4 +1,4 @@
-//! Whether this node may serve, and why not.
+//! Whether this node may serve requests, and the reason if it may not.
 
 use std::sync::Arc;
 
@@ -8,11 +8,11 @@ use std::sync::Arc;
 pub enum Health {
     /// The node may serve.
     Serving,
-    /// The node's clock is so far from the voters' median that it may not lead. Positive: it is
-    /// ahead.
+    /// The node's clock differs so much from the voters' median that the node must not lead.
+    /// `skew_ms` is positive if the clock is ahead.
     ClockSkewed { skew_ms: i64 },
-    /// The node's state differs from that of a majority, or there is no majority: it serves
-    /// nothing.
+    /// The node serves no requests, because its state differs from the majority's, or because no
+    /// majority agrees on the state.
     Fenced(Arc<str>),
     /// The node was removed from its cluster, and no longer takes part in it: it serves nothing.
     Removed(Arc<str>),

@@ -17,15 +17,16 @@ pub struct CommandLocation {
     pub(crate) offset: usize,
 }
 
-/// Receives the replies to submitted commands. A connection shares one sink, so that a reply costs
-/// no allocation.
+/// Receives the replies to submitted commands. All commands of a connection share one sink, so that
+/// a reply needs no allocation.
 pub trait ReplySink: Send + Sync {
     /// Delivers the reply to the command submitted under `tag`. Called exactly once; must not
     /// block.
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>);
 
-    /// Reports that the leader has appended the command of another node, which may then apply it
-    /// before the leader does. Must not block.
+    /// Reports where the leader has appended a forwarded command to its log. The forwarding node
+    /// can then compute the reply itself, if it applies the entry before the leader does. Must not
+    /// block.
     fn on_appended(&self, _tag: u64, _location: CommandLocation) {}
 
     /// Returns the caller's id for fair queuing, equal on all its connections, or 0 if unknown.
@@ -51,7 +52,7 @@ impl ReplyWaiter {
 impl ReplySink for ReplyWaiter {
     fn reply(&self, _tag: u64, result: Result<Reply, ProposeError>) {
         if let Some(sender) = self.sender.lock().take() {
-            // The caller may have given up.
+            // Sending fails only if the caller has stopped waiting, which is harmless.
             let _ = sender.send(result);
         }
     }

@@ -3,7 +3,7 @@
 /// How severe a problem is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// Everything is served, but the next fault may end that.
+    /// All requests are still served, but one more fault may cause an outage.
     Warning,
     /// This node doesn't serve, or the cluster refuses writes.
     Critical,

@@ -15,13 +15,14 @@ pub enum TroubleKind {
     CertificateEnds,
     /// A certificate does not contain the node's advertised address.
     CertificateAddress,
-    /// An older cluster exists at the addresses of this one, which therefore is not ready.
+    /// An older cluster exists at this cluster's addresses, so this cluster reports that it is not
+    /// ready.
     OlderCluster,
-    /// Another cluster exists at the addresses of this one.
+    /// Another cluster exists at this cluster's addresses.
     OtherCluster,
     /// The node's disk has little free space.
     DiskLow,
-    /// The node can't make the backups that its settings ask for.
+    /// The node fails to create its scheduled backups.
     BackupFailed,
     /// The leader knows of no readable backup.
     BackupMissing,
@@ -29,7 +30,7 @@ pub enum TroubleKind {
     BackupKeyMissing,
     /// Old backups can't be deleted.
     BackupNotDeleted,
-    /// The host keeps the node from running for much of the time.
+    /// The node's process is stalled for much of the time, because its host doesn't schedule it.
     HostStalls,
     /// A receiver of revocation events does not accept them.
     ReceiverFails,
@@ -86,7 +87,7 @@ impl TroubleKind {
 /// A problem, as described by the affected node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trouble {
-    /// The kind.
+    /// The kind of problem.
     pub kind: TroubleKind,
     /// A description of the problem.
     pub description: String,

@@ -10,7 +10,7 @@ use jeton_core::limits::BATCH_COMMANDS_MAX;
 const SAMPLE_COMMANDS_MIN: usize = 32;
 /// Initial estimate of the apply time per command.
 const INITIAL_NANOS_PER_COMMAND: u64 = 20_000;
-/// How long a batch should take to apply while tenants share the cluster.
+/// Target for the apply time of one batch while several tenants are active.
 const SHARED_BATCH_TIME: Duration = Duration::from_millis(5);
 
 /// Moving average of the apply time per command, in nanoseconds.
@@ -23,7 +23,8 @@ impl Default for ApplySpeed {
 }
 
 impl ApplySpeed {
-    /// Records an applied entry of ordinary commands.
+    /// Updates the average with an entry of `commands` ordinary commands that took `elapsed` to
+    /// apply.
     pub(crate) fn record(&self, commands: usize, elapsed: Duration) {
         if commands >= SAMPLE_COMMANDS_MIN {
             let nanos_per_command =
@@ -59,6 +60,8 @@ mod tests {
             (0..64).for_each(|_| speed.record(commands, elapsed));
             speed.shared_batch_commands()
         };
+
+        // An entry with a single command is too small to be sampled.
         assert_eq!(batch_size_after(1, 1_000), ApplySpeed::default().shared_batch_commands());
         assert_eq!(
             [batch_size_after(100, 0), batch_size_after(100, 10), batch_size_after(100, 1_000)],

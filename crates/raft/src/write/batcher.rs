@@ -2,20 +2,22 @@
 //! follower it forwards them.
 //!
 //! Only the leader forms batches (group commit). A batch starts when fewer than two are in flight.
-//! Commands that arrive meanwhile fill the next one. So the fsync and the round trip in progress
-//! set the pace, and a revocation finds little work ahead of it. While applying keeps up, further
-//! batches start: up to 32 full ones, or as many short ones as fill the round trip to a distant
-//! quorum. Replies go from the applying thread directly into the callers' sinks.
+//! Commands that arrive meanwhile fill the next batch. Batches therefore start as fast as fsyncs
+//! and round trips complete, and few commands are ahead of a new revocation.
+//!
+//! Extra batches may start as long as the state machine keeps up: up to 32 full batches, or as many
+//! small batches as fit into one round trip to a distant quorum. The thread that applies entries
+//! delivers the replies directly to the callers' sinks.
 //!
 //! What can go wrong with a batch, and the result for its callers:
 //!
 //! | openraft's result | the batch was | its commands |
 //! |---|---|---|
-//! | fewer replies than commands | applied until its budget was spent | that remain wait again |
-//! | `ForwardToLeader` (also a fresh leader before its first quorum) | not proposed | wait again |
+//! | fewer replies than commands | applied until its budget was spent | are requeued if unapplied |
+//! | `ForwardToLeader` (also a new leader before its first quorum) | not proposed | are requeued |
 //! | `LogEntryDiscarded` | perhaps proposed | are proposed again under their request ids |
-//! | none, the callback is dropped | perhaps proposed | are answered: outcome unknown |
-//! | none until a caller's deadline | proposed | are answered: deadline exceeded, sent |
+//! | none, the callback is dropped | perhaps proposed | fail: outcome unknown |
+//! | none until a caller's deadline | proposed | fail: deadline exceeded, sent |
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -47,9 +49,10 @@ use crate::types::{Applied, Callback, LogId, Proposal, TypeConfig};
 
 /// Largest number of full batches in flight.
 const BATCHES_MAX: usize = 32;
-/// Interval at which an idle leader proposes an empty entry (a pulse).
+/// Interval at which an idle leader proposes an empty entry.
 const PULSE_INTERVAL: Duration = Duration::from_millis(outages::IDLE_ENTRY_INTERVAL.0);
-/// How often deadlines and debts are checked while commands wait.
+/// Interval at which the batcher rechecks deadlines and tenants' work debts while commands are
+/// pending.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Retry delay for a costly command that was shed from the queue.
 const SHED_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -64,6 +67,7 @@ pub(crate) struct OpenBatches {
 }
 
 struct Batch {
+    /// The commands in log order. A slot becomes `None` when its command's deadline passes.
     pending: Mutex<Vec<Option<PendingCommand>>>,
     tickets: Vec<WorkTicket>,
     earliest_deadline: Instant,
@@ -92,14 +96,17 @@ impl OpenBatches {
             tickets: pending.iter().map(WorkTicket::new).collect(),
             pending: Mutex::new(pending.into_iter().map(Some).collect()),
         });
+
         let batch_id = self.next_id.fetch_add(1, Ordering::Relaxed);
         self.open.lock().insert(batch_id, Arc::clone(&batch));
         (batch_id, batch)
     }
 
+    /// Removes and returns the proposed commands whose deadline has passed.
     fn take_expired(&self, now: Instant) -> Vec<PendingCommand> {
         let is_late = |batch: &&Arc<Batch>| batch.earliest_deadline <= now;
         let late: Vec<_> = self.open.lock().values().filter(is_late).cloned().collect();
+
         let mut out = Vec::new();
         for batch in late {
             for slot in batch.pending.lock().iter_mut() {
@@ -141,18 +148,22 @@ impl Completion {
             self.writes.queue.speed.record(replies.len(), elapsed);
         }
         self.settle_work(replies.len(), &costly);
+
         let mut slots = std::mem::take(&mut *self.batch.pending.lock()).into_iter();
         for (reply, slot) in replies.into_iter().zip(slots.by_ref()) {
             if let Some(pending) = slot {
                 self.writes.reply(pending, Ok(reply));
             }
         }
+
+        // The entry's budget ran out before these commands were applied.
         if slots.len() > 0 {
             self.writes.queue.requeue(slots.flatten().collect());
         }
     }
 
-    /// Accounts for the work of the commands that were costly, or were expected to be.
+    /// Charges tenants for the actual work of the commands that were costly, or were expected to
+    /// be. Only the first `applied_count` commands of the batch were applied.
     fn settle_work(&self, applied: usize, costly: &[(usize, Work)]) {
         let mut costly = costly.iter().peekable();
         for (offset, ticket) in self.batch.tickets.iter().enumerate() {
@@ -168,6 +179,7 @@ impl Completion {
         std::mem::take(&mut *self.batch.pending.lock()).into_iter().flatten().collect()
     }
 
+    /// Removes the batch from those in flight, and wakes the batcher to start the next one.
     fn close(&self) {
         self.writes.open_batches.open.lock().remove(&self.batch_id);
         self.writes.queue.in_flight.fetch_sub(1, Ordering::AcqRel);
@@ -187,15 +199,16 @@ impl Drop for Completion {
     }
 }
 
-/// The batcher's own state.
+/// The state that the batcher's loop carries from one iteration to the next.
 #[derive(Default)]
 struct BatcherState {
-    /// The term that this node leads in.
+    /// The term in which this node is the leader; `None` if it is not the leader.
     leader_term: Option<u64>,
-    /// The earliest time at which an extra batch may start.
+    /// The earliest time at which a batch may start while [`BATCHES_MIN`] are already in flight.
     next_extra_batch_at: Option<Instant>,
-    /// As leader: when to propose an empty entry, unless a batch starts before.
+    /// The time at which this leader proposes an empty entry, unless a batch starts earlier.
     pulse_at: Option<Instant>,
+    /// The stream on which this follower forwards commands to the current leader.
     link: Option<LeaderLink>,
     /// Streams to former leaders with outstanding replies, and when each leader was replaced.
     draining: Vec<(Instant, LeaderLink)>,
@@ -230,10 +243,14 @@ impl Writes {
             if matches!(*health.borrow_and_update(), Health::Failed(_) | Health::Removed(_)) {
                 self.fail_queued();
             }
+
             if self.last_batch_rejected.swap(false, Ordering::AcqRel) {
                 tokio::time::sleep(REJECTION_BACKOFF).await;
                 continue;
             }
+
+            // An idle batcher has no deadlines to check, and needs a timer only for its next empty
+            // entry.
             let next_check = self.next_check(&batcher);
             let wake_at = if self.is_idle(&batcher) { batcher.pulse_at } else { Some(next_check) };
             tokio::select! {
@@ -247,12 +264,14 @@ impl Writes {
         }
     }
 
+    /// Proposes or forwards the queued commands, depending on this node's role.
     async fn step(self: &Arc<Self>, batcher: &mut BatcherState, leadership: &Leadership) {
         batcher.prune_draining_links(self.replica.config().timers.heartbeat);
         if !leadership.is_leader() && batcher.leader_term.take().is_some() {
             self.replica.stamps().set_leader_since(None);
             batcher.pulse_at = None;
         }
+
         match &leadership.role {
             Role::Leader => {
                 batcher.retire_link();
@@ -278,6 +297,8 @@ impl Writes {
         }
     }
 
+    /// Rejects the queued commands that other nodes have forwarded, so that those nodes resend them
+    /// to the leader.
     fn reject_forwarded(&self) {
         let retry_after = REJECTION_BACKOFF;
         self.fail_all(self.queue.take_forwarded(), ProposeError::NotProposed { retry_after });
@@ -298,6 +319,7 @@ impl Writes {
         let (queued, has_full_batch) = self.queue.backlog();
         let may_start =
             has_full_batch || queued > 0 && self.queue.is_quorum_distant.load(Ordering::Relaxed);
+
         let extra_batch_at = batcher.next_extra_batch_at.filter(|at| *at > now && may_start);
         extra_batch_at.map_or(now + EXPIRY_CHECK_INTERVAL, |at| at.min(now + EXPIRY_CHECK_INTERVAL))
     }
@@ -305,13 +327,15 @@ impl Writes {
     fn fail_expired(&self, batcher: &BatcherState) {
         let now = Instant::now();
         self.fail_all(self.queue.take_expired(now), ProposeError::DeadlineExceeded { sent: false });
+
         let sent = self.open_batches.take_expired(now).into_iter();
         let sent = sent.chain(batcher.links().flat_map(|link| link.take_expired(now)));
         self.fail_all(sent, ProposeError::DeadlineExceeded { sent: true });
     }
 
-    /// Whether one more batch may start. It only helps while entries wait for the network. If
-    /// they wait to be applied, it would just be in the way of later revocations.
+    /// Whether a batch may start in addition to the usual [`BATCHES_MIN`]. An extra batch only
+    /// helps if the network is the bottleneck. If committed entries are waiting to be applied, it
+    /// would just delay later revocations.
     fn can_start_extra_batch(&self, batcher: &BatcherState) -> bool {
         let committed =
             self.replica.raft().metrics().borrow_watched().local_committed.map(|id| id.index());
@@ -319,6 +343,7 @@ impl Writes {
             && committed.unwrap_or_default() <= self.replica.applied_index() + 1
     }
 
+    /// Proposes batches from the queue until it is empty, or no further batch may start.
     async fn propose_queued(self: &Arc<Self>, batcher: &mut BatcherState) {
         let window = self.replica.distances().window(BATCHES_MIN);
         self.queue.is_quorum_distant.store(window.capacity > BATCHES_MIN, Ordering::Relaxed);
@@ -332,14 +357,18 @@ impl Writes {
             if queued == 0 || !can_start || self.last_batch_rejected.load(Ordering::Acquire) {
                 return;
             }
+
             let now = Instant::now();
-            // The voters report as soon as they know this leader, and that wakes the batcher.
+            // There is no timestamp until a majority has reported its clocks. The voters report as
+            // soon as they know this leader, and their reports wake the batcher.
             let Some(stamp) = self.replica.stamp(now) else { return };
+
             let (batch, shed) = self.queue.take_paced(now, || self.replica.state().is_backlogged());
             self.fail_all(shed, ProposeError::Overloaded { retry_after: SHED_RETRY_DELAY });
             if batch.is_empty() {
                 return;
             }
+
             let mut batch = self.filter_by_disk_space(batch);
             self.decline_late(&mut batch);
             if !batch.is_empty() {
@@ -352,18 +381,20 @@ impl Writes {
         }
     }
 
-    /// Proposes an empty entry if this leader is idle, because the state machine takes a gap in the
-    /// log for an [outage](outages). No setting may turn this off: idle time would then extend the
-    /// grace of stolen tokens.
+    /// Proposes an empty entry if this leader is idle, because the state machine treats a time gap
+    /// between entries as an [outage](outages). No setting may turn this off: outages extend the
+    /// grace of spent tokens, so idle time would keep stolen tokens usable.
     async fn pulse(self: &Arc<Self>, batcher: &mut BatcherState) {
         let now = Instant::now();
         if now < *batcher.pulse_at.get_or_insert(now + PULSE_INTERVAL) {
             return;
         }
         batcher.pulse_at = Some(now + PULSE_INTERVAL);
+
         let is_needed = self.replica.progress().levels.in_force() >= Level::OF_INTERRUPTED_GRACE
             && !Fault::MissingPulse.is_planted();
-        // An open batch means that commits have stalled, which must leave a gap in the log.
+        // A batch that is still in flight means that commits have stalled. That is a real outage,
+        // so an empty entry must not hide it.
         let is_serving = self.open_batches.is_empty()
             && self.replica.leads_and_serves()
             && self.replica.health() != Health::Stopping
@@ -377,27 +408,31 @@ impl Writes {
     }
 
     async fn propose_batch(self: &Arc<Self>, mut batch: Vec<PendingCommand>, stamp: UnixMs) {
-        // Read after the last command has arrived, however long this thread was paused before.
-        // Otherwise a lease could begin before it was requested, and end before its holder's
-        // deadline.
+        // Read the clock again, after the batch's last command has arrived, because this thread may
+        // have been paused since the previous reading. With an older time, a lease could begin
+        // before it was requested, and expire earlier than its holder expects.
         let now = Instant::now();
         for pending in &mut batch {
             pending.update_age(now);
         }
+
         let entry = Arc::new(CoreEntry {
             stamp,
             lease_advance: self.replica.stamps().lease_advance(now),
             commands: batch.iter().map(|pending| Arc::clone(&pending.command)).collect(),
         });
+
         self.batches.fetch_add(1, Ordering::Relaxed);
         self.commands.fetch_add(batch.len() as u64, Ordering::Relaxed);
         self.queue.in_flight.fetch_add(1, Ordering::AcqRel);
+
         let (batch_id, batch) = self.open_batches.start(batch);
         let mut proposal = Proposal::from(entry);
         if self.replica.promises().have_listeners() {
             let batch = Arc::clone(&batch);
             proposal.appended = Some(Arc::new(move |entry| batch.report_locations(entry)));
         }
+
         let completion = Completion {
             writes: Arc::clone(self),
             proposed_at: now,
@@ -409,7 +444,7 @@ impl Writes {
         // An error means that openraft has stopped. Dropping the callback has already failed the
         // batch's commands.
         if let Err(error) = self.replica.raft().client_write_ff(proposal, Some(callback)).await {
-            tracing::debug!(%error, "nothing can be proposed any more");
+            tracing::debug!(%error, "can't propose the batch: consensus has stopped");
         }
     }
 
@@ -419,6 +454,7 @@ impl Writes {
         if self.space.full_disk_node().is_none() {
             return batch;
         }
+
         let mut accepted = Vec::with_capacity(batch.len());
         for pending in batch {
             match self.space.disk_full_error(&pending) {

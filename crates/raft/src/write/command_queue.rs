@@ -39,7 +39,8 @@ const QUEUE_COMMANDS_MAX: usize = 65_536;
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Lanes below their fair share are shed only once the queue reaches this multiple of its capacity.
 const OVERCOMMIT_FACTOR: usize = 2;
-/// A batch starts whenever fewer than this many are in flight.
+/// Number of batches that may always be in flight. Further batches start only under extra
+/// conditions.
 pub(crate) const BATCHES_MIN: usize = 2;
 /// Maximum size of a command: the largest record value, plus headroom.
 const COMMAND_BYTES_MAX: usize = 512 * 1024;
@@ -53,7 +54,7 @@ pub(crate) struct PendingCommand {
     pub(crate) bytes: usize,
     /// The level that must be in force before the command may be proposed.
     pub(crate) level: Level,
-    /// The time up to which the request's age is counted.
+    /// When the request's age was last updated. See [`Self::update_age`].
     pub(crate) age_updated_at: Instant,
     /// Upper bound on the delay from stalls of this node, which the request's age does not include.
     pub(crate) stall_delay: DurationMs,
@@ -68,9 +69,9 @@ pub(crate) struct PendingCommand {
     pub(crate) origin: Option<NodeId>,
     /// See [`ReplySink::caller`].
     pub(crate) caller: u64,
-    /// The key of the duplicate rotations that wait for this command.
+    /// If this command is a rotation, the key under which its duplicates wait for it.
     pub(crate) group: Option<RotationKey>,
-    /// The command was sent before, and the outcome is unknown.
+    /// Whether an earlier attempt to propose or forward the command had an unknown outcome.
     pub(crate) in_doubt: bool,
     /// The estimated work that was charged to the tenant when the command joined a batch.
     pub(crate) prepaid: Work,
@@ -91,6 +92,7 @@ impl PendingCommand {
         let group = None;
         let in_doubt = false;
         let prepaid = Work::NONE;
+
         Self {
             command,
             bytes,
@@ -110,13 +112,16 @@ impl PendingCommand {
         }
     }
 
-    /// Sends the reply. A command in doubt may have taken effect at an earlier attempt. So a
-    /// later attempt must not report that it was not proposed, or was refused for a reason that may
-    /// not have applied to the first one.
+    /// Delivers the result to the command's sink.
+    ///
+    /// If the command is `in_doubt`, an earlier attempt may have taken effect. An error or a
+    /// transient refusal from the retry would falsely suggest that nothing happened, so it is
+    /// replaced by an error that leaves the outcome open.
     pub(crate) fn reply(self, result: Result<Reply, ProposeError>) {
         let is_transient = |refusal: &Refusal| {
             matches!(refusal, Refusal::RateLimited { .. } | Refusal::StaleRequest)
         };
+
         let result = match result {
             result if !self.in_doubt => result,
             Ok(reply) if !reply.outcome.as_ref().is_err_and(is_transient) => Ok(reply),
@@ -134,12 +139,14 @@ impl PendingCommand {
         if held_ms == 0 || self.command.request.is_none() {
             return;
         }
+
+        // Advance by whole milliseconds, so that the next update includes the remaining fraction.
         self.age_updated_at += Duration::from_millis(held_ms);
         Arc::make_mut(&mut self.command).add_age(DurationMs(held_ms));
     }
 }
 
-/// The fields that make two rotations equal.
+/// Identifies duplicate rotations: two rotations are duplicates if all these fields are equal.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct RotationKey {
     tenant: TenantId,
@@ -149,8 +156,8 @@ pub(crate) struct RotationKey {
 }
 
 impl Hash for RotationKey {
-    /// The digest is random, and represents the whole token and its tenant. The presenter can
-    /// choose the other fields.
+    /// Hashes the token's random digest in place of the whole token and its tenant. The client and
+    /// the binding are hashed, too, because a caller could otherwise vary them to cause collisions.
     fn hash<H: Hasher>(&self, state: &mut H) {
         let (Presented::Native(PresentedToken { digest, .. }) | Presented::Opaque(digest)) =
             self.token;
@@ -186,18 +193,19 @@ pub(crate) fn is_urgent(command: &Command) -> bool {
 #[derive(Default)]
 struct Queue {
     lanes: Lanes,
+    /// For each pending rotation, the group of duplicates that wait for its result.
     groups: HashMap<RotationKey, Vec<PendingCommand>>,
-    /// Number of commands in groups, and their bytes.
+    /// Total number of duplicate rotations in `groups`. `grouped_bytes` is their total size.
     grouped: usize,
     grouped_bytes: usize,
-    /// No waiting command has an earlier deadline.
+    /// A lower bound for the deadlines of all waiting commands, which avoids needless scans.
     earliest_deadline: Option<Instant>,
     closed: bool,
     /// Capacity in bytes. Defaults to [`QUEUE_BYTES_MAX`].
     bytes_max: Option<usize>,
 }
 
-/// The queue of a node.
+/// A node's queue of commands that wait to be proposed or forwarded.
 #[derive(Default)]
 pub(crate) struct CommandQueue {
     queue: Mutex<Queue>,
@@ -205,8 +213,8 @@ pub(crate) struct CommandQueue {
     pub(crate) wakeup: Notify,
     /// Number of proposed batches that have not completed.
     pub(crate) in_flight: AtomicUsize,
-    /// Whether the quorum is distant, which allows more than [`BATCHES_MIN`] short batches in
-    /// flight.
+    /// Whether the round trip to a quorum is so long that more than [`BATCHES_MIN`] small batches
+    /// may be in flight.
     pub(crate) is_quorum_distant: AtomicBool,
     pub(crate) speed: ApplySpeed,
 }
@@ -228,6 +236,8 @@ impl CommandQueue {
             pending.reply(Err(error));
             return;
         }
+
+        // A duplicate joins the group of the pending rotation. A first rotation opens a new group.
         if let Some(key) = key {
             queue.record_deadline(pending.deadline);
             let bytes = pending.bytes;
@@ -241,7 +251,9 @@ impl CommandQueue {
             pending.group = Some(key);
         }
         queue.push_back(pending);
-        // Read under the lock: a batch that completes meanwhile wakes the batcher itself.
+
+        // Read `in_flight` while holding the lock. If a batch completes after this read, its
+        // completion wakes the batcher, so no wakeup is lost.
         let wake = self.in_flight.load(Ordering::Acquire) < BATCHES_MIN
             || queue.has_full_batch()
             || self.is_quorum_distant.load(Ordering::Relaxed);
@@ -261,15 +273,17 @@ impl CommandQueue {
         self.wakeup.notify_one();
     }
 
-    /// Takes the next commands to forward: at most `commands_max` and about `bytes_max` bytes, at
-    /// least one.
+    /// Takes the next commands to forward, up to `commands_max` commands and `bytes_max` bytes. The
+    /// first command is always taken, even if it exceeds the limits.
     pub(crate) fn take(&self, commands_max: usize, bytes_max: usize) -> Vec<PendingCommand> {
         self.queue.lock().lanes.take(commands_max, bytes_max)
     }
 
-    /// Takes the next batch to propose, which may be empty while costly commands wait. Also returns
-    /// the costly commands that have waited too long, and must be refused. While the state
-    /// `is_crowded`, revocations are the only costly commands that it takes.
+    /// Returns the next batch to propose, and the costly commands that have waited too long and
+    /// must be shed. The batch may be empty if only throttled commands are queued.
+    ///
+    /// If `is_state_backlogged` returns true, the state is short of memory, and the batch gets no
+    /// costly commands except revocations.
     pub(crate) fn take_paced(
         &self,
         now: Instant,
@@ -278,12 +292,13 @@ impl CommandQueue {
         self.queue.lock().lanes.take_paced(now, &self.speed, is_crowded)
     }
 
-    /// Accounts for the work of a proposed command; `None` if it was not applied.
+    /// Charges the tenant for the actual work of a command instead of the estimate. `work` is
+    /// `None` if the command was not applied.
     pub(crate) fn settle(&self, ticket: &WorkTicket, work: Option<Work>) {
         self.queue.lock().lanes.pacer.settle(ticket, work, Instant::now());
     }
 
-    /// Whether any other tenant has submitted commands recently.
+    /// Whether a tenant other than `tenant` has submitted commands recently.
     pub(crate) fn has_other_tenant(&self, tenant: &TenantId) -> bool {
         self.queue.lock().lanes.pacer.tenants.has_other_than(tenant, Instant::now())
     }
@@ -309,8 +324,12 @@ impl CommandQueue {
         if queue.earliest_deadline.is_none_or(|earliest_deadline| earliest_deadline > now) {
             return Vec::new();
         }
+
+        // `drain_where` recomputes the earliest deadline of the commands that stay in the lanes.
         queue.earliest_deadline = None;
         let mut removed = queue.drain_where(|pending| pending.deadline <= now);
+
+        // Remove the expired duplicates, too, and recount those that remain.
         let mut earliest_deadline = queue.earliest_deadline;
         let mut grouped = 0;
         let mut grouped_bytes = 0;
@@ -321,6 +340,7 @@ impl CommandQueue {
             earliest_deadline =
                 group.iter().map(|pending| pending.deadline).chain(earliest_deadline).min();
         }
+
         queue.grouped = grouped;
         queue.grouped_bytes = grouped_bytes;
         queue.earliest_deadline = earliest_deadline;
@@ -347,6 +367,7 @@ impl CommandQueue {
 }
 
 impl Queue {
+    /// Checks that the queue is open and has capacity for the command.
     fn admit(
         &self,
         pending: &PendingCommand,
@@ -360,6 +381,7 @@ impl Queue {
             let max = COMMAND_BYTES_MAX;
             return Err(ProposeError::TooLarge { bytes, max });
         }
+
         let bytes_max = self.bytes_max.unwrap_or(QUEUE_BYTES_MAX);
         let is_full = |factor| {
             self.lanes.len + self.grouped >= QUEUE_COMMANDS_MAX * factor
@@ -374,6 +396,7 @@ impl Queue {
                     bytes_max * OVERCOMMIT_FACTOR,
                 )
         };
+
         if is_full(1) && (is_full(OVERCOMMIT_FACTOR) || !is_below_share()) {
             return Err(ProposeError::Overloaded { retry_after: Duration::from_millis(100) });
         }
@@ -401,6 +424,7 @@ impl Queue {
         self.lanes.push_front(pending);
     }
 
+    /// Removes and returns the commands in the lanes for which `should_remove` is true.
     fn drain_where(
         &mut self,
         should_remove: impl Fn(&PendingCommand) -> bool,
@@ -416,15 +440,18 @@ impl Queue {
                 retained.push(pending);
             }
         }
+
         for pending in retained {
             self.push_back(pending);
         }
+
         // If a group has lost its first rotation, queue the next duplicate in its place.
         for key in orphaned_keys {
             let mut orphans = self.groups.remove(&key).unwrap_or_default();
             if orphans.is_empty() {
                 continue;
             }
+
             let mut replacement = orphans.remove(0);
             self.grouped -= 1;
             self.grouped_bytes -= replacement.bytes;
@@ -432,6 +459,7 @@ impl Queue {
             self.groups.insert(key, orphans);
             self.push_back(replacement);
         }
+
         removed
     }
 }
@@ -500,6 +528,7 @@ mod tests {
         let revoke = RevokeFamily { family: FamilyId([0; 16]), reason: None };
         let revoke = command_with_id(tenant("loud"), Operation::RevokeFamily(revoke));
         queue.push(pending_command(revoke, 100, LONG_TIMEOUT), true);
+
         assert_eq!(tags(&queue.take(10, usize::MAX)), [100, 0, 9, 1, 2, 3]);
         assert_eq!(queue.backlog().0, 0);
     }
@@ -513,6 +542,7 @@ mod tests {
     async fn revocation_flood_does_not_delay_or_shed_other_tenants_revocations() {
         let queue = CommandQueue::default();
         let replies = Arc::<RecordingSink>::default();
+        // Each command's tag is its tenant's `count`, so the quiet tenant's revocation has tag 1.
         for (tenant_name, count) in [("loud", OVERCOMMIT_FACTOR * QUEUE_COMMANDS_MAX), ("quiet", 1)]
         {
             replies.0.lock().clear();
@@ -522,6 +552,7 @@ mod tests {
                 queue.push(next, true);
             }
         }
+
         assert!(replies.0.lock().is_empty());
         assert_eq!(tags(&queue.take(2, usize::MAX))[1], 1);
     }
@@ -536,12 +567,14 @@ mod tests {
             queue.push(large, false);
         }
         assert!(!std::mem::take(&mut *replies.0.lock()).is_empty());
+
         queue.push(rotation_from_caller(2, 0, &replies), false);
         assert!(replies.0.lock().is_empty());
     }
 
-    /// Returns a queue with three rotations of the tenant "loud", which has just spent a whole
-    /// budget. `previous_tenant` submitted the command before them.
+    /// Returns a queue with three rotations of the tenant "loud", whose previous rotation has used
+    /// a whole budget. `previous_tenant` was active before: if it is another tenant, the cluster
+    /// counts as shared and "loud" is in debt.
     fn after_costly_rotation(previous_tenant: &str) -> CommandQueue {
         let queue = CommandQueue::default();
         queue.push(pending_command(revocation(previous_tenant), 0, LONG_TIMEOUT), true);
@@ -549,6 +582,7 @@ mod tests {
         for tag in 0..3 {
             queue.push(pending_command(rotation("loud", tag), u64::from(tag), LONG_TIMEOUT), true);
         }
+
         queue.settle(
             &WorkTicket::new(&pending_command(rotation("loud", 9), 9, LONG_TIMEOUT)),
             Some(Work::COMMAND),
@@ -565,12 +599,13 @@ mod tests {
         assert_eq!(tags(&queue.take_paced(now, || false).0), [8, 7]);
         assert!(queue.take_paced(now, || false).0.is_empty());
 
+        // A second later the debt is repaid, but a backlogged state still blocks costly commands.
         let later = now + Duration::from_secs(1);
         queue.push(pending_command(rotation("quiet", 6), 6, LONG_TIMEOUT), true);
-        assert_eq!(tags(&queue.take_paced(later, || true).0), [6], "memory is short");
+        assert_eq!(tags(&queue.take_paced(later, || true).0), [6], "the state is backlogged");
         queue.push(pending_command(rotation("quiet", 5), 5, LONG_TIMEOUT), true);
         assert_eq!(tags(&queue.take_paced(later, || false).0), [5, 0]);
-        assert!(queue.take_paced(later, || false).0.is_empty(), "its estimate is paid in advance");
+        assert!(queue.take_paced(later, || false).0.is_empty(), "prepaid work must throttle again");
     }
 
     #[tokio::test(start_paused = true)]
@@ -587,6 +622,8 @@ mod tests {
             tokio::time::advance(Duration::from_millis(400)).await;
             queue.take_paced(Instant::now(), || false).0
         };
+
+        // The second command has to wait until the work of the first is settled.
         let first = next(1).await;
         assert_eq!((tags(&first), tags(&next(2).await)), (vec![1], vec![]));
         queue.settle(&WorkTicket::new(&first[0]), Some(Work::NONE));
@@ -608,6 +645,8 @@ mod tests {
         for tag in 3..100 {
             queue.push(pending_command(rotation("loud", tag), u64::from(tag), LONG_TIMEOUT), true);
         }
+
+        // Each cheap command halves the estimate, so the batches grow quickly.
         let mut rounds = 0;
         while queue.backlog().0 > 0 {
             for taken in queue.take_paced(Instant::now(), || false).0 {
@@ -621,6 +660,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn costly_commands_are_shed_before_their_deadline() {
         let queue = after_costly_rotation("quiet");
+        // Four fifths of the timeout have passed, and commands are shed after three quarters.
         let (batch, shed) =
             queue.take_paced(Instant::now() + LONG_TIMEOUT - LONG_TIMEOUT / 5, || false);
         assert_eq!((tags(&batch), tags(&shed)), (vec![0], vec![1, 2]));
@@ -632,6 +672,8 @@ mod tests {
         (0..2_000)
             .for_each(|_| queue.push(pending_command(revocation("loud"), 0, LONG_TIMEOUT), true));
         assert_eq!(queue.take_paced(Instant::now(), || false).0.len(), limits::BATCH_COMMANDS_MAX);
+
+        // A second tenant makes the cluster shared.
         queue.push(pending_command(rotation("quiet", 1), 1, LONG_TIMEOUT), true);
         let batch = tags(&queue.take_paced(Instant::now(), || false).0);
         assert!(batch.len() <= queue.speed.shared_batch_commands(), "{}", batch.len());
@@ -664,13 +706,15 @@ mod tests {
         for tag in 0..=QUEUE_COMMANDS_MAX as u64 {
             queue.push(rotation_from_caller(1, tag, &replies), false);
         }
-        assert_eq!(std::mem::take(&mut *replies.0.lock()).len(), 1, "it has the whole queue");
+        assert_eq!(std::mem::take(&mut *replies.0.lock()).len(), 1, "only the excess is shed");
+
         queue.push(rotation_from_caller(2, 0, &replies), false);
-        assert!(replies.0.lock().is_empty(), "another one is taken in");
+        assert!(replies.0.lock().is_empty(), "a second caller must be admitted");
+
         for tag in 0..QUEUE_COMMANDS_MAX as u64 {
             queue.push(rotation_from_caller(2, tag, &replies), false);
         }
-        assert!(!replies.0.lock().is_empty(), "up to its share");
+        assert!(!replies.0.lock().is_empty(), "commands above its fair share must be shed");
     }
 
     #[tokio::test]
@@ -691,11 +735,13 @@ mod tests {
             queue.push(pending_command(rotation("a", 7), tag, LONG_TIMEOUT), true);
         }
         queue.push(pending_command(rotation("a", 8), 3, LONG_TIMEOUT), true);
+
         let batch = queue.take(10, usize::MAX);
         assert_eq!(tags(&batch), [0, 3]);
+
         let key = batch[0].group.clone().unwrap();
         assert_eq!(tags(&queue.take_group(&key)), [1, 2]);
-        assert!(queue.take_group(&key).is_empty(), "they are let go once");
+        assert!(queue.take_group(&key).is_empty(), "duplicates must be returned only once");
     }
 
     #[tokio::test]
@@ -715,6 +761,7 @@ mod tests {
         queue.push(pending_command(rotation("a", 7), 0, Duration::ZERO), true);
         queue.push(pending_command(rotation("a", 7), 1, LONG_TIMEOUT), true);
         queue.push(pending_command(rotation("a", 7), 2, LONG_TIMEOUT), true);
+
         assert_eq!(tags(&queue.take_expired(Instant::now())), [0]);
         let batch = queue.take(10, usize::MAX);
         assert_eq!(tags(&batch), [1]);
@@ -731,9 +778,11 @@ mod tests {
             next.sink = Arc::clone(&sink);
             queue.push(next, true);
         }
+
         let shed = std::mem::take(&mut *replies.0.lock());
         assert_eq!(shed.len(), 1);
         assert!(matches!(shed[0].1, Err(ProposeError::Overloaded { .. })));
+
         let revoke = RevokeFamily { family: FamilyId([0; 16]), reason: None };
         let mut urgent = pending_command(
             command_with_id(tenant("a"), Operation::RevokeFamily(revoke)),
@@ -753,7 +802,9 @@ mod tests {
         if let Operation::Rotate(rotate) = &mut large.operation {
             rotate.seal = vec![0; limits::SEAL_BYTES_MAX].into();
         }
+
         let fit = QUEUE_BYTES_MAX as u64 / limits::SEAL_BYTES_MAX as u64;
+        // The second round shows that taking a group frees its bytes.
         for round in 0..2 {
             for tag in 0..=fit {
                 let mut next = pending_command(large.clone(), tag, LONG_TIMEOUT);
@@ -761,9 +812,10 @@ mod tests {
                 queue.push(next, true);
             }
             assert!(!std::mem::take(&mut *replies.0.lock()).is_empty(), "{round}: none was shed");
+
             let first = queue.take(2, usize::MAX).remove(0);
             let duplicates = queue.take_group(first.group.as_ref().unwrap());
-            assert!(duplicates.len() as u64 > fit / 2, "{round}: room came back");
+            assert!(duplicates.len() as u64 > fit / 2, "{round}: capacity was not freed");
         }
     }
 
@@ -792,9 +844,11 @@ mod tests {
             let at = jeton_core::ids::UnixMs(1);
             Ok(Reply { position, at, outcome: Err(refusal) })
         };
+
         let late = |sent| Err(ProposeError::DeadlineExceeded { sent });
         let limited = refused(Refusal::RateLimited { retry_after: DurationMs(1) });
         let settled = refused(Refusal::NotFound);
+
         assert_eq!(delivered_result(true, late(false)), late(true));
         assert_eq!(delivered_result(true, settled.clone()), settled);
         for transient in [limited, Err(ProposeError::Shutdown)] {
@@ -809,6 +863,7 @@ mod tests {
         queue.push(pending_command(rotation("a", 1), 0, LONG_TIMEOUT), true);
         queue.push(pending_command(rotation("a", 1), 1, LONG_TIMEOUT), true);
         assert_eq!(queue.close().len(), 2);
+
         let replies = Arc::new(RecordingSink::default());
         let mut late = pending_command(rotation("a", 1), 2, LONG_TIMEOUT);
         late.sink = replies.clone();

@@ -1,11 +1,11 @@
 //! The free space of the cluster's disks, and which commands are refused while there is too little.
 //!
-//! The log and the checkpoints leave enough free space for the next base, since without it no space
-//! is ever reclaimed. When they can't go on:
+//! The log and the checkpoints leave enough free space for the next base file, because space is
+//! only reclaimed by writing one. A disk counts as full when they can't grow any further:
 //!
 //! | full disk | effect |
 //! |---|---|
-//! | the leader's | it accepts only revocations, and hands over to a voter that has room |
+//! | the leader's | it accepts only revocations, and hands over to a voter that has space |
 //! | enough voters' to prevent a quorum | the leader accepts only revocations |
 //! | a follower's | it accepts entries until its log is full except for a reserve; then it lags |
 //!
@@ -47,18 +47,18 @@ pub(crate) struct DiskFullPeriod {
 /// Tracks the free disk space of this node and the other members.
 pub(crate) struct DiskSpace {
     replica: Arc<Replica>,
-    /// Whether the disk has no room for the next segment of this node's log.
+    /// Whether the disk lacks the space for the next segment of this node's log.
     log_full: watch::Sender<bool>,
     /// Free bytes on this node's disk at the last check; `u64::MAX` if unknown.
     free: AtomicU64,
-    /// This node's disk is full, and purging did not help.
+    /// Whether this node's disk is full, even after the log was purged.
     full: AtomicBool,
-    /// A voter whose full disk prevents a majority; 0: none.
+    /// The id of a voter whose full disk prevents a quorum for writes, or 0 if there is none.
     blocking_voter: AtomicU64,
 }
 
 impl DiskSpace {
-    /// `log_full` comes from [`watch_log`].
+    /// Creates the tracker. `log_full` is the channel that [`watch_log`] returns.
     pub(crate) fn new(replica: &Arc<Replica>, log_full: watch::Sender<bool>) -> Arc<Self> {
         let free = u64::MAX.into();
         let full = false.into();
@@ -66,17 +66,17 @@ impl DiskSpace {
         Arc::new(Self { replica: Arc::clone(replica), log_full, free, full, blocking_voter })
     }
 
-    /// Notifies when the log runs out of room, and when it has room again.
+    /// Returns a receiver whose value is true while the log is out of disk space.
     pub(crate) fn watch_log_full(&self) -> watch::Receiver<bool> {
         self.log_full.subscribe()
     }
 
-    /// Free bytes on this node's disk; `None`: unknown.
+    /// Returns the free bytes on this node's disk, or `None` if they are unknown.
     pub(crate) fn free(&self) -> Option<u64> {
         Some(self.free.load(Ordering::Relaxed)).filter(|free| *free != u64::MAX)
     }
 
-    /// Whether this node's disk is full, and purging did not help.
+    /// Whether this node's disk is full, even after the log was purged.
     pub(crate) fn is_full(&self) -> bool {
         self.full.load(Ordering::Acquire)
     }
@@ -91,10 +91,12 @@ impl DiskSpace {
         self.blocking_voter.store(blocking_voter.unwrap_or(0), Ordering::Release);
     }
 
-    /// Returns the error if a command must be refused for lack of space: a leader has to find room
-    /// for it on a majority's disks. Revocations may use the rest of the log's last segment. Their
-    /// sweeps may not: all that they mark would stay in the memory of nodes that can't write
-    /// checkpoints, and full memory stops applying.
+    /// Returns an error if this node leads and must refuse the command, because its own disk is
+    /// full or no majority has space.
+    ///
+    /// Revocations are accepted as long as they fit into the log's last segment. Their sweeps are
+    /// refused: a node with a full disk can't write checkpoints, so the swept rows would fill its
+    /// memory until it stops applying entries.
     pub(super) fn disk_full_error(&self, pending: &PendingCommand) -> Option<ProposeError> {
         let node = self.full_disk_node().filter(|_| self.replica.leads())?;
         let refused =
@@ -107,7 +109,8 @@ impl DiskSpace {
         self.replica.log().is_disk_full() || self.is_full()
     }
 
-    /// The node whose full disk prevents writes: this one or, if this node leads, a voter.
+    /// Returns the node whose full disk prevents writes. That is this node or, if this node is the
+    /// leader, possibly another voter.
     pub(crate) fn full_disk_node(&self) -> Option<NodeId> {
         if self.is_out_of_space() {
             return Some(self.replica.id());
@@ -116,7 +119,7 @@ impl DiskSpace {
         (blocking_voter != 0 && self.replica.leads()).then_some(blocking_voter)
     }
 
-    /// Measures the free space.
+    /// Measures and stores the free space on the data directory's disk.
     pub(crate) fn measure(&self) {
         // Unknown free space counts as enough.
         let free =
@@ -132,17 +135,20 @@ impl DiskSpace {
         {
             return;
         }
+
         let is_full = period.since.is_some();
         if self.full.swap(is_full, Ordering::AcqRel) == is_full {
             return;
         }
+
         if !is_full {
             if std::mem::take(&mut period.is_logged) {
-                tracing::info!("the disk has room again");
+                tracing::info!("the disk has free space again");
             }
         } else if period.logged_at.is_none_or(|at| at.elapsed() >= DISK_FULL_LOG_INTERVAL) {
             period.logged_at = Some(Instant::now());
             period.is_logged = true;
+
             let config = self.replica.config();
             let left_free = self.replica.state().reserved_disk_bytes();
             let dir = config.data_dir.display();
@@ -150,7 +156,7 @@ impl DiskSpace {
             let free_mib = self.replica.disk().free_bytes(&config.data_dir).unwrap_or(0) >> 20;
             let needed_mib = (needed >> 20) + 1;
             tracing::error!(%dir, free_mib, needed_mib, "the disk is full: this node serves reads \
-                and revocations until there is room");
+                and revocations until there is free space");
         }
     }
 
@@ -190,7 +196,7 @@ fn find_blocking_voter(
     full.next().copied().filter(|_| quorum_reports && !quorum_has_space)
 }
 
-/// Returns a channel on which the log reports whether it has run out of room.
+/// Returns a channel on which the log reports whether it has run out of disk space.
 pub(crate) fn watch_log(log: &RaftLog) -> watch::Sender<bool> {
     let log_full = watch::Sender::new(false);
     let sender = log_full.clone();

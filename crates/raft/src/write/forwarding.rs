@@ -1,10 +1,12 @@
 //! Command forwarding from a follower to the leader, on both the sending and the receiving side.
 //!
-//! A follower sends waiting commands at once, in order, on one stream, and remembers them until
-//! they are answered. When the stream breaks or another node leads, it sends the unanswered ones
-//! again under their request ids, from which the new leader knows whether they took effect. The
-//! leader queues forwarded commands like those of its own clients, and answers on the same stream.
-//! A distant follower may [compute a reply itself](crate::store::awaited_replies) before that.
+//! A follower sends queued commands at once, in order, on one stream, and keeps them until their
+//! replies arrive. When the stream breaks or the leader changes, it resends the commands without a
+//! reply. Their request ids let the new leader recognize commands that have already taken effect.
+//!
+//! The leader queues forwarded commands like those of its own clients, and replies on the same
+//! stream. A distant follower may [compute a reply itself](crate::store::awaited_replies) before
+//! the leader's reply arrives.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -45,13 +47,15 @@ struct PendingForwards {
     pending: Mutex<HashMap<u64, PendingCommand>>,
     next_tag: AtomicU64,
     is_broken: AtomicBool,
-    /// Only in debug builds: the replies that this node has computed, until the leader's arrive.
+    /// The replies that this node has computed itself. Only debug builds store them, to compare
+    /// them with the leader's replies.
     local_replies: Mutex<HashMap<u64, Reply>>,
 }
 
 impl PendingForwards {
-    /// Delivers a reply that this node has computed, unless the leader would delay it for local
-    /// checks.
+    /// Delivers a reply that this node has computed, without waiting for the leader's reply. Does
+    /// nothing for a revocation that must wait for local checks, because the leader does that
+    /// waiting.
     fn reply_early(&self, tag: u64, reply: Reply) {
         let Some(writes) = self.writes.upgrade() else { return };
         let can_reply_early = |queued: &PendingCommand| {
@@ -61,6 +65,7 @@ impl PendingForwards {
             Entry::Occupied(pending) if can_reply_early(pending.get()) => pending.remove(),
             _ => return,
         };
+
         if cfg!(debug_assertions) {
             self.local_replies.lock().insert(tag, reply.clone());
         }
@@ -84,11 +89,13 @@ impl LeaderLink {
         pending.extract_if(|_, pending| pending.deadline <= now).map(|(_, late)| late).collect()
     }
 
-    /// Sends a batch; `false` if the stream can't be used any more.
+    /// Sends a batch to the leader. Returns `false` if the stream can't be used any more.
     async fn send(&self, batch: Vec<PendingCommand>) -> bool {
         let now = Instant::now();
         let count = batch.len() as u64;
         let first_tag = self.sent.next_tag.fetch_add(count, Ordering::Relaxed);
+
+        // Register the commands before sending them, so that every reply finds its command.
         let mut commands = Vec::with_capacity(batch.len());
         {
             let mut sent = self.sent.pending.lock();
@@ -104,11 +111,12 @@ impl LeaderLink {
                 sent.insert(tag, pending);
             }
         }
+
         match tokio::time::timeout(SEND_TIMEOUT, self.stream.send(commands)).await {
             Ok(Ok(())) => true,
             Ok(Err(_)) => {
-                // Nothing of this batch was sent. If the stream was abandoned meanwhile, its
-                // callers already have their replies.
+                // No command of this batch was sent, so requeue them. If the stream was closed
+                // meanwhile, `on_closed` has already removed and handled them.
                 let unsent: Vec<PendingCommand> = {
                     let mut sent = self.sent.pending.lock();
                     (first_tag..first_tag + count).filter_map(|tag| sent.remove(&tag)).collect()
@@ -118,14 +126,16 @@ impl LeaderLink {
                 }
                 false
             }
+            // After a timeout, the commands are in doubt. Dropping the link handles them.
             Err(_) => false,
         }
     }
 }
 
 impl Drop for LeaderLink {
-    /// The leader has changed, or the node is stopping.
+    /// Retries or fails the outstanding commands, for example after a leader change or at shutdown.
     fn drop(&mut self) {
+        // `true`: the commands may have reached the leader.
         self.sent.on_closed(true);
     }
 }
@@ -138,9 +148,12 @@ impl ForwardSink for PendingForwards {
         {
             assert_eq!(local_reply, *reply, "the leader's reply differs from this node's");
         }
-        // Already answered if its deadline has passed, or if this node has applied it first.
+
+        // The command is gone if its deadline has passed, or if this node has computed the reply
+        // itself.
         let Some(pending) = self.pending.lock().remove(&tag) else { return };
         let Some(writes) = self.writes.upgrade() else { return };
+
         match result {
             Err(ProposeError::NotProposed { .. }) => writes.requeue_rejected(vec![pending]),
             Err(ProposeError::Unknown { why }) => writes.retry_in_doubt(vec![pending], why),
@@ -163,6 +176,7 @@ impl ForwardSink for PendingForwards {
             .lock()
             .get(&tag)
             .and_then(|queued| Some(queued.command.request.as_ref()?.id));
+
         if let (Some(request), Some(writes)) = (request, self.writes.upgrade()) {
             let deliver = Box::new(move |reply| self.reply_early(tag, reply));
             writes.replica.progress().awaited_replies.register(location, request, deliver);
@@ -173,17 +187,20 @@ impl ForwardSink for PendingForwards {
         if self.is_broken.swap(true, Ordering::AcqRel) {
             return;
         }
+
         let mut outstanding: Vec<(u64, PendingCommand)> = self.pending.lock().drain().collect();
         // Restore the arrival order.
         outstanding.sort_unstable_by_key(|(tag, _)| *tag);
         let outstanding: Vec<PendingCommand> =
             outstanding.into_iter().map(|(_, pending)| pending).collect();
+
         let Some(writes) = self.writes.upgrade() else {
             for pending in outstanding {
                 pending.reply(Err(ProposeError::Unknown { why: "stopped" }));
             }
             return;
         };
+
         writes.last_batch_rejected.store(true, Ordering::Release);
         if sent_anything {
             writes.retry_in_doubt(outstanding, "the stream to the leader broke");
@@ -212,6 +229,7 @@ impl Writes {
             if batch.is_empty() {
                 continue;
             }
+
             let active_link = link.get_or_insert_with(|| self.open_link(leader, member));
             let sent = tokio::select! {
                 biased;
@@ -252,18 +270,21 @@ impl Writes {
     ) {
         let now = Instant::now();
         let is_serving_leader = self.replica.leads_and_serves();
+
         for forwarded in commands {
             if !is_serving_leader {
                 let retry_after = Duration::ZERO;
                 replies.reply(forwarded.tag, Err(ProposeError::NotProposed { retry_after }));
                 continue;
             }
+
             match codec::decode_command(&forwarded.command, COMMAND_BYTES_MAX) {
                 Ok(Command {
                     operation: Operation::RaiseLevel(_) | Operation::SetClockBack(_),
                     ..
                 }) => {
-                    // A former leader would have based such a proposal on stale state.
+                    // Only a leader creates these commands. If one is forwarded, it comes from a
+                    // former leader and is based on stale state.
                     let why = Arc::from("only the leader itself proposes this");
                     replies.reply(forwarded.tag, Err(ProposeError::Rejected { why }));
                 }

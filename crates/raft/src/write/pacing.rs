@@ -2,13 +2,15 @@
 //!
 //! The cost of a command is only known after it was applied. So a tenant is charged afterwards,
 //! with a [`WorkDebt`] that drains over time, and its costly commands wait while it is in debt.
-//! Ordinary commands overtake them. The only active tenant of a cluster incurs no debt. Unlike
-//! budgets, pacing decides nothing that replicas must agree on. So work that took longer than its
-//! static cost predicts is charged more: see [`crate::time::work`].
+//! Ordinary commands overtake them. A tenant incurs no debt while no other tenant is active.
+//!
+//! Unlike budgets, pacing doesn't affect the replicated state, so it may depend on measured time.
+//! Work that took longer than its static cost predicts is charged more: see [`crate::time::work`].
 //!
 //! A command counts as costly if it is large, or if recent commands of the same caller and
-//! operation were costly. A wrong estimate does little harm: the state machine ends an entry whose
-//! budget is spent, and the leader proposes the remaining commands again with a corrected estimate.
+//! operation were costly. A bad estimate does little harm: the state machine stops applying an
+//! entry when its budget is spent, and the leader proposes the remaining commands again with a
+//! corrected estimate.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +29,8 @@ const BURST_ALLOWANCE: Duration = Duration::from_millis(50);
 /// How long the cost of a caller's operation is remembered.
 const COST_ESTIMATE_TTL: Duration = Duration::from_secs(10);
 
-/// Timeout for learning the actual cost of proposed commands, which may never be applied.
+/// Longest time for which a costly batch in flight blocks its tenant's next one. The limit is
+/// needed because a proposed batch may never be applied.
 const SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a tenant counts as active after its last request.
@@ -36,12 +39,13 @@ const TENANT_ACTIVITY_WINDOW: Duration = Duration::from_secs(600);
 /// Work that a tenant has done in excess of its rate limit. The debt drains over time.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct WorkDebt {
+    /// The time at which the debt will have drained to zero.
     paid_at: Option<Instant>,
 }
 
 fn repayment_time(work: Work) -> Duration {
     let nanos = u128::from(work.0) * 1_000_000_000 / u128::from(WORK_PER_SECOND.0);
-    // The budgets of older levels are unlimited.
+    // Cap the time, because at older levels a command's work has no limit.
     Duration::from_nanos_u128(nanos).min(COST_ESTIMATE_TTL)
 }
 
@@ -100,10 +104,10 @@ impl RecentTenants {
     }
 }
 
-/// A tenant and a revocation flag. Revocations have a separate debt, so other commands can't delay
-/// them.
+/// The key of a debt: a tenant, and whether the debt is for revocations. Revocations have a
+/// separate debt, so other commands can't delay them.
 type Debtor = (TenantId, bool);
-/// A tenant, one of its callers, and the name of an operation.
+/// The key of a cost estimate: a tenant, one of its callers, and the name of an operation.
 type CostKey = (TenantId, u64, &'static str);
 
 /// Accounting data of a proposed command. It is retained even if the caller stops waiting.
@@ -125,8 +129,9 @@ impl WorkTicket {
     }
 }
 
-/// A debtor with a recent [heavy](Work::HEAVY) command. Its next command may be underestimated, so
-/// it may have only one costly batch in flight. Other tenants then never wait for two in a row.
+/// Tracks a [`Debtor`] that recently ran a [heavy](Work::HEAVY) command. The cost of its next
+/// command may be underestimated, so it may have only one costly batch in flight. Other tenants
+/// then never wait behind two of its heavy batches in a row.
 struct HeavyDebtor {
     last_heavy_at: Instant,
     /// When the batch in flight was dequeued; `None` once it is applied.
@@ -144,7 +149,7 @@ pub(crate) struct Pacer {
     pub(crate) tenants: RecentTenants,
 }
 
-/// The tenant that pays for a command.
+/// Returns the tenant that is charged for a command's work.
 fn tenant(command: &Command) -> Option<&TenantId> {
     match &command.operation {
         Operation::DeleteTenant(deletion) => Some(&deletion.tenant),
@@ -194,7 +199,8 @@ impl Pacer {
         (work > Work::ORDINARY && tenant(&pending.command).is_some()).then_some(work)
     }
 
-    /// Whether a costly command must wait for its tenant's debt, or for an unsettled heavy batch.
+    /// Whether a costly command must wait. It must if its tenant is in debt, or if the tenant
+    /// recently ran a heavy command and still has a costly batch in flight.
     pub(crate) fn is_throttled(&self, pending: &PendingCommand, now: Instant) -> bool {
         let Some(debtor) = debtor(&pending.command) else { return false };
         let in_flight = self.heavy.get(&debtor).and_then(|heavy| heavy.in_flight);
@@ -202,7 +208,8 @@ impl Pacer {
             || self.debts.get(&debtor).is_some_and(|debt| debt.paid_at(now).is_some())
     }
 
-    /// Adds the estimate of a command that is about to be proposed to its tenant's debt.
+    /// Charges the tenant in advance for the estimated work of a command that is about to be
+    /// proposed.
     pub(crate) fn prepay(&mut self, pending: &mut PendingCommand, now: Instant) {
         pending.prepaid = self.estimate(pending).unwrap_or_default();
         if let Some(debt) = self.debt_mut(&pending.command, now) {
@@ -213,13 +220,15 @@ impl Pacer {
         }
     }
 
-    /// Replaces an estimate by the real work; `None` if the command was not applied.
+    /// Refunds a command's estimated work, charges its actual `work`, and updates the estimate for
+    /// similar commands. `work` is `None` if the command was not applied.
     pub(crate) fn settle(&mut self, ticket: &WorkTicket, work: Option<Work>, now: Instant) {
         let WorkTicket { command, caller, prepaid } = ticket;
         if let Some(debt) = self.debt_mut(command, now) {
             debt.refund(*prepaid);
             debt.add(work.unwrap_or_default(), now);
         }
+
         if let Some(debtor) = debtor(command) {
             if work > Some(Work::HEAVY) && self.is_shared(now) {
                 self.heavy.insert(debtor, HeavyDebtor { last_heavy_at: now, in_flight: None });
@@ -227,6 +236,7 @@ impl Pacer {
                 heavy.in_flight = None;
             }
         }
+
         let (Some(work), Some(key)) = (work, cost_key(command, *caller)) else { return };
         // The estimate rises at once, and falls by half with each cheaper command.
         let before = self.costs.remove(&key).map_or(Work::NONE, |(before, _)| before);
@@ -234,6 +244,8 @@ impl Pacer {
         if cost > Work::ORDINARY {
             self.costs.insert(key, (cost, now));
         }
+
+        // Periodically remove expired estimates and repaid debts.
         if self.pruned_at.is_none_or(|at| at + COST_ESTIMATE_TTL <= now) {
             self.pruned_at = Some(now);
             self.costs.retain(|_, (_, at)| *at + COST_ESTIMATE_TTL > now);
@@ -255,8 +267,10 @@ mod tests {
         let start = Instant::now();
         recent.record(&first, start);
         assert!(!recent.has_other_than(&first, start) && recent.has_other_than(&other, start));
+
         recent.record(&other, start + TENANT_ACTIVITY_WINDOW / 2);
         assert!(recent.has_multiple(start + TENANT_ACTIVITY_WINDOW / 2));
+
         let later = start + TENANT_ACTIVITY_WINDOW;
         assert!(!recent.has_other_than(&other, later) && recent.has_other_than(&first, later));
     }
@@ -265,8 +279,11 @@ mod tests {
     fn work_is_charged_by_the_greater_of_cost_and_elapsed_time() {
         let elapsed = Duration::from_millis(100);
         assert_eq!(timed_work(Work::COMMAND, Duration::ZERO), Work::COMMAND);
+
+        // Costly work may use a sixth of a thread's time, and heavy work a sixteenth.
         let paid_after = repayment_time(timed_work(Work::ORDINARY, elapsed));
         assert!(paid_after.abs_diff(6 * elapsed) < Duration::from_micros(1), "{paid_after:?}");
+
         let paid_after = repayment_time(timed_work(Work::COMMAND, elapsed));
         assert!(paid_after.abs_diff(16 * elapsed) < Duration::from_micros(1), "{paid_after:?}");
     }

@@ -1,11 +1,14 @@
-//! Decides rotations that change nothing by a confirmed read instead of a log entry: replays, and
-//! duplicates of a rotation that was just applied.
+//! Serves rotations that don't change the state with a confirmed read instead of a log entry. These
+//! are replays, and duplicates of a rotation that was just applied.
 //!
-//! After a stall, every rotation takes this path first. It may be a copy that waited in a socket
-//! while another node served its retry by a read, which leaves no trace. If only the stall would
-//! make it count as theft, the node declines it, as if the connection had been lost, and issues no
-//! token. A caller that still waits retries, and then real reuse revokes the family. The deadline
-//! check doesn't replace this: a grace can end long before the deadline.
+//! After a stall, every rotation takes this path first. The request may have waited in a socket
+//! while its caller retried at another node. If that node served the retry with a read, the state
+//! has no record of the request id, and the delayed original can look like reuse.
+//!
+//! If a rotation would count as reuse only because of the stall, the node declines it, as if the
+//! connection had been lost, and issues no token. A caller that is still waiting retries, and real
+//! reuse then revokes the family. Checking the request's deadline is not enough, because the
+//! token's grace can expire long before that deadline.
 
 use std::time::Duration;
 
@@ -33,7 +36,8 @@ impl Writes {
         self.rotation_notify.notify_one();
     }
 
-    /// Decides waiting rotations: one confirmed read serves all that came before it was requested.
+    /// Runs the loop that decides waiting rotations. One confirmed read serves all rotations that
+    /// arrived before the read was requested.
     pub(crate) async fn run_rotation_reads(&self) {
         let mut groups = FuturesUnordered::new();
         let mut last_started = Instant::now();
@@ -53,12 +57,13 @@ impl Writes {
         }
     }
 
-    /// Decides rotations after one confirmed read. Meanwhile each still expires at its own
-    /// deadline.
+    /// Waits for one confirmed read, and then decides the rotations. A rotation whose deadline
+    /// passes during the wait fails without waiting for the read.
     async fn decide_rotations(&self, mut rotations: Vec<PendingCommand>) {
         let Some(latest_deadline) = rotations.iter().map(|pending| pending.deadline).max() else {
             return;
         };
+
         let mut confirmed = std::pin::pin!(self.reads.confirmed_round(latest_deadline));
         let confirmed = loop {
             tokio::select! {
@@ -72,6 +77,7 @@ impl Writes {
                 }
             }
         };
+
         match confirmed {
             Ok(round) => {
                 rotations.into_iter().for_each(|rotation| self.decide_rotation(rotation, round))
@@ -87,15 +93,19 @@ impl Writes {
         self.fail_all(late, ProposeError::DeadlineExceeded { sent: false });
     }
 
-    /// Decides a rotation after a confirmed round. The time since the round is added to both its
-    /// stamp and the rotation's age. Added only to the age, it would make the token seem to have
-    /// been presented earlier than it was, and grace would last longer by this node's lag.
+    /// Replies to a rotation from this node's state after a confirmed read, or queues it if it
+    /// changes the state.
+    ///
+    /// The time since the confirmation is added both to the read's timestamp and to the request's
+    /// age. If it were added only to the age, the token would seem to have been presented earlier
+    /// than it was, and this node's lag would extend the grace.
     pub(crate) fn decide_rotation(&self, mut pending: PendingCommand, confirmed: ConfirmedRound) {
         let now = Instant::now();
         if pending.deadline <= now {
             self.reply(pending, Err(ProposeError::DeadlineExceeded { sent: false }));
             return;
         }
+
         pending.update_age(now);
         let stamp = confirmed.stamp_at(now);
         let stall_delay = std::mem::take(&mut pending.stall_delay);
@@ -105,8 +115,8 @@ impl Writes {
                 self.decide_reuse(pending, stall_delay, stamp);
             }
             Ok(_) if stall_delay.0 > 0 => self.enqueue(pending),
-            // The rotation changes the state. Queue it without collapsing: its duplicates went
-            // through the same check.
+            // The rotation changes the state, so it must be proposed. `false`: it doesn't wait for
+            // an identical rotation, because its duplicates went through the same check.
             Ok(_) => self.queue.push(pending, false),
             Err(error) => self.fail_read(pending, &error),
         }
@@ -126,7 +136,8 @@ impl Writes {
         }
     }
 
-    /// Checks a rotation against the local state; `None` for any other command.
+    /// Evaluates a rotation against this node's state without changing it. Returns `None` if the
+    /// command is not a rotation.
     pub(super) fn check_rotation(
         &self,
         command: &Command,
@@ -137,6 +148,7 @@ impl Writes {
         else {
             return Ok(None);
         };
+
         self.replica.with_view(|view, meta| {
             let cached_tenant = self.tenants.lock().get(view, tenant)?;
             let tenant = cached_tenant.as_ref();
@@ -144,6 +156,7 @@ impl Writes {
         })?
     }
 
+    /// Marks this node as failed because its state can't be read, and fails the command.
     pub(super) fn fail_read(&self, pending: PendingCommand, error: &TablesError) {
         tracing::error!(%error, "the state can't be read");
         let why = "its state can't be read";

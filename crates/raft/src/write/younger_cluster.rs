@@ -1,8 +1,9 @@
-//! Restricts writes to a cluster that has detected an older cluster, but may have the better data
-//! (`health/other_clusters.rs`). The operator must decide which cluster to keep.
+//! Restricts writes after this cluster has detected an older cluster at its addresses
+//! (`health/other_clusters.rs`). This cluster may hold the more valuable data, so the operator must
+//! decide which of the two to keep.
 //!
-//! Until then, this cluster refuses logins. It applies logouts, but doesn't confirm them, because
-//! the other cluster still serves the affected logins.
+//! Until then, this cluster refuses logins. It applies logouts, but returns an error for them,
+//! because the affected logins are still active in the older cluster.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::types::errors::ProposeError;
 use crate::types::reply_sink::ReplySink;
 
 impl Writes {
-    /// Refuses logins for this reason from now on.
+    /// Starts refusing logins. Their error message will be `reason`.
     pub(crate) fn refuse_logins(&self, reason: Arc<str>) {
         *self.login_refusal_reason.lock() = Some(reason);
     }
@@ -24,17 +25,20 @@ impl Writes {
         self.login_refusal_reason.lock().take().is_some()
     }
 
-    /// Returns the sink for the command's reply, or `None` if the command was refused.
+    /// Applies the restrictions that hold while an older cluster exists. Refuses a login and
+    /// returns `None`. Otherwise returns the sink for the command's reply, which for a logout turns
+    /// the reply into an error.
     pub(super) fn check_older_cluster(
         &self,
         command: &Command,
         tag: u64,
         sink: Arc<dyn ReplySink>,
     ) -> Option<Arc<dyn ReplySink>> {
-        // The most frequent command is neither a login nor a logout, and needs no lock.
+        // Rotations are the most frequent commands and are never restricted, so they skip the lock.
         if matches!(command.operation, Operation::Rotate(_)) {
             return Some(sink);
         }
+
         let Some(reason) = self.login_refusal_reason.lock().clone() else { return Some(sink) };
         if is_login(&command.operation) {
             sink.reply(tag, Err(ProposeError::OlderCluster { why: reason }));
@@ -47,8 +51,8 @@ impl Writes {
     }
 }
 
-/// Turns a logout's reply into an error. That includes a refusal: the other cluster may have the
-/// login that this one doesn't find.
+/// Turns a logout's reply into [`ProposeError::Unconfirmed`]. Refusals are replaced, too, because a
+/// login that is unknown in this cluster may exist in the other cluster.
 struct UnconfirmedLogoutSink {
     sink: Arc<dyn ReplySink>,
     reason: Arc<str>,
@@ -68,7 +72,8 @@ impl ReplySink for UnconfirmedLogoutSink {
 fn is_login(operation: &Operation) -> bool {
     match operation {
         Operation::CreateFamily(_) | Operation::CreateSession(_) => true,
-        // Logins and logouts are indistinguishable here: `SET` and `EXPIRE` can be either.
+        // Redis commands such as `SET` and `EXPIRE` can be a login or a logout, so everything
+        // except deletions counts as a login.
         Operation::RunKeys(run) => !run.only_deletes(),
         Operation::Transact(transact) => transact
             .parts()

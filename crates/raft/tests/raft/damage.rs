@@ -17,7 +17,7 @@ use crate::harness::{
     propose_with_retry, read, start_single_node, test_deadline,
 };
 
-/// The key of the row that holds the family itself.
+/// Returns the key of a family's main row, which is the largest row whose key contains its id.
 fn family_key(cluster: &Cluster, index: usize, family: &Family) -> Vec<u8> {
     let contains_id = |key: &[u8]| key.windows(16).any(|part| part == family.id.0);
     let rows = cluster.nodes[index].view(|view, _| view.scan(&[0x00], &[0xff], 64)).unwrap();
@@ -35,9 +35,12 @@ fn drop_row(slot: &NodeSlot, key: &[u8]) {
         let view = state.view();
         (view.scan(&[0], &[0xff], usize::MAX).unwrap(), view.marker().unwrap().clone())
     };
+
+    // Delete the state's files, and write all other rows into a new state.
     for name in RealDisk.list(&dir).unwrap().iter().filter(|name| *name != "OWNER") {
         RealDisk.remove(&dir.join(name)).unwrap();
     }
+
     let state = open();
     let mut sum = 0_u128;
     let mut changes = state.begin().unwrap();
@@ -56,9 +59,12 @@ async fn replica_with_lost_row_fences_itself_while_others_serve() {
     let victim = (cluster.leader().await + 1) % 3;
     read(&cluster.nodes[victim], &family, Consistency::Linearizable).await.unwrap();
     let key = family_key(&cluster, victim, &family);
+
     cluster.nodes[victim].shutdown().await;
     drop_row(&cluster.slots[victim], &key);
     cluster.restart(victim).await;
+
+    // The nodes compare their digests periodically, which reveals the missing row.
     let other = (victim + 1) % 3;
     let (rotate, _) = family.rotate();
     propose_with_retry(&cluster.nodes[other], rotate).await;
@@ -66,9 +72,11 @@ async fn replica_with_lost_row_fences_itself_while_others_serve() {
     while !matches!(cluster.nodes[victim].status().health, Health::Fenced(_)) {
         poll_delay(deadline).await;
     }
+
     let refused =
         cluster.nodes[victim].read_point(Consistency::Linearizable, test_deadline()).await;
     assert!(matches!(refused, Err(ReadError::NotServing { .. })), "{refused:?}");
+
     let view = read(&cluster.nodes[other], &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(1));
     assert_eq!(cluster.nodes[other].status().health, Health::Serving);
@@ -81,6 +89,8 @@ async fn corrupt_base_file_is_rebuilt_on_restart() {
     let node = &cluster.nodes[0];
     let deadline = test_deadline();
     let family = create_tenant_and_family(node).await;
+
+    // Write two base files, and wait until the log is purged up to the second one.
     node.rebase().await.unwrap();
     propose_ok(node, family.rotate().0).await;
     node.rebase().await.unwrap();
@@ -88,10 +98,13 @@ async fn corrupt_base_file_is_rebuilt_on_restart() {
     while (1..=base(node)).contains(&node.status().first_log) {
         poll_delay(deadline).await;
     }
+
+    // Corrupt the newest base file while the node is stopped.
     let newest = base(node);
     node.shutdown().await;
     let path = cluster.slots[0].dir.path().join(format!("data/state/base-{newest:020}"));
     RealDisk.open(&path).unwrap().write_at(b"damage", 20).unwrap();
+
     cluster.restart(0).await;
     assert!(base(&cluster.nodes[0]) >= newest);
     let view = read(&cluster.nodes[0], &family, Consistency::Linearizable).await.unwrap();
@@ -106,19 +119,23 @@ async fn log_is_retained_for_briefly_stopped_follower() {
     let leader = cluster.leader().await;
     let stopped = (leader + 1) % 3;
     cluster.nodes[stopped].shutdown().await;
+
     for _ in 0..10 {
         let (rotate, next) = family.rotate();
         propose_with_retry(&cluster.nodes[leader], rotate).await;
         family.head = next;
     }
+
     let lagging =
         cluster.nodes[leader].status().members.iter().filter_map(|m| m.health.lag_entries).max();
     assert!(lagging.unwrap() > 0);
+
+    // A new base file would normally let the leader purge its log.
     cluster.nodes[leader].rebase().await.unwrap();
     cluster.restart(stopped).await;
     let view = read(&cluster.nodes[stopped], &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(10));
-    assert!(cluster.nodes[stopped].status().base.is_none(), "it was sent the log, not a base file");
+    assert!(cluster.nodes[stopped].status().base.is_none(), "it must catch up from the log");
     cluster.stop().await;
 }
 
@@ -131,6 +148,7 @@ async fn data_survives_full_cluster_restart() {
         propose_ok(&cluster.nodes[0], rotate).await;
         family.head = next;
     }
+
     let id = cluster.nodes[0].cluster();
     for node in &cluster.nodes {
         node.shutdown().await;
@@ -138,11 +156,13 @@ async fn data_survives_full_cluster_restart() {
     for index in 0..3 {
         cluster.restart(index).await;
     }
+
     for node in &cluster.nodes {
         assert_eq!(node.cluster(), id);
         let view = read(node, &family, Consistency::Linearizable).await.unwrap();
         assert_eq!(view.generation, Generation(10));
     }
+
     let (rotate, _) = family.rotate();
     propose_with_retry(&cluster.nodes[1], rotate).await;
     cluster.stop().await;
@@ -159,13 +179,14 @@ async fn startup_error(slot: &NodeSlot, join: &[String]) -> String {
         };
         let started =
             tokio::time::timeout(TEST_TIMEOUT, Node::start(config, slot.seams(None))).await;
-        match started.expect("it is refused at once") {
-            Ok(_) => panic!("it goes on"),
+        match started.expect("the start timed out instead of failing") {
+            Ok(_) => panic!("the node started, but should have been refused"),
             // Connections to the stopped node may still hold the directory lock.
             Err(StartError::InUse(_)) => poll_delay(deadline).await,
             Err(error) => break error,
         }
     };
+
     assert!(matches!(error, StartError::Ownership(_)), "{error}");
     let mut message = error.to_string();
     let mut cause = std::error::Error::source(&error);
@@ -181,6 +202,7 @@ async fn startup_error(slot: &NodeSlot, join: &[String]) -> String {
 async fn a_node_that_lost_log_and_state_does_not_start_as_the_same_node() {
     let cluster = Cluster::start(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
+
     let lost = (cluster.leader().await + 1) % 3;
     let id = cluster.nodes[lost].id();
     cluster.nodes[lost].shutdown().await;
@@ -188,12 +210,15 @@ async fn a_node_that_lost_log_and_state_does_not_start_as_the_same_node() {
     for part in ["log", "state"] {
         std::fs::remove_dir_all(data.join(part)).unwrap();
     }
+
+    // Start twice: the first refusal must not leave files behind that let the second start succeed.
     for _ in 0..2 {
         let message = startup_error(&cluster.slots[lost], &cluster.peer_addresses()).await;
         for fragment in ["the log in", &format!("cluster remove {id}"), "cluster add"] {
             assert!(message.contains(fragment), "{fragment}: {message}");
         }
     }
+
     let other = (lost + 1) % 3;
     let (rotate, _) = family.rotate();
     propose_with_retry(&cluster.nodes[other], rotate).await;
@@ -206,13 +231,14 @@ async fn a_single_node_that_lost_its_log_before_its_first_checkpoint_is_refused(
     let (slot, node) = start_single_node().await;
     node.shutdown().await;
     drop(node);
+
     std::fs::remove_dir_all(slot.dir.path().join("data/log")).unwrap();
     let message = startup_error(&slot, &[]).await;
     assert!(message.contains("the log in"), "{message}");
 }
 
-/// Both nodes have the same id in different clusters. The stamp alone can't distinguish their logs:
-/// only the incarnation differs.
+/// Both nodes have the same node id, in different clusters. The `STAMP` file alone can't tell their
+/// logs apart, so the check relies on each data directory's random incarnation.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_of_another_node_is_refused() {
     let (first_slot, first) = start_single_node().await;
@@ -220,9 +246,11 @@ async fn a_log_of_another_node_is_refused() {
     first.shutdown().await;
     second.shutdown().await;
     drop((first, second));
+
     let log = first_slot.dir.path().join("data/log");
     std::fs::remove_dir_all(&log).unwrap();
     RealDisk.rename(&second_slot.dir.path().join("data/log"), &log).unwrap();
+
     let message = startup_error(&first_slot, &[]).await;
     assert!(message.contains("comes from another directory"), "{message}");
 }
@@ -234,7 +262,8 @@ async fn node_with_claimed_but_empty_log_starts() {
     let data = slot.dir.path().join("data");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let dir = DataDir::open(disk.clone(), &data, ExpectedOwner::default()).unwrap();
-    // Build the cluster id as a single node does, from the digest of its address list.
+
+    // Build the cluster id as a single node does: it ends with the FNV-1a hash of the address list.
     let hash = slot
         .addr
         .bytes()
@@ -243,6 +272,8 @@ async fn node_with_claimed_but_empty_log_starts() {
     let mut cluster = [9; 16];
     cluster[12..].copy_from_slice(&hash.to_be_bytes());
     dir.stamp(ClusterId(cluster), 1).unwrap();
+
+    // Mark the log and the state as owned by this node, but write no entry.
     let log_dir = data.join("log");
     let state_dir = data.join("state");
     disk.create_dir_all(&state_dir).unwrap();
@@ -251,6 +282,7 @@ async fn node_with_claimed_but_empty_log_starts() {
     let parts = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
     parts.claim(&log, Incarnation([3; 16])).unwrap();
     drop((dir, log));
+
     let node = Node::start(slot.config(), slot.seams(Some(listener))).await.unwrap();
     node.wait_ready(test_deadline()).await.unwrap();
     assert_eq!(node.cluster(), ClusterId(cluster));

@@ -13,14 +13,17 @@ async fn crashed_leader_is_replaced_without_data_loss() {
     let mut cluster = Cluster::start(3).await;
     let mut family = create_tenant_and_family(&cluster.nodes[0]).await;
     let old_leader = cluster.leader().await;
+
     // Drop the leader without a shutdown, so that it can't transfer leadership.
     drop(cluster.nodes.remove(old_leader));
+
     for round in 0..10 {
         let (rotate, next) = family.rotate();
         let reply = propose_with_retry(&cluster.nodes[round % 2], rotate).await;
         assert!(matches!(reply.outcome, Ok(Done::Rotated(_) | Done::Replayed(_))), "{reply:?}");
         family.head = next;
     }
+
     for node in &cluster.nodes {
         let view = read(node, &family, Consistency::Linearizable).await.unwrap();
         assert_eq!(view.generation, Generation(10));
@@ -34,12 +37,14 @@ async fn restarted_follower_catches_up_before_serving_reads() {
     let mut family = create_tenant_and_family(&cluster.nodes[0]).await;
     let stopped = (cluster.leader().await + 1) % 3;
     cluster.nodes[stopped].shutdown().await;
+
     let running = (stopped + 1) % 3;
     for _ in 0..20 {
         let (rotate, next) = family.rotate();
         propose_with_retry(&cluster.nodes[running], rotate).await;
         family.head = next;
     }
+
     cluster.restart(stopped).await;
     let view = read(&cluster.nodes[stopped], &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(20));
@@ -52,6 +57,7 @@ async fn a_shutdown_hands_leadership_over_first() {
     let old_leader = cluster.leader().await;
     let old_leader_id = cluster.nodes[old_leader].id();
     cluster.nodes.remove(old_leader).shutdown().await;
+
     let deadline = test_deadline();
     loop {
         let leaders: Vec<_> =
@@ -70,6 +76,7 @@ async fn leadership_transfers_to_requested_node() {
     let leader = cluster.leader().await;
     let transfer_target = &cluster.nodes[(leader + 1) % 3];
     cluster.nodes[leader].transfer_leader(transfer_target.id(), test_deadline()).await.unwrap();
+
     let family = create_tenant_and_family(transfer_target).await;
     assert_eq!(transfer_target.status().leader, Some(transfer_target.id()));
     let view = read(&cluster.nodes[leader], &family, Consistency::Linearizable).await.unwrap();
@@ -81,6 +88,8 @@ async fn leadership_transfers_to_requested_node() {
 async fn replicas_agree_on_their_digests() {
     let cluster = Cluster::start(3).await;
     create_tenant_and_family(&cluster.nodes[0]).await;
+
+    // Wait for a position at which every node has a digest, and compare the digests there.
     let deadline = test_deadline();
     loop {
         let digests: Vec<_> = cluster.nodes.iter().map(|node| node.status().digests).collect();
@@ -100,6 +109,7 @@ async fn replicas_agree_on_their_digests() {
         }
         poll_delay(deadline).await;
     }
+
     for node in &cluster.nodes {
         assert_eq!(node.status().health, jeton_raft::Health::Serving);
     }

@@ -10,9 +10,11 @@ use crate::harness::{Cluster, test_deadline};
 async fn follower_relays_leaders_rejection_reason() {
     let cluster = Cluster::start(3).await;
     let follower = &cluster.nodes[(cluster.leader().await + 1) % 3];
+
     // A harmless command that a leader never accepts from another node.
     let raise = Operation::RaiseLevel(Level::default());
     let raise = Command { tenant: None, request: None, operation: raise };
+
     match follower.propose(raise, test_deadline()).await {
         Err(ProposeError::Rejected { why }) => assert!(why.contains("only the leader"), "{why}"),
         other => panic!("{other:?}"),

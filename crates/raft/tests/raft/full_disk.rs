@@ -22,7 +22,7 @@ use crate::harness::{
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// Nodes with disks in memory.
+/// A test cluster whose nodes use in-memory disks.
 struct MemDiskCluster {
     slots: Vec<NodeSlot>,
     disks: Vec<MemDisk>,
@@ -38,21 +38,25 @@ impl MemDiskCluster {
             slots.push(slot);
             listeners.push(listener);
         }
+
         let disks: Vec<_> = slots.iter().map(|_| MemDisk::new()).collect();
         disks.iter().for_each(|disk| disk.limit(bytes_max));
         let mut cluster = Self { slots, disks, nodes: Vec::new() };
+
         let starting = listeners.into_iter().enumerate().map(|(index, listener)| {
             let seams = cluster.slots[index].seams(Some(listener));
             Node::start(cluster.config(index), cluster.with_mem_disk(index, seams))
         });
         cluster.nodes = futures::future::try_join_all(starting).await.unwrap();
+
         for node in &cluster.nodes {
             node.wait_ready(test_deadline()).await.unwrap();
         }
         cluster
     }
 
-    /// Small limits, so that segments, checkpoints and bases are due early.
+    /// Returns a node's configuration with small size limits, so that a few writes are enough to
+    /// trigger new log segments, checkpoints and base files.
     fn config(&self, index: usize) -> NodeConfig {
         let mut config = self.slots[index].config();
         config.bootstrap_expect = self.slots.len();
@@ -91,7 +95,8 @@ impl MemDiskCluster {
     }
 }
 
-/// Writes a record of 16 KiB under one of eight keys; each write takes that much of the log.
+/// Returns a command that writes a 16 KiB record under one of eight keys. Each write grows the log,
+/// but the state stays small.
 fn put(sequence: usize) -> Command {
     command(Operation::PutRecord(Box::new(PutRecord {
         kind: RecordKind::new("note").unwrap(),
@@ -124,7 +129,7 @@ async fn write_until_full(node: &Node) -> NodeId {
             Err(error) => panic!("{error}"),
         }
     }
-    panic!("there is no end of the disk");
+    panic!("the disk was still not full after 1,000 writes");
 }
 
 /// Writes a record, retrying until it is accepted.
@@ -151,8 +156,11 @@ async fn a_node_on_a_full_disk_serves_reads_and_revocations_also_after_a_restart
     for sequence in 0..100 {
         propose_ok(&cluster.nodes[0], put(sequence)).await;
     }
+
     cluster.fill_disk(0);
     assert_eq!(write_until_full(&cluster.nodes[0]).await, cluster.nodes[0].id());
+
+    // The first round runs before a restart, and the second one after it.
     for other in &others {
         let node = &cluster.nodes[0];
         assert!(read(node, &family, Consistency::Linearizable).await.is_ok());
@@ -164,8 +172,10 @@ async fn a_node_on_a_full_disk_serves_reads_and_revocations_also_after_a_restart
         cluster.restart(0).await;
         cluster.nodes[0].wait_ready(test_deadline()).await.unwrap();
     }
+
     let node = &cluster.nodes[0];
     assert!(read(node, &family, Consistency::Linearizable).await.is_ok());
+    // Writes resume as soon as the disk has space.
     cluster.disks[0].limit(None);
     write(node, 0).await;
     assert_eq!(node.status().health, Health::Serving);
@@ -176,12 +186,15 @@ async fn a_node_on_a_full_disk_serves_reads_and_revocations_also_after_a_restart
 async fn a_leader_whose_disk_is_full_hands_over_to_a_voter_with_room() {
     let cluster = MemDiskCluster::start(3, None).await;
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
+
     let full = cluster.leader().await;
     cluster.fill_disk(full);
     write_until_full(&cluster.nodes[full]).await;
     write(&cluster.nodes[full], 0).await;
     let leader = cluster.leader().await;
     assert_ne!(leader, full);
+
+    // Once the new leader knows of the full disk, it refuses to transfer leadership back.
     let leader = &cluster.nodes[leader];
     let id = cluster.nodes[full].id();
     let deadline = test_deadline();
@@ -194,7 +207,8 @@ async fn a_leader_whose_disk_is_full_hands_over_to_a_voter_with_room() {
         poll_delay(deadline).await;
     }
     let refused = leader.transfer_leader(id, test_deadline()).await;
-    assert_eq!(refused, Err(MembersError::DiskFull(id)), "it would come back at once");
+    assert_eq!(refused, Err(MembersError::DiskFull(id)), "the target's disk is full");
+
     // With a second full disk, there is no quorum for ordinary writes.
     let second = (full + 1) % 3;
     cluster.fill_disk(second);
@@ -207,8 +221,10 @@ async fn a_leader_whose_disk_is_full_hands_over_to_a_voter_with_room() {
         }
         cluster.nodes[full].propose(put(0), test_deadline()).await.ok();
     };
+
     // Revocations may use the remaining log space.
     propose_with_retry(&cluster.nodes[second], revoke(&family)).await;
+
     cluster.disks[full].limit(None);
     write(&cluster.nodes[full], 0).await;
     cluster.disks[second].limit(None);
@@ -222,6 +238,7 @@ async fn stopped_member_does_not_make_other_disks_fill_up() {
     let leader = cluster.leader().await;
     let stopped = (leader + 1) % 3;
     cluster.nodes[stopped].shutdown().await;
+
     // Write three times the disk's capacity.
     let term = cluster.nodes[leader].status().term;
     for sequence in 0..1_200 {
@@ -230,8 +247,9 @@ async fn stopped_member_does_not_make_other_disks_fill_up() {
     let status = cluster.nodes[leader].status();
     assert_eq!(
         status.term, term,
-        "the leader's disk was full for good, and another one had to lead"
+        "leadership changed, so the leader's disk must have stayed full"
     );
+
     // The follower needs a base file, which it can only receive once its disk has space.
     cluster.fill_disk(stopped);
     cluster.restart(stopped).await;
@@ -239,8 +257,9 @@ async fn stopped_member_does_not_make_other_disks_fill_up() {
     let short_deadline = Instant::now() + Duration::from_secs(2);
     let lagging =
         cluster.nodes[stopped].read_point(Consistency::AtLeast(last), short_deadline).await;
-    assert!(lagging.is_err(), "there is no room for what it lacks");
+    assert!(lagging.is_err(), "the follower can't catch up while its disk is full");
     assert_eq!(cluster.nodes[stopped].status().health, Health::Serving);
+
     // The leader serves the reads that the lagging follower can't.
     let deadline = test_deadline();
     while !cluster.nodes[stopped].lags() {
@@ -250,6 +269,7 @@ async fn stopped_member_does_not_make_other_disks_fill_up() {
     let response =
         cluster.nodes[stopped].query_leader(Bytes::from_static(b"a read"), test_deadline()).await;
     assert_eq!(response.as_deref(), Some(b"a read".as_slice()));
+
     cluster.disks[stopped].limit(Some(6 * MIB));
     cluster.nodes[stopped].read_point(Consistency::AtLeast(last), test_deadline()).await.unwrap();
     stop(cluster).await;
@@ -265,6 +285,8 @@ async fn base_file_transfer_during_leader_change_stops_no_node() {
         let leader = cluster.leader().await;
         let stopped = (leader + 1) % 3;
         let transfer_target = (leader + 2) % 3;
+
+        // Stop a follower, and write until the leader has purged entries that the follower needs.
         cluster.nodes[stopped].shutdown().await;
         let last_index = cluster.nodes[stopped].status().last_log;
         let deadline = test_deadline();
@@ -272,21 +294,24 @@ async fn base_file_transfer_during_leader_change_stops_no_node() {
             write(&cluster.nodes[leader], 0).await;
             poll_delay(deadline).await;
         }
+
         cluster.restart(stopped).await;
         let to = cluster.nodes[transfer_target].id();
         // The transfer may fail if the target is busy or lags. This round then keeps its leader.
         let transfer = cluster.nodes[leader].transfer_leader(to, test_deadline()).await;
         changes += u32::from(transfer.is_ok());
+
         let mut last = write(&cluster.nodes[transfer_target], round).await;
         for sequence in 0..20 {
             last = write(&cluster.nodes[transfer_target], sequence).await;
         }
         for node in &cluster.nodes {
             node.read_point(Consistency::AtLeast(last), test_deadline()).await.unwrap();
-            assert_eq!(node.status().health, Health::Serving, "turn {round}, {transfer:?}");
+            assert_eq!(node.status().health, Health::Serving, "round {round}, {transfer:?}");
         }
     }
-    assert!(changes > 0, "no leader changed");
+
+    assert!(changes > 0, "no leadership transfer succeeded");
     stop(cluster).await;
 }
 

@@ -34,8 +34,9 @@ pub struct NodeSlot {
 impl NodeSlot {
     pub async fn new() -> (Self, TcpListener) {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
-        // Set by the first test of a process.
+        // Only the first test of a process installs the subscriber. Later attempts fail harmlessly.
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let slot = Self { dir: TempDir::new().unwrap(), addr };
@@ -50,6 +51,7 @@ impl NodeSlot {
         config
     }
 
+    /// Returns the node's replaceable dependencies (disk, clock, network), with their defaults.
     pub fn seams(&self, listener: Option<TcpListener>) -> Seams {
         Seams { peer_listener: listener, ..Seams::default() }
     }
@@ -64,13 +66,14 @@ pub async fn start_single_node_with_seams(adjust: impl FnOnce(&mut Seams)) -> (N
     let (slot, listener) = NodeSlot::new().await;
     let mut seams = slot.seams(Some(listener));
     adjust(&mut seams);
+
     let node = Node::start(slot.config(), seams).await.unwrap();
     node.wait_ready(test_deadline()).await.unwrap();
     wait_for_latest_level(&node).await;
     (slot, node)
 }
 
-/// A test cluster. `slots` and `nodes` use the same indexes.
+/// A test cluster. `slots[i]` holds the directory and address of `nodes[i]`.
 pub struct Cluster {
     pub slots: Vec<NodeSlot>,
     pub nodes: Vec<Node>,
@@ -89,7 +92,8 @@ impl Cluster {
         Self::start_with_config(count, |index, _, seams| adjust(index, seams)).await
     }
 
-    /// Starts a cluster, letting `adjust` change each node's configuration and seams.
+    /// Starts a cluster. `adjust` may change each node's configuration and dependencies
+    /// ([`Seams`]).
     pub async fn start_with_config(
         count: usize,
         adjust: impl Fn(usize, &mut NodeConfig, &mut Seams),
@@ -101,6 +105,7 @@ impl Cluster {
             slots.push(slot);
             listeners.push(listener);
         }
+
         let join: Vec<String> = slots.iter().map(|slot| slot.addr.clone()).collect();
         let starting = slots.iter().zip(listeners).enumerate().map(|(index, (slot, listener))| {
             let mut config = slot.config();
@@ -111,6 +116,7 @@ impl Cluster {
             Node::start(config, seams)
         });
         let nodes = futures::future::try_join_all(starting).await.unwrap();
+
         for node in &nodes {
             node.wait_ready(test_deadline()).await.unwrap();
         }
@@ -127,7 +133,8 @@ impl Cluster {
         self.restart_with_seams(index, |_, _| {}).await;
     }
 
-    /// Restarts a node with adjusted seams. Stops it first if it is running.
+    /// Restarts a node with the [`Seams`] that `adjust` sets. Stops the node first if it is
+    /// running.
     pub async fn restart_with_seams(&mut self, index: usize, adjust: impl Fn(usize, &mut Seams)) {
         self.try_restart(index, |seams| adjust(index, seams)).await.unwrap();
     }
@@ -151,6 +158,7 @@ impl Cluster {
         let mut config = self.slots[index].config();
         config.bootstrap_expect = self.slots.len();
         config.join = self.peer_addresses();
+
         let deadline = test_deadline();
         self.nodes[index] = loop {
             let mut seams = self.slots[index].seams(None);
@@ -223,6 +231,7 @@ pub fn command(operation: Operation) -> Command {
     Command { tenant: Some(tenant()), request: Some(new_request_name()), operation }
 }
 
+/// Returns a command that creates the test tenant. A rate of 0 disables its rate limit.
 pub fn create_tenant(rotations_per_s: u32) -> Command {
     let settings = TenantSettings { rotations_per_s, ..TenantSettings::default() };
     command(Operation::CreateTenant(CreateTenant {
@@ -232,7 +241,7 @@ pub fn create_tenant(rotations_per_s: u32) -> Command {
     }))
 }
 
-/// A family as its client sees it.
+/// The client's side of a family: its id and its current refresh token (`head`).
 #[derive(Clone, Copy)]
 pub struct Family {
     pub id: FamilyId,
@@ -268,6 +277,7 @@ impl Family {
             binding: Default::default(),
             origin: Origin::default(),
         }));
+
         let generation = self.head.generation.next();
         let next = PresentedToken { generation, digest: successor, ..self.head };
         (command(rotate), next)

@@ -59,6 +59,7 @@ async fn all_nodes_report_partitioned_follower_until_it_reconnects() {
         network.attach(&config.peer_addr, seams);
     })
     .await;
+
     let leader = cluster.leader().await;
     let isolated = (leader + 1) % 3;
     let other = (leader + 2) % 3;
@@ -66,6 +67,7 @@ async fn all_nodes_report_partitioned_follower_until_it_reconnects() {
     for index in [leader, other] {
         network.cut([(address(index), address(isolated)), (address(isolated), address(index))]);
     }
+
     wait_until_unready(&cluster.nodes[isolated], "leader_silent").await;
     let isolated_id = cluster.nodes[isolated].id();
     for index in [leader, other] {
@@ -73,6 +75,7 @@ async fn all_nodes_report_partitioned_follower_until_it_reconnects() {
         assert_eq!(unready_reason(&cluster.nodes[index]), None);
         wait_for_reachability(&cluster.nodes[isolated], cluster.nodes[index].id(), false).await;
     }
+
     network.heal();
     wait_until_ready(&cluster.nodes[isolated]).await;
     for node in &cluster.nodes {
@@ -93,15 +96,18 @@ async fn no_node_is_ready_during_full_partition() {
         network.attach(&config.peer_addr, seams);
     })
     .await;
+
     let addresses = cluster.peer_addresses();
     for from in &addresses {
         let others = addresses.iter().filter(|to| *to != from);
         network.cut(others.map(|to| (from.as_str(), to.as_str())));
     }
+
     let deadline = test_deadline();
     while cluster.nodes.iter().any(|node| unready_reason(node).is_none()) {
         poll_delay(deadline).await;
     }
+
     network.heal();
     for node in &cluster.nodes {
         wait_until_ready(node).await;
@@ -113,9 +119,11 @@ async fn no_node_is_ready_during_full_partition() {
 async fn nodes_stay_ready_during_ordinary_failover() {
     let mut cluster = Cluster::start(3).await;
     let term = cluster.nodes[0].status().term;
+
+    // Dropping the leader simulates a crash.
     cluster.nodes.remove(cluster.leader().await);
     let deadline = test_deadline();
-    // Keep checking until well into the next term.
+    // Keep checking readiness until the new leader has been in place for 500 ms.
     let mut led_since = None;
     while led_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(500)) {
         for node in &cluster.nodes {
@@ -137,21 +145,26 @@ async fn node_learns_of_its_removal_despite_downtime_and_leader_change() {
     let [first, second, transfer_target] = [1, 2, 3].map(|next| (leader + next) % 4);
     let id = |index: usize| cluster.nodes[index].id();
     let [first_id, second_id, target_id] = [first, second, transfer_target].map(id);
+
+    // The first node is removed while it is running.
     cluster.nodes[leader].remove(first_id, test_deadline()).await.unwrap();
     wait_until_unready(&cluster.nodes[first], "removed").await;
+
+    // The second node is down while the leader changes and the new leader removes it.
     cluster.nodes[second].shutdown().await;
     cluster.nodes[leader].transfer_leader(target_id, test_deadline()).await.unwrap();
     let deadline = test_deadline();
     while cluster.nodes[transfer_target].remove(second_id, test_deadline()).await.is_err() {
         poll_delay(deadline).await;
     }
+
     cluster.restart(second).await;
     wait_until_unready(&cluster.nodes[second], "removed").await;
     assert_eq!(unready_reason(&cluster.nodes[transfer_target]), None);
     cluster.stop().await;
 }
 
-/// Blocks the apply thread, like a hung disk.
+/// An event sink that blocks the apply thread while it is closed, to simulate a hung disk.
 #[derive(Default)]
 struct ApplyGate {
     closed: Mutex<bool>,
@@ -180,16 +193,19 @@ async fn leader_with_stalled_apply_transfers_leadership_and_recovers() {
         |index: usize, seams: &mut jeton_raft::Seams| seams.events = Some(gates[index].clone());
     let cluster = Cluster::start_with_seams(3, adjust).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
+
     let stuck = cluster.leader().await;
     gates[stuck].set_closed(true);
     let revoke = Operation::RevokeFamily(RevokeFamily { family: family.id, reason: None });
     propose_with_retry(&cluster.nodes[(stuck + 1) % 3], command(revoke)).await;
+
     wait_until_unready(&cluster.nodes[stuck], "behind").await;
     let deadline = test_deadline();
     while cluster.leader().await == stuck {
         poll_delay(deadline).await;
     }
     new_family(&cluster.nodes[(stuck + 1) % 3]).await;
+
     gates[stuck].set_closed(false);
     wait_until_ready(&cluster.nodes[stuck]).await;
     cluster.stop().await;

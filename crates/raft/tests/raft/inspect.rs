@@ -62,12 +62,14 @@ fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     all
 }
 
+/// Returns the generation of the only family in the inspected state, or `None` if it has no family.
 fn generation(inspection: &Inspection) -> Option<Generation> {
     let mut found = None;
     let visit = |key: &[u8], value: &bytes::Bytes| {
         let row: serde_json::Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
         let generation = row["row"]["head"]["generation"].as_str().unwrap();
         found = Some(Generation(generation.parse().unwrap()));
+        // Continue the scan.
         true
     };
     inspection.rows("family", visit).unwrap();
@@ -77,51 +79,61 @@ fn generation(inspection: &Inspection) -> Option<Generation> {
 #[tokio::test(flavor = "multi_thread")]
 async fn inspection_reports_state_without_modifying_directory() {
     let (slot, node, _) = node_with_rotations(5).await;
+    // A running node locks its directory.
     let in_use = Inspection::open(&data_dir(&slot), slot.dir.path(), &OperatorKeys::default())
         .err()
         .unwrap();
     assert!(in_use.to_string().contains("in use"), "{in_use}");
-    assert!(!in_use.is_permanent(), "it is whole, perhaps");
+    assert!(!in_use.is_permanent(), "a locked directory is only a temporary error");
+
     let cluster = node.cluster();
     node.shutdown().await;
     drop(node);
+
     let scratch = tempfile::tempdir().unwrap();
     let before = read_tree(&data_dir(&slot));
     let inspection = inspect(&slot, scratch.path()).await.unwrap();
     assert_eq!(inspection.problems(), [] as [String; 0]);
     let stamp = inspection.stamp().unwrap();
     assert_eq!(stamp.cluster, cluster);
+
     let log = inspection.log().unwrap().unwrap();
     let state = inspection.state().unwrap().unwrap();
     assert_eq!(state.applied, log.last, "a node that stops makes a checkpoint");
     assert_eq!(state.voters, [stamp.node].into());
     assert!(log.vote.is_some_and(|vote| vote.committed && vote.node == stamp.node));
+
     let counts = inspection.count().unwrap();
     assert_eq!(counts.digest, state.meta.rows);
     assert_eq!(counts.kinds["family"].rows, 1);
     assert_eq!(counts.all.rows, counts.kinds.values().map(|tally| tally.rows).sum::<u64>());
     assert!(counts.damaged.is_none());
     assert_eq!(generation(&inspection), Some(Generation(5)));
+
     let mut rotations = 0;
     let count = |entry: jeton_raft::offline::inspect::EntryInfo| {
         if let EntryContent::Commands { operations, .. } = entry.content {
             rotations += operations.get("rotate").unwrap_or(&0);
         }
+        // Continue the scan.
         true
     };
     inspection.entries(0, u64::MAX, count).unwrap();
     assert_eq!(rotations, 5);
-    assert_eq!(read_tree(&data_dir(&slot)), before, "nothing there has changed");
+
+    assert_eq!(read_tree(&data_dir(&slot)), before, "the inspection modified the directory");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_committed_after_checkpoint_are_replayed_on_demand() {
     let (slot, node, _) = node_with_rotations(5).await;
     drop(node);
+
     let scratch = tempfile::tempdir().unwrap();
     let mut inspection = inspect(&slot, scratch.path()).await.unwrap();
     assert_eq!(inspection.problems(), [] as [String; 0]);
     assert_eq!(generation(&inspection), None, "there was no checkpoint");
+
     let replayed = inspection.replay().unwrap();
     let log = inspection.log().unwrap().unwrap();
     let state = inspection.state().unwrap().unwrap();
@@ -130,7 +142,7 @@ async fn entries_committed_after_checkpoint_are_replayed_on_demand() {
     assert_eq!(inspection.count().unwrap().digest, state.meta.rows);
     // The last rotation may not be marked as committed yet.
     assert!(generation(&inspection) >= Some(Generation(4)));
-    assert_eq!(inspection.replay().unwrap(), 0, "there is no more");
+    assert_eq!(inspection.replay().unwrap(), 0, "a second replay must apply nothing");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -139,7 +151,11 @@ async fn inspection_reports_missing_and_corrupt_files() {
     node.rebase().await.unwrap();
     node.shutdown().await;
     drop(node);
+    // Wait until the directory's lock is released.
     drop(inspect(&slot, tempfile::tempdir().unwrap().path()).await.unwrap());
+
+    // Damages a copy of the directory, and returns the reported problems and the family's
+    // generation.
     let problems = |damage: &dyn Fn(&Path)| {
         let damaged_dir = tempfile::tempdir().unwrap();
         let scratch = tempfile::tempdir().unwrap();
@@ -149,24 +165,31 @@ async fn inspection_reports_missing_and_corrupt_files() {
             write(&to, &bytes);
         }
         damage(damaged_dir.path());
+
         let inspection =
             Inspection::open(damaged_dir.path(), scratch.path(), &OperatorKeys::default()).unwrap();
         let found = inspection.problems().join("\n");
         let copy = scratch.path().to_string_lossy().into_owned();
-        assert!(!found.contains(&copy), "the copy's name helps no operator: {found}");
+        assert!(!found.contains(&copy), "the scratch path is reported: {found}");
         (found, generation(&inspection))
     };
+
     assert_eq!(problems(&|_| ()), (String::new(), Some(Generation(5))));
+
     let (found, rows) = problems(&|dir| std::fs::remove_dir_all(dir.join("log")).unwrap());
     assert!(found.contains("the log in") && found.contains("is lost"), "{found}");
-    assert!(rows.is_some(), "the state is shown all the same");
+    assert!(rows.is_some(), "the state must be readable without the log");
+
     let (found, _) = problems(&|dir| flip_bit(&find_file(dir, "log", "log-"), 600));
     assert!(found.contains("damaged at offset"), "{found}");
+
     let (found, rows) = problems(&|dir| flip_bit(&find_file(dir, "state", "base-"), 200));
     assert!(found.contains("base-") && found.contains("damaged"), "{found}");
-    assert_eq!(rows, Some(Generation(5)), "the rows are whole");
+    assert_eq!(rows, Some(Generation(5)), "the rows must still be readable");
+
     let (found, _) = problems(&|dir| flip_bit(&dir.join("state/OWNER"), 9));
     assert!(found.contains("comes from another directory"), "{found}");
+
     let empty_dir = tempfile::tempdir().unwrap();
     let refused = Inspection::open(empty_dir.path(), empty_dir.path(), &OperatorKeys::default())
         .err()

@@ -54,6 +54,7 @@ fn put(number: u16) -> Command {
 async fn concurrent_maximum_size_records_are_accepted_and_survive_restart() {
     let mut cluster = Cluster::start(3).await;
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
+
     let puts = (0..300).map(|number| {
         let node = cluster.nodes[usize::from(number % 3)].clone();
         tokio::spawn(async move { node.propose(put(number), test_deadline()).await })
@@ -62,6 +63,7 @@ async fn concurrent_maximum_size_records_are_accepted_and_survive_restart() {
         let reply = put.await.unwrap().unwrap();
         assert!(reply.outcome.is_ok(), "{:?}", reply.outcome);
     }
+
     // Use a single follower, so that all replies leave the leader on one stream.
     let leader = cluster.leader().await;
     let follower = &cluster.nodes[(leader + 1) % 3];
@@ -70,6 +72,8 @@ async fn concurrent_maximum_size_records_are_accepted_and_survive_restart() {
         let Ok(Done::Consumed(record)) = reply.outcome else { panic!("{:?}", reply.outcome) };
         assert_eq!(record.value.len(), limits::RECORD_VALUE_BYTES_MAX);
     }
+
+    // Every node must be able to restart and catch up with the large entries in its log.
     let last = propose_ok(&cluster.nodes[0], put(300)).await.position;
     for index in 0..3 {
         cluster.nodes[index].shutdown().await;

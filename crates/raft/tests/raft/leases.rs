@@ -62,9 +62,11 @@ async fn cluster_clock_jump_does_not_expire_leases() {
     let seams = Seams { clock: Arc::clone(&clock) as _, ..slot.seams(Some(listener)) };
     let node = Node::start(slot.config(), seams).await.unwrap();
     node.wait_ready(test_deadline()).await.unwrap();
+
     propose_ok(&node, create_tenant(0)).await;
     expect_granted(&propose_ok(&node, acquire("a", HOUR, DurationMs(0))).await);
     let before = remaining_lease(&node).await;
+
     // Simulate a suspension of ten hours, which advances the wall clock, too.
     let ahead = clock.0.load(Ordering::Acquire) + 10 * HOUR.0;
     clock.0.store(ahead, Ordering::Release);
@@ -74,9 +76,10 @@ async fn cluster_clock_jump_does_not_expire_leases() {
         propose_with_retry(&node, acquire("b", HOUR, DurationMs(0))).await;
         poll_delay(deadline).await;
     }
+
     assert!(
         remaining_lease(&node).await.0 > before.0 - HOUR.0 / 2,
-        "it was counted by the cluster's clock"
+        "the jump of the cluster's clock shortened the lease"
     );
     node.shutdown().await;
 }
@@ -98,9 +101,11 @@ async fn lease_time_never_outruns_real_time_despite_failovers_and_skew() {
         }
     })
     .await;
+
     let began = Instant::now();
     propose_with_retry(&cluster.nodes[1], create_tenant(0)).await;
     expect_granted(&propose_with_retry(&cluster.nodes[1], acquire("a", HOUR, DurationMs(0))).await);
+
     for round in 0..4 {
         let leader = cluster.leader().await;
         if round % 2 == 0 {
@@ -115,10 +120,11 @@ async fn lease_time_never_outruns_real_time_despite_failovers_and_skew() {
             // The node with the skewed clock hands leadership back at once.
             let _ = cluster.nodes[leader].transfer_leader(transfer_target, test_deadline()).await;
         }
+
         let remaining = remaining_lease(&cluster.nodes[(leader + 1) % 3]).await;
         let counted = HOUR.0 - remaining.0;
         let elapsed = u64::try_from(began.elapsed().as_millis()).unwrap();
-        assert!(counted <= elapsed, "{counted} ms were counted in {elapsed} ms");
+        assert!(counted <= elapsed, "{counted} ms of the lease passed in {elapsed} ms");
     }
     cluster.stop().await;
 }
@@ -173,6 +179,7 @@ async fn lease_requested_during_leader_stall_lasts_its_full_ttl() {
     let node = Arc::new(Node::start(slot.config(), seams).await.unwrap());
     node.wait_ready(test_deadline()).await.unwrap();
     propose_ok(&node, create_tenant(0)).await;
+
     // Submit a command, so that the leader reads the clock and blocks.
     gate.set_blocked(true);
     let first = tokio::spawn({
@@ -183,8 +190,10 @@ async fn lease_requested_during_leader_stall_lasts_its_full_ttl() {
     while gate.blocked_reads.load(Ordering::Acquire) == 0 {
         poll_delay(deadline).await;
     }
+
     // Let the stall last for half of the TTL.
     tokio::time::sleep(TTL / 2).await;
+
     // Request the lease now, so that it joins the batch that began before the stall.
     let requested_at = Instant::now();
     let lease = tokio::spawn({
@@ -196,15 +205,18 @@ async fn lease_requested_during_leader_stall_lasts_its_full_ttl() {
     while node.status().waiting < 2 {
         poll_delay(deadline).await;
     }
+
     gate.set_blocked(false);
     first.await.unwrap();
     expect_granted(&lease.await.unwrap());
+
+    // A second holder waits for the lock. Its grant shows when the first lease expired.
     let queued = propose_ok(&node, acquire("b", HOUR, DurationMs(600_000))).await;
     let (place, _) = next_settlement(&mut notices).await;
     assert_eq!(place, queued.position);
     assert!(
         requested_at.elapsed() >= TTL,
-        "it ended {:?} after it was asked for",
+        "the lease expired only {:?} after it was requested",
         requested_at.elapsed()
     );
     node.shutdown().await;
@@ -217,12 +229,12 @@ impl EventSink for NoticeChannel {
     fn event(&self, _: Event) {}
 
     fn lease(&self, notice: LeaseNotice) {
-        // The test may have ended.
+        // Sending fails only if the test has already dropped the receiver.
         let _ = self.0.send(notice);
     }
 }
 
-/// Panics at the first notice, as a defective rule would.
+/// Panics at the first lease notice, to simulate a bug in the state machine.
 struct PanickingSink;
 
 impl EventSink for PanickingSink {
@@ -238,21 +250,25 @@ async fn panic_during_apply_fails_the_node() {
     let events = |_, seams: &mut Seams| seams.events = Some(Arc::new(PanickingSink));
     let cluster = Cluster::start_with_seams(1, events).await;
     let node = &cluster.nodes[0];
+
     propose_ok(node, create_tenant(0)).await;
     let fence = expect_granted(&propose_ok(node, acquire("a", HOUR, DurationMs(0))).await);
     let lock = LockName::new("l").unwrap();
     let holder = HolderId::new("a").unwrap();
     let release = Release { lease: LeaseName { lock, holder, fence } };
+
+    // Releasing the lock emits a lease notice, which triggers the panic.
     let mut health = node.health();
-    node.propose(command(release.into()), test_deadline()).await.expect_err("no answer");
+    node.propose(command(release.into()), test_deadline()).await.expect_err("the apply panics");
     let failed = health.wait_for(|health| matches!(health, Health::Failed(_)));
-    timeout(TEST_TIMEOUT, failed).await.expect("in time").unwrap();
+    timeout(TEST_TIMEOUT, failed).await.expect("the node should fail").unwrap();
 }
 
+/// Waits until a queued `Acquire` is granted or times out. Returns its position and its reply.
 async fn next_settlement(notices: &mut mpsc::UnboundedReceiver<LeaseNotice>) -> (Position, Reply) {
     loop {
         let notice =
-            timeout(TEST_TIMEOUT, notices.recv()).await.expect("a notice in time").unwrap();
+            timeout(TEST_TIMEOUT, notices.recv()).await.expect("no lease notice arrived").unwrap();
         if let LeaseNotice::Settled { place, reply } = notice {
             return (place, reply);
         }
@@ -267,22 +283,26 @@ async fn every_node_reports_expiry_of_leases_and_waits() {
         seams.events = Some(Arc::new(NoticeChannel(senders[index].clone())));
     })
     .await;
+
     let node = &cluster.nodes[0];
     propose_ok(node, create_tenant(0)).await;
     expect_granted(&propose_ok(node, acquire("a", DurationMs(2_000), DurationMs(0))).await);
     let queued = propose_ok(node, acquire("b", HOUR, HOUR.min(DurationMs(600_000)))).await;
     let short_wait = propose_ok(node, acquire("c", HOUR, DurationMs(50))).await;
     assert!(matches!(queued.outcome, Ok(Done::Queued { .. })), "{queued:?}");
+
     // The lease and the wait must expire without any further request.
     for (index, notices) in receivers.iter_mut().enumerate() {
         let (place, reply) = next_settlement(notices).await;
         assert_eq!(place, short_wait.position, "node {index}: the wait of 50 ms ends first");
         assert!(matches!(reply.outcome, Err(Refusal::Held { .. })), "{reply:?}");
+
         let (place, reply) = next_settlement(notices).await;
         assert_eq!(place, queued.position);
         let fence = expect_granted(&reply);
-        assert!(fence.0 > queued.position.0, "a grant is later than the wait for it");
-        // The notice comes when the grant can be read.
+        assert!(fence.0 > queued.position.0, "the fence must exceed the request's position");
+
+        // By the time a node sends the notice, the grant must be visible in its state.
         let lock = LockName::new("l").unwrap();
         let view =
             cluster.nodes[index].query(|view, meta| read::lock(view, meta, &tenant(), &lock));
@@ -298,17 +318,19 @@ async fn new_leader_expires_leases_granted_by_old_leader() {
         seams.events = Some(Arc::new(NoticeChannel(sender.clone())));
     })
     .await;
+
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
     expect_granted(
         &propose_ok(&cluster.nodes[0], acquire("a", DurationMs(1_500), DurationMs(0))).await,
     );
     let queued = propose_ok(&cluster.nodes[0], acquire("b", HOUR, DurationMs(600_000))).await;
     let requested_at = Instant::now();
+
     let leader = cluster.leader().await;
     drop(cluster.nodes.remove(leader));
     let (place, reply) = next_settlement(&mut notices).await;
     assert_eq!(place, queued.position);
     expect_granted(&reply);
-    assert!(requested_at.elapsed() > Duration::from_millis(1_000), "not before its time");
+    assert!(requested_at.elapsed() > Duration::from_millis(1_000), "the lease expired early");
     cluster.stop().await;
 }

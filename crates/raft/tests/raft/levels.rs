@@ -1,6 +1,6 @@
 //! Tests of mixed-release clusters. The highest level that all members support is in force, and a
-//! node that doesn't support it is rejected. The releases are simulated: each node reports, and
-//! applies, the level that the test sets.
+//! node that doesn't support that level is rejected. Releases are simulated by limiting the highest
+//! level that each node supports.
 
 use std::error::Error as _;
 use std::time::Duration;
@@ -60,34 +60,39 @@ async fn level_rises_once_all_members_support_it_and_persists() {
     })
     .await;
     create_tenant_and_family(&cluster.nodes[0]).await;
+
     let deadline = Instant::now() + LEVEL_PROPAGATION_DELAY;
     while Instant::now() < deadline {
         let levels = cluster.nodes.iter().map(|node| node.status().level.0);
-        assert_eq!(levels.max(), Some(0), "one of them knows nothing of it");
+        assert_eq!(levels.max(), Some(0), "one member supports only level 0");
         poll_delay(test_deadline()).await;
     }
+
     // A learner limits the level just as a voter does.
     let (slot, starting) = start_empty_node(1).await;
     add_learner(&cluster, &slot).await.unwrap();
     let learner = starting.await.unwrap();
     cluster.restart_with_seams(2, with_max_level(3)).await;
     wait_for_level(&cluster, 1).await;
+
     let leader = cluster.nodes[cluster.leader().await].status();
     let known = leader.members.iter().map(|member| member.health.level);
     assert_eq!(known.max(), Some(Some(3)), "{:?}", leader.members);
     let member_level =
         |id| leader.members.iter().find(|member| member.id == id).unwrap().health.level;
     assert_eq!(member_level(learner.id()), Some(1));
+
     cluster.nodes[cluster.leader().await].remove(learner.id(), test_deadline()).await.unwrap();
     learner.shutdown().await;
     wait_for_level(&cluster, 3).await;
 
-    // The level is part of the state: a node knows it before it reaches another one, and so does a
-    // node that gets a base file.
+    // The level is stored in the state. A restarted node therefore knows the level before it
+    // contacts any peer, and a new node learns it from the base file.
     for index in 0..3 {
         cluster.restart_with_seams(index, with_max_level(3)).await;
         assert_eq!(cluster.nodes[index].status().level, Level(3));
     }
+
     let leader = cluster.leader().await;
     cluster.nodes[leader].rebase().await.unwrap();
     let (slot, starting) = start_empty_node(3).await;
@@ -104,11 +109,12 @@ async fn level_rises_once_all_members_support_it_and_persists() {
 async fn node_below_cluster_level_cannot_join() {
     let cluster = Cluster::start_with_seams(1, with_max_level(2)).await;
     wait_for_level(&cluster, 2).await;
+
     let (slot, starting) = start_empty_node(1).await;
     let message = add_learner(&cluster, &slot).await.unwrap_err();
     assert!(message.contains("knows levels up to 1, and level 2 is in force"), "{message}");
     assert!(message.contains("the release that the members run"), "{message}");
-    assert!(!slot.dir.path().join("data/STAMP").exists(), "it was stamped");
+    assert!(!slot.dir.path().join("data/STAMP").exists(), "the node was given an identity");
     assert_eq!(cluster.nodes[0].status().members.len(), 1);
     starting.abort();
     cluster.stop().await;
@@ -144,6 +150,7 @@ async fn failure_message(started: Result<Node, StartError>) -> String {
             return message;
         }
     };
+
     let mut health = node.health();
     let failed = health.wait_for(|health| matches!(health, Health::Failed(_)));
     let failed = tokio::time::timeout(TEST_TIMEOUT, failed).await.unwrap().unwrap().clone();
@@ -156,6 +163,7 @@ async fn failure_message(started: Result<Node, StartError>) -> String {
 async fn downgraded_member_stops_with_clear_error() {
     let mut cluster = Cluster::start_with_seams(3, with_max_level(2)).await;
     wait_for_level(&cluster, 2).await;
+
     // After a clean shutdown the level is in the state. After a crash it is only in the log.
     for crash in [false, true] {
         let index = (cluster.leader().await + 1) % 3;
@@ -164,9 +172,11 @@ async fn downgraded_member_stops_with_clear_error() {
             node.shutdown().await;
         }
         drop(node);
+
         let message = failure_message(start(&cluster, index, 1).await).await;
         assert!(message.contains("level 2 is in force"), "crash: {crash}: {message}");
         assert!(message.contains("start the release that the other members run"), "{message}");
+
         // With a release that knows the level the node works again.
         let node = start(&cluster, index, 3).await.unwrap();
         node.wait_ready(test_deadline()).await.unwrap();

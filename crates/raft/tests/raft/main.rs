@@ -1,6 +1,6 @@
 //! Integration tests that run complete nodes in one process, with loopback and real directories.
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on should say where")]
+#![allow(clippy::unwrap_used, reason = "a panic shows where a test failed")]
 
 mod harness;
 

@@ -46,6 +46,8 @@ async fn learner_catches_up_from_base_file_and_is_promoted() {
         propose_ok(&cluster.nodes[0], rotate).await;
         family.head = next;
     }
+
+    // Purge the leader's log, so that the new node can only catch up from a base file.
     let leader = cluster.leader().await;
     cluster.nodes[leader].rebase().await.unwrap();
     assert!(cluster.nodes[leader].status().base.is_some());
@@ -53,13 +55,15 @@ async fn learner_catches_up_from_base_file_and_is_promoted() {
     while cluster.nodes[leader].status().first_log <= 1 {
         poll_delay(deadline).await;
     }
+
     let (slot, starting) = start_empty_node().await;
     let id = add_learner(&cluster, &slot).await;
     let node = starting.await.unwrap();
     assert_eq!(node.id(), id);
     let view = read(&node, &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(20));
-    assert!(node.status().base.is_some(), "it was sent a base file");
+    assert!(node.status().base.is_some(), "the learner must have received a base file");
+
     let deadline = test_deadline();
     while cluster.nodes[leader].promote(id, test_deadline()).await.is_err() {
         poll_delay(deadline).await;
@@ -69,6 +73,7 @@ async fn learner_catches_up_from_base_file_and_is_promoted() {
     while !is_voter(&node) {
         poll_delay(deadline).await;
     }
+
     cluster.slots.push(slot);
     cluster.nodes.push(node);
     cluster.stop().await;
@@ -78,11 +83,13 @@ async fn learner_catches_up_from_base_file_and_is_promoted() {
 async fn cluster_keeps_serving_after_member_removal() {
     let mut cluster = Cluster::start(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
+
     let leader = cluster.leader().await;
     let gone = (leader + 1) % 3;
     let id = cluster.nodes[gone].id();
     cluster.nodes[leader].remove(id, test_deadline()).await.unwrap();
     cluster.nodes[gone].shutdown().await;
+
     let node = cluster.nodes[leader].clone();
     assert!(node.status().members.iter().all(|member| member.id != id));
     let (rotate, _) = family.rotate();
@@ -106,14 +113,17 @@ async fn a_change_that_would_stop_the_cluster_is_refused_before_it_is_written() 
     let stopped = &cluster.nodes[(leader_index + 1) % 3];
     let healthy = &cluster.nodes[(leader_index + 2) % 3];
     stopped.shutdown().await;
+
     let refused = leader.remove(healthy.id(), test_deadline()).await.unwrap_err();
     assert_eq!(refused, MembersError::WouldStop { silent: vec![stopped.id()], voters: 2 });
     let message = refused.to_string();
     assert!(message.contains(&format!("node {} does not answer", stopped.id())), "{message}");
     assert!(message.contains(&format!("jeton cluster remove {}", stopped.id())), "{message}");
+
     // Nothing was written: the cluster still works, and tolerates the same failures as before.
     propose_with_retry(leader, family.rotate().0).await;
     assert_eq!(voter_count(&cluster).await, 3);
+
     // Removing the stopped node first is safe.
     leader.remove(stopped.id(), test_deadline()).await.unwrap();
     leader.remove(healthy.id(), test_deadline()).await.unwrap();
@@ -131,10 +141,12 @@ async fn leadership_transfer_to_unreachable_node_is_refused() {
     let stopped = &cluster.nodes[(leader_index + 1) % 3];
     let term = leader.status().term;
     stopped.shutdown().await;
+
     let refused = leader.transfer_leader(stopped.id(), test_deadline()).await;
     assert_eq!(refused, Err(MembersError::Unreachable(stopped.id())));
+
     propose_with_retry(leader, family.rotate().0).await;
-    assert_eq!(leader.status().term, term, "it led all the time");
+    assert_eq!(leader.status().term, term, "the leader must not change");
     assert_eq!(leader.transfer_target().await, Ok(cluster.nodes[(leader_index + 2) % 3].id()));
     cluster.stop().await;
 }
@@ -150,6 +162,7 @@ async fn new_leader_completes_interrupted_membership_change() {
     })
     .await;
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
+
     let leader_index = cluster.leader().await;
     let leader = cluster.nodes[leader_index].clone();
     let removed = cluster.nodes[(leader_index + 1) % 4].id();
@@ -159,12 +172,15 @@ async fn new_leader_completes_interrupted_membership_change() {
     while !others.iter().any(|other| cluster.nodes[*other].status().changing) {
         poll_delay(deadline).await;
     }
-    // The second step is at least one round trip away.
+
+    // Isolate the leader before it can end joint consensus, which takes at least one more round
+    // trip.
     let leader_addr = cluster.slots[leader_index].addr.as_str();
     let links = others.iter().map(|other| cluster.slots[*other].addr.as_str());
     network.cut(links.flat_map(|other| [(leader_addr, other), (other, leader_addr)]));
     removing.abort();
     let gone = cluster.nodes.remove(leader_index);
+
     let deadline = test_deadline();
     let settled = |node: &Node| {
         let status = node.status();
@@ -173,6 +189,7 @@ async fn new_leader_completes_interrupted_membership_change() {
     while cluster.nodes.iter().filter(|node| settled(node)).count() < 2 {
         poll_delay(deadline).await;
     }
+
     drop(gone);
     network.heal();
     cluster.stop().await;
@@ -184,8 +201,10 @@ async fn pending_voter_is_promoted_after_leader_change() {
     let (slot, starting) = start_empty_node().await;
     let leader_index = cluster.leader().await;
     let id = add_voter(cluster.nodes[leader_index].clone(), slot.addr.clone()).await;
+
     // Drop the leader without a shutdown, so that it can't transfer leadership.
     drop(cluster.nodes.remove(leader_index));
+
     let node = starting.await.unwrap();
     let deadline = test_deadline();
     while !node.status().members.iter().any(|member| member.id == id && member.voter) {
@@ -195,9 +214,10 @@ async fn pending_voter_is_promoted_after_leader_change() {
     cluster.stop().await;
 }
 
-/// Adds a fourth node to a high-latency cluster. Isolates the leader as soon as `is_written` holds,
-/// before that entry reaches another voter (unless the machine is very busy). Returns the remaining
-/// cluster, and the new node once it has started.
+/// Starts adding a fourth node to a high-latency cluster, and isolates the leader as soon as
+/// `is_written` is true for its member list. The leader's membership entry then reaches no other
+/// voter, unless the machine is very busy. Returns the remaining cluster, and the new node once it
+/// has started.
 async fn add_with_lost_leader(
     is_written: impl Fn(&[MemberStatus]) -> bool,
 ) -> (Cluster, NodeSlot, Node) {
@@ -207,6 +227,7 @@ async fn add_with_lost_leader(
         network.attach(&config.peer_addr, seams);
     })
     .await;
+
     let (slot, listener) = NodeSlot::new().await;
     let mut config = slot.config();
     config.bootstrap_expect = 0;
@@ -214,6 +235,7 @@ async fn add_with_lost_leader(
     let mut seams = slot.seams(Some(listener));
     network.attach(&slot.addr, &mut seams);
     let starting = tokio::spawn(async move { Node::start(config, seams).await.unwrap() });
+
     let leader_index = cluster.leader().await;
     let leader = cluster.nodes[leader_index].clone();
     let adding = tokio::spawn(add_voter(leader, slot.addr.clone()));
@@ -221,13 +243,15 @@ async fn add_with_lost_leader(
     while !is_written(&cluster.nodes[leader_index].status().members) {
         poll_delay(deadline).await;
     }
+
     let lost = (cluster.slots.remove(leader_index), cluster.nodes.remove(leader_index));
-    // The new node talks to the lost leader only, and is not elected.
+    // Isolate the new node together with the old leader, so that the new node can't be elected.
     let links = cluster.slots.iter().flat_map(|other| {
         let isolated = [&lost.0, &slot].into_iter();
         isolated.flat_map(|source| [(&*source.addr, &*other.addr), (&*other.addr, &*source.addr)])
     });
     network.cut(links);
+
     cluster.leader().await;
     adding.abort();
     drop(lost);
@@ -291,12 +315,14 @@ async fn removed_node_reports_removal_and_starts_no_election() {
     let leader_index = cluster.leader().await;
     let running = (leader_index + 1) % 4;
     let stopped = (leader_index + 2) % 4;
+
     cluster.nodes[stopped].shutdown().await;
     for gone in [stopped, running] {
         let id = cluster.nodes[gone].id();
         cluster.nodes[leader_index].remove(id, test_deadline()).await.unwrap();
     }
     let term = cluster.nodes[leader_index].status().term;
+
     // One node learns of its removal while running, the other at its restart.
     cluster.restart(stopped).await;
     for gone in [running, stopped] {
@@ -305,15 +331,17 @@ async fn removed_node_reports_removal_and_starts_no_election() {
         let removed = health.wait_for(|health| matches!(health, Health::Removed(_)));
         let removed = tokio::time::timeout(TEST_TIMEOUT, removed)
             .await
-            .expect("it learns of its removal")
+            .expect("the node should learn of its removal")
             .unwrap();
         let Health::Removed(reason) = &*removed else { unreachable!() };
         assert!(reason.contains(&format!("node {} was removed", node.id())), "{reason}");
     }
+
     let refused =
         cluster.nodes[running].propose(family.rotate().0, test_deadline()).await.unwrap_err();
     assert!(matches!(refused, ProposeError::NotServing { .. }), "{refused:?}");
+
     propose_with_retry(&cluster.nodes[leader_index], family.rotate().0).await;
-    assert_eq!(cluster.nodes[leader_index].status().term, term, "nobody stood for election");
+    assert_eq!(cluster.nodes[leader_index].status().term, term, "an election was started");
     cluster.stop().await;
 }

@@ -24,6 +24,7 @@ impl Cluster {
         let mut config = self.slots[index].config();
         config.bootstrap_expect = self.slots.len();
         config.join = join.to_vec();
+
         let deadline = test_deadline();
         let mut listener = Some(listener);
         self.nodes[index] = loop {
@@ -49,6 +50,7 @@ impl Cluster {
                     })
                 })
         };
+
         while !self.nodes.iter().all(has_all_addresses) {
             poll_delay(deadline).await;
         }
@@ -59,13 +61,16 @@ impl Cluster {
 async fn node_catches_up_after_address_change() {
     let mut cluster = Cluster::start(3).await;
     let mut family = create_tenant_and_family(&cluster.nodes[0]).await;
+
     for is_leader in [false, true] {
         let index = (cluster.leader().await + usize::from(!is_leader)) % 3;
         let old_addresses = cluster.peer_addresses();
         let listener = cluster.stop_and_change_address(index).await;
+
         let (rotate, next) = family.rotate();
         propose_with_retry(&cluster.nodes[(index + 1) % 3], rotate).await;
         family.head = next;
+
         // The node is already a member, so the join list need not contain its new address.
         cluster.start_at_new_address(index, listener, &old_addresses).await;
         let view = read(&cluster.nodes[index], &family, Consistency::Linearizable).await.unwrap();
@@ -79,15 +84,19 @@ async fn node_catches_up_after_address_change() {
 async fn all_nodes_can_change_address_at_once() {
     let mut cluster = Cluster::start(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
+
     let mut listeners = Vec::new();
     for index in 0..3 {
         listeners.push(cluster.stop_and_change_address(index).await);
     }
-    // One address is enough: the node there names the others.
+
+    // One address is enough, because the node at that address passes on the other members' new
+    // addresses.
     let join = [cluster.slots[1].addr.clone()];
     for (index, listener) in listeners.into_iter().enumerate() {
         cluster.start_at_new_address(index, listener, &join).await;
     }
+
     propose_with_retry(&cluster.nodes[0], family.rotate().0).await;
     for node in &cluster.nodes {
         let view = read(node, &family, Consistency::Linearizable).await.unwrap();
@@ -117,6 +126,7 @@ async fn copy_failure_reason(cluster: &Cluster, data: &Path) -> String {
     config.data_dir = data.to_owned();
     config.peer_addr = listener.local_addr().unwrap().to_string();
     let copied = Node::start(config, cluster.slots[0].seams(Some(listener))).await.unwrap();
+
     let deadline = test_deadline();
     let reason = loop {
         if let Health::Failed(reason) = copied.status().health {
@@ -132,6 +142,7 @@ async fn copy_failure_reason(cluster: &Cluster, data: &Path) -> String {
 async fn copied_data_directory_cannot_replace_its_node() {
     let mut cluster = Cluster::start(3).await;
     create_tenant_and_family(&cluster.nodes[0]).await;
+
     let copied = (cluster.leader().await + 1) % 3;
     cluster.nodes[copied].shutdown().await;
     let slot = &cluster.slots[copied];
@@ -141,14 +152,19 @@ async fn copied_data_directory_cannot_replace_its_node() {
     copy_dir(&data, &old);
     cluster.restart(copied).await;
     cluster.nodes[copied].wait_ready(test_deadline()).await.unwrap();
-    // The original is running, and its peers have seen it restart since the copy was made.
+
+    // The copy is refused: the original node is running, and its peers know that it has restarted
+    // since the copy was made.
     let reason = copy_failure_reason(&cluster, &old).await;
     assert!(reason.contains("copy of"), "{reason}");
+
     // The copy is refused again, even when the original is stopped.
     cluster.nodes[copied].shutdown().await;
 
     let reason = copy_failure_reason(&cluster, &old).await;
     assert!(reason.contains("an old copy"), "{reason}");
+
+    // The original directory still works.
     cluster.restart(copied).await;
     cluster.nodes[copied].wait_ready(test_deadline()).await.unwrap();
     cluster.stop().await;
@@ -161,6 +177,8 @@ async fn address_reuse_by_another_cluster_is_harmless() {
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let moved = (cluster.leader().await + 1) % 3;
     cluster.nodes[moved].shutdown().await;
+
+    // Start an unrelated single-node cluster at the stopped member's address.
     let foreign_dir = tempfile::TempDir::new().unwrap();
     let mut config = cluster.slots[moved].config();
     config.data_dir = foreign_dir.path().join("data");
@@ -172,10 +190,12 @@ async fn address_reuse_by_another_cluster_is_harmless() {
         }
     };
     foreign_node.wait_ready(test_deadline()).await.unwrap();
+
     let old_addresses = cluster.peer_addresses();
     let listener = cluster.stop_and_change_address(moved).await;
     cluster.start_at_new_address(moved, listener, &old_addresses).await;
     read(&cluster.nodes[moved], &family, Consistency::Linearizable).await.unwrap();
+
     assert_eq!(foreign_node.status().health, Health::Serving);
     assert_eq!(foreign_node.status().members.len(), 1);
     foreign_node.shutdown().await;

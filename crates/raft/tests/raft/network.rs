@@ -49,7 +49,7 @@ impl Network {
         Self { delay: round_trip / 2, cuts: Arc::default() }
     }
 
-    /// Puts a node into this network.
+    /// Configures `seams` so that the node at `address` connects to its peers through this network.
     pub fn attach(&self, address: &str, seams: &mut Seams) {
         let network = self.clone();
         let local_addr = address.to_owned();
@@ -80,7 +80,7 @@ impl Network {
     }
 
     async fn wait_until_open(&self, route: &Route) {
-        // The network outlives its nodes.
+        // The wait can't fail, because `self` keeps the channel's sender alive.
         let _ = self.cuts.subscribe().wait_for(|cuts| !cuts.contains(route)).await;
     }
 
@@ -93,9 +93,13 @@ impl Network {
         let responses = (remote_addr.clone(), local_addr, Traffic::Responses);
         self.wait_until_open(&requests).await;
         self.wait_until_open(&responses).await;
+
         let stream = TcpStream::connect(&remote_addr).await?;
         stream.set_nodelay(true)?;
         let (reads, writes) = stream.into_split();
+
+        // The node gets one end of an in-memory pipe. Two tasks relay between the other end and the
+        // socket.
         let (near, far) = tokio::io::duplex(BUFFER_BYTES);
         let (far_reads, far_writes) = tokio::io::split(far);
         tokio::spawn(self.clone().relay(requests, far_reads, writes));
@@ -103,7 +107,8 @@ impl Network {
         Ok(near)
     }
 
-    /// Copies bytes from `input` to `output` until either is closed.
+    /// Copies bytes from `input` to `output` until either is closed. Adds the network's latency,
+    /// and holds the bytes back while `route` is blocked.
     async fn relay(
         self,
         route: Route,
@@ -120,6 +125,7 @@ impl Network {
                 }
             }
         });
+
         while let Some((arrival, bytes)) = in_flight.recv().await {
             sleep_until(arrival).await;
             self.wait_until_open(&route).await;

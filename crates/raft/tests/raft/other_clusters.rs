@@ -15,6 +15,8 @@ async fn all_members_persist_detection_of_older_cluster() {
     let (slot, older) = start_single_node().await;
     propose_ok(&older, create_tenant(0)).await;
     let mut duplicate = Cluster::start(3).await;
+
+    // Only one member contacts the older cluster, but every member must record it in a file.
     duplicate
         .try_restart_with_config(0, |config, _| config.join.push(slot.addr.clone()))
         .await
@@ -27,6 +29,7 @@ async fn all_members_persist_detection_of_older_cluster() {
         }
     }
 
+    // The record survives restarts, even without the older cluster and the member that detected it.
     older.shutdown().await;
     duplicate.nodes[0].shutdown().await;
     for index in [1, 2] {
@@ -35,12 +38,14 @@ async fn all_members_persist_detection_of_older_cluster() {
         assert!(reason.contains(&older.cluster().to_string()), "{reason}");
     }
 
+    // The operator lifts the restriction by listing the older cluster in `other_clusters`.
     for index in 0..3 {
         let accepted = duplicate.try_restart_with_config(index, |config, _| {
             config.other_clusters = vec![older.cluster()];
         });
         accepted.await.unwrap();
     }
+
     for node in &duplicate.nodes {
         node.wait_ready(test_deadline()).await.unwrap();
         assert_eq!(node.duplicate_cluster_reason(), None);
@@ -54,6 +59,7 @@ async fn logins_stay_refused_while_detecting_member_restarts() {
     propose_ok(&older, create_tenant(0)).await;
     let mut younger = Cluster::start(3).await;
     create_tenant_and_family(&younger.nodes[0]).await;
+
     let join_older = |config: &mut NodeConfig, _: &mut _| config.join.push(slot.addr.clone());
     younger.try_restart_with_config(0, join_older).await.unwrap();
     let deadline = test_deadline();
@@ -64,6 +70,7 @@ async fn logins_stay_refused_while_detecting_member_restarts() {
         }
     }
 
+    // Restart the member that detected the older cluster. The other two must keep refusing logins.
     younger.try_restart_with_config(0, join_older).await.unwrap();
     let restarted = Instant::now();
     while restarted.elapsed() < Duration::from_millis(2_500) {
@@ -73,6 +80,7 @@ async fn logins_stay_refused_while_detecting_member_restarts() {
         }
         poll_delay(test_deadline()).await;
     }
+
     older.shutdown().await;
     younger.stop().await;
 }

@@ -22,6 +22,7 @@ async fn reads_on_any_node_see_acknowledged_writes() {
         let writer = &cluster.nodes[round as usize % 3];
         let position = propose_ok(writer, rotate).await.position;
         family.head = next;
+
         for node in &cluster.nodes {
             let fresh = read(node, &family, Consistency::Linearizable).await.unwrap();
             assert_eq!(fresh.generation, Generation(round));
@@ -32,8 +33,9 @@ async fn reads_on_any_node_see_acknowledged_writes() {
     cluster.stop().await;
 }
 
-/// Responses to requests sent before a new election must not confirm the old leader. That holds
-/// even if the leader has since sent a request that those responses would also satisfy.
+/// A deposed leader receives delayed responses to requests that it sent before the new election. It
+/// must not count them as confirmation of a later read, even though they look like responses to
+/// that read's heartbeats.
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_responses_do_not_confirm_leadership() {
     let network = Network::new(Duration::ZERO);
@@ -61,16 +63,19 @@ async fn stale_responses_do_not_confirm_leadership() {
             poll_delay(deadline).await;
         }
         network.cut([(leader, follower_addr), (leader, other_addr)]);
+
         // The followers elect a new leader, which applies a rotation.
         let (rotate, _) = family.rotate();
         propose_with_retry(&cluster.nodes[follower], rotate).await;
+
+        // Start a read at the old leader, and then deliver the delayed responses one by one.
         let committed = node.status().committed;
         let reading = read(node, &family, Consistency::Linearizable);
         let release_responses = async {
             tokio::time::sleep(Duration::from_millis(20)).await;
             network.allow_responses(follower_addr, leader);
-            // The entry is committed. The leader reports that to the other node without a new
-            // entry.
+            // The first response lets the old leader commit the entry. It then sends the new commit
+            // index to the other follower, in a request without entries.
             while node.status().committed <= committed {
                 poll_delay(deadline).await;
             }
@@ -79,8 +84,9 @@ async fn stale_responses_do_not_confirm_leadership() {
             tokio::time::sleep(Duration::from_millis(100)).await;
             network.heal();
         };
+
         let (read, ()) = tokio::join!(reading, release_responses);
-        assert_eq!(read.unwrap().generation, Generation(1), "a rotation was acknowledged before");
+        assert_eq!(read.unwrap().generation, Generation(1), "the read missed a rotation");
     };
     let (_, ()) = tokio::join!(pending, scenario);
     cluster.stop().await;
@@ -91,6 +97,7 @@ async fn node_without_quorum_serves_only_reads_within_staleness_bound() {
     let cluster = Cluster::start(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     read(&cluster.nodes[0], &family, Consistency::Linearizable).await.unwrap();
+
     for node in &cluster.nodes[1..] {
         node.shutdown().await;
     }
@@ -98,6 +105,7 @@ async fn node_without_quorum_serves_only_reads_within_staleness_bound() {
     let short_limit = || Instant::now() + Duration::from_millis(500);
     let refused = survivor.read_point(Consistency::Linearizable, short_limit()).await;
     assert!(matches!(refused, Err(ReadError::DeadlineExceeded { .. })), "{refused:?}");
+
     let old =
         survivor.read_point(Consistency::Bounded(Duration::from_secs(3600)), test_deadline()).await;
     let age = old.unwrap().age.unwrap();
@@ -112,10 +120,12 @@ async fn bounded_reads_trigger_background_refresh() {
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let hour = Consistency::Bounded(Duration::from_secs(3_600));
     let reader = &cluster.nodes[2];
-    // Only the first read needs a confirmation. Later reads are within the bound, so any refresh
-    // must come from the background.
+
+    // Only the first read waits for a confirmed read index. Later reads are within the staleness
+    // bound, so only a background task can make their age drop.
     reader.read_point(hour, test_deadline()).await.unwrap();
     let written = propose_ok(&cluster.nodes[1], family.rotate().0).await;
+
     let refreshed = async {
         loop {
             let point = reader.read_point(hour, test_deadline()).await.unwrap();
@@ -126,7 +136,7 @@ async fn bounded_reads_trigger_background_refresh() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout_at(test_deadline(), refreshed).await.expect("it is asked again by itself");
+    tokio::time::timeout_at(test_deadline(), refreshed).await.expect("no background refresh");
     cluster.stop().await;
 }
 
@@ -137,6 +147,7 @@ async fn each_waiting_rotation_times_out_at_its_own_deadline() {
         node.shutdown().await;
     }
     let survivor = &cluster.nodes[0];
+
     // Rotating an unknown family needs a confirmed read, but no log entry.
     let completed = Mutex::new(Vec::new());
     let rotate = async |label, timeout| {
@@ -144,14 +155,16 @@ async fn each_waiting_rotation_times_out_at_its_own_deadline() {
         assert_eq!(result, Err(ProposeError::DeadlineExceeded { sent: false }), "{label}");
         completed.lock().unwrap().push(label);
     };
+
     let short_requests = async {
         let short_limit = Duration::from_millis(200);
-        rotate("beside it", short_limit).await;
+        rotate("first short", short_limit).await;
         // The first short request has timed out, so a read is being confirmed. The next request
         // queues behind that read.
-        rotate("behind it", short_limit).await;
+        rotate("second short", short_limit).await;
     };
-    tokio::join!(rotate("patient", Duration::from_secs(4)), short_requests);
-    assert_eq!(completed.into_inner().unwrap(), ["beside it", "behind it", "patient"]);
+
+    tokio::join!(rotate("long", Duration::from_secs(4)), short_requests);
+    assert_eq!(completed.into_inner().unwrap(), ["first short", "second short", "long"]);
     survivor.shutdown().await;
 }

@@ -49,6 +49,7 @@ async fn recover_and_start(
         proof_lifetime: DEFAULT_PROOF_LIFETIME,
         encryption_keys: OperatorKeys::default(),
     };
+
     let scratch = tempfile::TempDir::new().unwrap();
     let recovery = recover(&source.data_dir, scratch.path(), &restore, revoke_all).unwrap();
     let node = Node::start(config, slot.seams(Some(listener))).await.unwrap();
@@ -56,7 +57,8 @@ async fn recover_and_start(
     (slot, recovery, node)
 }
 
-/// Crashes all nodes of a new cluster. Returns it with a family and the survivor's configuration.
+/// Starts a cluster and crashes all its nodes. Returns the cluster, a family in it, and the
+/// configuration of an up-to-date follower to recover from.
 async fn crashed_cluster() -> (Cluster, Family, NodeConfig) {
     let mut cluster = Cluster::start(3).await;
     let mut family = create_tenant_and_family(&cluster.nodes[0]).await;
@@ -65,11 +67,14 @@ async fn crashed_cluster() -> (Cluster, Family, NodeConfig) {
         propose_ok(&cluster.nodes[0], rotate).await;
         family.head = next;
     }
+
     let survivor = (cluster.leader().await + 1) % 3;
     cluster.nodes[survivor].read_point(Consistency::Linearizable, test_deadline()).await.unwrap();
     let source = cluster.slots[survivor].config();
+
     // Without a clean shutdown, the last entries exist only in the log.
     cluster.nodes.clear();
+    // Wait until the directory's lock is released.
     let deadline = test_deadline();
     while jeton_raft::offline::inspect::Inspection::open(
         &source.data_dir,
@@ -87,14 +92,16 @@ async fn crashed_cluster() -> (Cluster, Family, NodeConfig) {
 async fn recovery_creates_new_cluster_without_modifying_source() {
     let (cluster, mut family, source) = crashed_cluster().await;
     let before = read_tree(&source.data_dir);
+
     let (_slot, recovery, node) = recover_and_start(&source, false).await;
-    assert!(read_tree(&source.data_dir) == before, "the last of its kind was written to");
+    assert!(read_tree(&source.data_dir) == before, "the source directory was modified");
     assert_ne!(recovery.restored.cluster, recovery.cluster);
     assert_eq!(node.cluster(), recovery.restored.cluster);
     assert!(
         recovery.restored.position > recovery.position,
-        "nothing new is older than what there was"
+        "the new cluster's positions must be higher than the old cluster's"
     );
+
     // Existing logins survive.
     let view = read(&node, &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(5));
@@ -111,8 +118,9 @@ async fn recovery_creates_new_cluster_without_modifying_source() {
     let old = Node::start(config, old.seams(None)).await.unwrap();
     assert_eq!(old.cluster(), recovery.cluster);
     propose_with_retry(&node, family.rotate().0).await;
-    assert_eq!(node.status().members.len(), 1, "it was not let in");
+    assert_eq!(node.status().members.len(), 1, "the old node must not be admitted");
     assert!(!old.status().ready());
+
     old.shutdown().await;
     node.shutdown().await;
 }
@@ -123,11 +131,14 @@ async fn younger_cluster_restricts_logins_and_logouts_until_operator_accepts_it(
     let (_cluster, family, source) = crashed_cluster().await;
     let (_older_slot, _, older) = recover_and_start(&source, false).await;
     let (slot, _, younger) = recover_and_start(&source, false).await;
+
     younger.shutdown().await;
     let mut config = slot.config();
     config.bootstrap_expect = 0;
     config.join = vec![older.status().members[0].member.peer_addr.clone()];
     let younger = Node::start(config.clone(), slot.seams(None)).await.unwrap();
+
+    // Once the younger cluster detects the older one, it refuses logins.
     let deadline = test_deadline();
     let why = loop {
         match younger.propose(Family::new().create(), test_deadline()).await {
@@ -138,13 +149,19 @@ async fn younger_cluster_restricts_logins_and_logouts_until_operator_accepts_it(
     };
     assert!(why.contains(&older.cluster().to_string()), "{why}");
     assert!(younger.status().problems.iter().any(|reported| reported.kind() == "older_cluster"));
+
+    // Rotations still work. A logout takes effect, but returns an error.
     propose_ok(&younger, family.rotate().0).await;
     let logout = command(RevokeFamily { family: family.id, reason: None }.into());
     let unconfirmed = younger.propose(logout, test_deadline()).await;
     assert!(matches!(unconfirmed, Err(ProposeError::Unconfirmed { .. })), "{unconfirmed:?}");
     let reply = propose_with_retry(&younger, family.rotate().0).await;
     assert!(matches!(reply.outcome, Err(Refusal::Revoked(_))), "{reply:?}");
+
+    // The older cluster is not restricted.
     new_family(&older).await;
+
+    // The operator lifts the restriction by listing the older cluster in `other_clusters`.
     younger.shutdown().await;
     config.other_clusters = vec![older.cluster()];
     let younger = Node::start(config, slot.seams(None)).await.unwrap();
@@ -152,6 +169,7 @@ async fn younger_cluster_restricts_logins_and_logouts_until_operator_accepts_it(
         new_family(&younger).await;
         poll_delay(deadline).await;
     }
+
     younger.shutdown().await;
     older.shutdown().await;
 }
@@ -159,6 +177,7 @@ async fn younger_cluster_restricts_logins_and_logouts_until_operator_accepts_it(
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_with_cutoff_revokes_existing_logins() {
     let (_cluster, family, source) = crashed_cluster().await;
+    // `true` revokes all logins.
     let (_slot, _, node) = recover_and_start(&source, true).await;
     let reply = propose_with_retry(&node, family.rotate().0).await;
     assert!(matches!(reply.outcome, Err(Refusal::Revoked(_))), "{reply:?}");
@@ -178,11 +197,12 @@ async fn recovery_refuses_directory_in_use() {
         proof_lifetime: DEFAULT_PROOF_LIFETIME,
         encryption_keys: OperatorKeys::default(),
     };
+
     let copies = scratch.path().join("copies");
     let refused = recover(&slot.config().data_dir, &copies, &restore, false).unwrap_err();
     assert!(matches!(refused, OfflineError::Inspect(_)), "{refused:?}");
     assert!(refused.to_string().contains("in use by another process"), "{refused}");
-    assert!(!restore.data_dir.exists(), "nothing was made");
+    assert!(!restore.data_dir.exists(), "no directory may be created");
     node.shutdown().await;
 }
 
@@ -198,6 +218,8 @@ async fn recovery_repairs_corrupt_base_file() {
     }
     node.shutdown().await;
     drop(node);
+
+    // Flip a bit in the middle of the newest base file.
     let source = slot.config();
     let files = read_tree(&source.data_dir.join("state"));
     let base = files.iter().rfind(|(path, _)| path.to_string_lossy().contains("/base-"));
@@ -207,6 +229,7 @@ async fn recovery_repairs_corrupt_base_file() {
     let disk = jeton_storage::disk::RealDisk;
     let file = jeton_storage::disk::Disk::open_or_create(&disk, path).unwrap();
     file.write_at(&bytes, 0).unwrap();
+
     let (_slot, recovery, node) = recover_and_start(&source, false).await;
     assert!(!recovery.repaired.is_empty());
     let view = read(&node, &family, Consistency::Linearizable).await.unwrap();
@@ -217,6 +240,7 @@ async fn recovery_repairs_corrupt_base_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_older_cluster_stays_ready_when_two_clusters_meet() {
     let pair = [start_single_node().await, start_single_node().await];
+    // Restart each single-node cluster with the other one's address in its join list.
     let mut nodes = Vec::new();
     for ((slot, node), (other, _)) in pair.iter().zip(pair.iter().rev()) {
         node.shutdown().await;
@@ -225,6 +249,7 @@ async fn only_older_cluster_stays_ready_when_two_clusters_meet() {
         config.join = vec![other.config().peer_addr];
         nodes.push(Node::start(config, slot.seams(None)).await.unwrap());
     }
+
     for (node, problem, ready) in [(1, "older_cluster", false), (0, "other_cluster", true)] {
         let deadline = test_deadline();
         while nodes[node]
@@ -237,6 +262,7 @@ async fn only_older_cluster_stays_ready_when_two_clusters_meet() {
         }
         assert_eq!(nodes[node].status().ready(), ready, "{problem}");
     }
+
     for node in nodes {
         node.shutdown().await;
     }

@@ -24,15 +24,17 @@ async fn idle_high_latency_cluster_keeps_accepting_writes() {
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
     let leader = cluster.leader().await;
     let term = cluster.nodes[leader].status().term;
+
     // Stay idle for several leader leases of 400 ms each.
     sleep(Duration::from_millis(1_500)).await;
     for node in &cluster.nodes {
         let family = new_family(node);
         timeout(Duration::from_secs(5), family)
             .await
-            .expect("a write that is not refused for ever");
+            .expect("the write should be accepted after the idle period");
     }
-    assert_eq!(cluster.nodes[leader].status().term, term, "it led all the time");
+
+    assert_eq!(cluster.nodes[leader].status().term, term, "the leader must not change");
     cluster.stop().await;
 }
 
@@ -45,10 +47,13 @@ async fn forwarded_write_gets_reply_from_new_leader_after_crash() {
     let old_leader = cluster.leader().await;
     let forwarder = cluster.nodes[(old_leader + 1) % 3].clone();
     let other = cluster.nodes[(old_leader + 2) % 3].clone();
+
     // Open the forwarding stream.
     new_family(&forwarder).await;
     let applied =
         other.read_point(Consistency::Linearizable, test_deadline()).await.unwrap().position;
+
+    // Block the leader's replies, and wait until the other follower has applied the write.
     network.cut([(&*cluster.slots[old_leader].addr, &*cluster.slots[(old_leader + 1) % 3].addr)]);
     let create = Family::new().create();
     let proposed = tokio::spawn(async move { forwarder.propose(create, test_deadline()).await });
@@ -56,8 +61,9 @@ async fn forwarded_write_gets_reply_from_new_leader_after_crash() {
     while other.status().position <= applied {
         poll_delay(deadline).await;
     }
+
     drop(cluster.nodes.remove(old_leader));
-    let reply = proposed.await.unwrap().expect("an answer, not a doubt");
+    let reply = proposed.await.unwrap().expect("the new leader should know the outcome");
     assert!(matches!(reply.outcome, Ok(Done::FamilyCreated(_))), "{reply:?}");
     network.heal();
     cluster.stop().await;
@@ -72,6 +78,7 @@ async fn crashed_leader_is_replaced_before_election_timeout() {
     })
     .await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
+
     let old_leader = cluster.leader().await;
     drop(cluster.nodes.remove(old_leader));
     for node in &cluster.nodes {
@@ -80,25 +87,30 @@ async fn crashed_leader_is_replaced_before_election_timeout() {
     cluster.stop().await;
 }
 
-/// The old leader still reaches one of three connected followers. The other two need that
-/// follower's vote for a majority of five.
+/// In a cluster of five, three followers can reach each other, and the old leader still reaches one
+/// of them. That follower must not stay loyal to the old leader, because the other two need its
+/// vote for a majority.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_without_quorum_does_not_block_election() {
     for one_way in [false, true] {
         let network = Network::new(Duration::ZERO);
         let cluster = start_cluster(&network, 5).await;
         propose_ok(&cluster.nodes[0], create_tenant(0)).await;
+
         let old_leader = cluster.leader().await;
         let index = |n: usize| (old_leader + n) % 5;
         let address = |n: usize| cluster.slots[index(n)].addr.as_str();
         let both_directions =
             |a: usize, b: usize| [(address(a), address(b)), (address(b), address(a))];
-        // Node 1 is isolated. Node 2 reaches the old leader and nodes 3 and 4.
+
+        // Nodes are numbered from the old leader, which is node 0. Node 1 is isolated. Node 2
+        // reaches the old leader and nodes 3 and 4.
         let cuts = [(0, 3), (0, 4), (1, 0), (1, 2), (1, 3), (1, 4)];
         network.cut(cuts.into_iter().flat_map(|(a, b)| both_directions(a, b)));
         if one_way {
             network.cut([(address(2), address(0))]);
         }
+
         propose_with_retry(&cluster.nodes[index(3)], Family::new().create()).await;
         network.heal();
         cluster.stop().await;
@@ -114,6 +126,7 @@ async fn a_follower_that_reaches_only_the_leader_serves_reads() {
     let leader = cluster.leader().await;
     let address = |n: usize| cluster.slots[(leader + n) % 5].addr.as_str();
     network.cut((2..5).map(|other| (address(1), address(other))));
+
     for round in 1..=3 {
         let (rotate, next) = family.rotate();
         propose_with_retry(&cluster.nodes[leader], rotate).await;
@@ -125,7 +138,8 @@ async fn a_follower_that_reaches_only_the_leader_serves_reads() {
     cluster.stop().await;
 }
 
-/// The first follower has let the leader's lease expire once, but must still refuse to depose it.
+/// Each follower in turn loses contact with the leader. The first follower has seen the leader's
+/// lease expire, but after reconnecting it must refuse to vote for the second follower.
 #[tokio::test(flavor = "multi_thread")]
 async fn successive_follower_partitions_do_not_depose_leader() {
     let network = Network::new(Duration::ZERO);
@@ -134,10 +148,12 @@ async fn successive_follower_partitions_do_not_depose_leader() {
         network.attach(&config.peer_addr, seams);
     })
     .await;
+
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
     let leader = cluster.leader().await;
     let term = cluster.nodes[leader].status().term;
     let address = |n: usize| cluster.slots[(leader + n) % 3].addr.as_str();
+
     for follower in [1, 2] {
         network.cut([(address(0), address(follower))]);
         sleep(Timers::REGIONS.election_max).await;
@@ -145,6 +161,7 @@ async fn successive_follower_partitions_do_not_depose_leader() {
         new_family(&cluster.nodes[(leader + follower) % 3]).await;
         sleep(Timers::REGIONS.election_max).await;
     }
-    assert!(cluster.nodes.iter().all(|node| node.status().term == term), "it led all the time");
+
+    assert!(cluster.nodes.iter().all(|node| node.status().term == term), "the leader changed");
     cluster.stop().await;
 }

@@ -25,6 +25,7 @@ async fn rotation_through_any_node_is_visible_on_others() {
         let reply = propose_ok(&cluster.nodes[round % 3], rotate).await;
         assert!(matches!(reply.outcome, Ok(Done::Rotated(_))), "{reply:?}");
         family.head = next;
+
         let other = &cluster.nodes[(round + 1) % 3];
         let view = read(other, &family, Consistency::Linearizable).await.unwrap();
         assert_eq!(view.generation, next.generation, "a linearizable read is never stale");
@@ -32,19 +33,22 @@ async fn rotation_through_any_node_is_visible_on_others() {
     cluster.stop().await;
 }
 
-/// Presents one token `callers` times at once, spread over the nodes.
+/// Presents one token `callers` times at once, spread over the nodes. Asserts that exactly one call
+/// rotates it, and that few of the calls are proposed.
 async fn stampede(nodes: &[jeton_raft::Node], callers: usize) {
     let family = create_tenant_and_family(&nodes[0]).await;
     let commands = |nodes: &[jeton_raft::Node]| -> u64 {
         nodes.iter().map(|node| node.status().commands).sum()
     };
     let before = commands(nodes);
+
     let calls = (0..callers).map(|i| {
         let node = nodes[i % nodes.len()].clone();
         let (rotate, _) = family.rotate();
         tokio::spawn(async move { node.propose(rotate, test_deadline()).await })
     });
     let calls: Vec<_> = calls.collect();
+
     let mut rotated = 0;
     let mut successors = BTreeSet::new();
     for call in calls {
@@ -61,8 +65,9 @@ async fn stampede(nodes: &[jeton_raft::Node], callers: usize) {
             other => panic!("{other:?}"),
         }
     }
+
     assert_eq!(rotated, 1, "exactly one caller rotates");
-    assert_eq!(successors.len(), 1, "all others are given its successor");
+    assert_eq!(successors.len(), 1, "all replays must return the same successor");
     let proposed = commands(nodes) - before;
     assert!(proposed < callers as u64 / 10, "{proposed} commands for {callers} callers");
 }
@@ -74,7 +79,7 @@ async fn concurrent_rotations_are_collapsed_on_one_node() {
     node.shutdown().await;
 }
 
-/// Blocks the apply thread at the next event while it is closed.
+/// An event sink that blocks the apply thread at the next event while `is_closed` is true.
 #[derive(Default)]
 struct Barrier {
     is_closed: Mutex<bool>,
@@ -95,7 +100,7 @@ struct ReplyChannel(mpsc::UnboundedSender<Result<Reply, ProposeError>>);
 
 impl ReplySink for ReplyChannel {
     fn reply(&self, _: u64, result: Result<Reply, ProposeError>) {
-        // The test may have ended.
+        // Sending fails only if the test has already dropped the receiver.
         let _ = self.0.send(result);
     }
 }
@@ -116,6 +121,7 @@ async fn duplicates_of_pending_rotation_share_one_command() {
     let revoke = RevokeFamily { family: bystander.id, reason: None };
     let revoke = command(Operation::RevokeFamily(revoke));
     node.submit(revoke, Instant::now(), test_deadline(), 0, Arc::clone(&sink));
+
     // The revocation blocks the apply thread until all rotations are submitted.
     for tag in 1..=CALLERS {
         node.submit(family.rotate().0, Instant::now(), test_deadline(), tag, Arc::clone(&sink));
@@ -127,7 +133,7 @@ async fn duplicates_of_pending_rotation_share_one_command() {
     let mut replayed = 0;
     for _ in 0..=CALLERS {
         let reply =
-            tokio::time::timeout(TEST_TIMEOUT, replies.recv()).await.expect("an answer in time");
+            tokio::time::timeout(TEST_TIMEOUT, replies.recv()).await.expect("no reply arrived");
         match reply.unwrap().unwrap().outcome {
             Ok(Done::Rotated(_)) => rotated += 1,
             Ok(Done::Replayed(_)) => replayed += 1,
@@ -135,6 +141,7 @@ async fn duplicates_of_pending_rotation_share_one_command() {
             other => panic!("{other:?}"),
         }
     }
+
     assert_eq!((rotated, replayed), (1, CALLERS - 1));
     let after = node.status();
     assert_eq!(after.collapsed - before.collapsed, CALLERS - 1);
@@ -158,6 +165,7 @@ async fn acknowledged_revocation_is_enforced_on_all_nodes() {
         let revoke = RevokeFamily { family: family.id, reason: None };
         let revoke = command(Operation::RevokeFamily(revoke));
         propose_ok(&cluster.nodes[(round + 1) % 3], revoke).await;
+
         let (rotate, _) = family.rotate();
         let node = &cluster.nodes[(round + 2) % 3];
         let reply = node.propose(rotate, test_deadline()).await.unwrap();

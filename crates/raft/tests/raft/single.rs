@@ -14,9 +14,11 @@ use crate::harness::{
 async fn a_rotation_is_seen_by_the_next_read() {
     let (_slot, node) = start_single_node().await;
     let family = create_tenant_and_family(&node).await;
+
     let (rotate, _) = family.rotate();
     let reply = propose_ok(&node, rotate).await;
     assert!(matches!(&reply.outcome, Ok(Done::Rotated(r)) if r.generation == Generation(1)));
+
     let view = read(&node, &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(1));
     let view = read(&node, &family, Consistency::AtLeast(reply.position)).await.unwrap();
@@ -33,10 +35,12 @@ async fn acknowledged_writes_survive_restart() {
         propose_ok(&node, rotate).await;
         family.head = next;
     }
+
     let before = node.status();
     node.shutdown().await;
     drop(node);
     let node = Node::start(slot.config(), slot.seams(None)).await.unwrap();
+
     assert_eq!(node.cluster(), before.cluster);
     let view = read(&node, &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, family.head.generation);
@@ -51,6 +55,7 @@ async fn a_node_that_is_dropped_without_a_shutdown_loses_nothing() {
     let family = create_tenant_and_family(&node).await;
     let (rotate, _) = family.rotate();
     propose_ok(&node, rotate).await;
+
     drop(node);
     let deadline = test_deadline();
     let node = loop {
@@ -61,6 +66,7 @@ async fn a_node_that_is_dropped_without_a_shutdown_loses_nothing() {
         }
         crate::harness::poll_delay(deadline).await;
     };
+
     let view = read(&node, &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(1));
     node.shutdown().await;
@@ -80,10 +86,12 @@ async fn proposal_after_shutdown_fails() {
 async fn unknown_token_is_refused_without_log_entry() {
     let (_slot, node) = start_single_node().await;
     propose_ok(&node, create_tenant(0)).await;
+
     let commands = node.status().commands;
     let (rotate, _) = Family::new().rotate();
     let reply = node.propose(rotate, test_deadline()).await.unwrap();
     assert_eq!(reply.outcome, Err(Refusal::NotFound));
+
     let proposed = node.status().commands - commands;
     assert!(proposed <= 2, "only digests and sweeps were proposed, not {proposed} commands");
     node.shutdown().await;
@@ -93,18 +101,21 @@ async fn unknown_token_is_refused_without_log_entry() {
 async fn log_is_purged_only_after_base_file_is_written() {
     let (slot, node) = start_single_node().await;
     let mut family = create_tenant_and_family(&node).await;
-    // More entries than openraft keeps behind a snapshot by itself.
+
+    // Write more entries than the 1,000 that openraft retains before a snapshot by default.
     for _ in 0..1_100 {
         let (rotate, next) = family.rotate();
         propose_ok(&node, rotate).await;
         family.head = next;
     }
     assert!(node.status().first_log <= 1, "nothing is purged without a base");
+
     node.rebase().await.unwrap();
     let deadline = test_deadline();
     while node.status().first_log < 1_000 {
         crate::harness::poll_delay(deadline).await;
     }
+
     node.shutdown().await;
     drop(node);
     let node = Node::start(slot.config(), slot.seams(None)).await.unwrap();

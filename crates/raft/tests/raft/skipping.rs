@@ -16,8 +16,9 @@ use crate::harness::{
     read, tenant, test_deadline,
 };
 
-/// Panics in the middle of each erasure, as a faulty rule would, once the lock is free. Unlike a
-/// planted fault it belongs to single nodes, so others can survive.
+/// An event sink that panics during each erasure, to simulate a bug in the state machine. A test
+/// can delay the panic by holding the write lock. Unlike a planted fault, which affects the whole
+/// process, the sink is installed per node, so other nodes can survive.
 #[derive(Default)]
 struct FatalErasures(RwLock<()>);
 
@@ -30,7 +31,7 @@ impl EventSink for FatalErasures {
     }
 }
 
-/// Returns an erasure that revokes all families of these tests if it is applied.
+/// Returns a command that erases the subject "alice", who owns all families in these tests.
 fn erasure() -> Command {
     let subject = SubjectId::new("alice").unwrap();
     let erase = EraseSubject { tenant: tenant(), subject, place: None, rows_max: 100 };
@@ -49,6 +50,7 @@ async fn commit(node: &Node, commands: Vec<Command>) {
     tokio::spawn(async move {
         join_all(commands.into_iter().map(|command| proposer.propose(command, deadline))).await
     });
+
     while node.status().committed <= before {
         poll_delay(deadline).await;
     }
@@ -56,7 +58,7 @@ async fn commit(node: &Node, commands: Vec<Command>) {
 
 fn extract_command_id(message: &str) -> CommandId {
     let id = message.split_whitespace().find_map(|word| word.parse().ok());
-    id.unwrap_or_else(|| panic!("no command is named: {message}"))
+    id.unwrap_or_else(|| panic!("the message contains no command id: {message}"))
 }
 
 /// Waits until a node fails, and returns the command id in its error message.
@@ -92,7 +94,8 @@ async fn is_revoked(node: &Node, family: &Family) -> bool {
     }
 }
 
-/// Waits until all nodes have a digest at one position after `after`, and compares them.
+/// Waits until the latest digests of all nodes are for the same position, later than `after`.
+/// Asserts that the digests are equal.
 async fn assert_equal_digests(nodes: &[Node], after: Position) {
     let deadline = test_deadline();
     loop {
@@ -113,25 +116,31 @@ async fn skipping_acknowledged_command_requires_force() {
     let mut cluster = Cluster::start(1).await;
     let alice_family = create_tenant_and_family(&cluster.nodes[0]).await;
     cluster.nodes[0].shutdown().await;
+
+    // Save the state's files as they are before the logout.
     let dir = cluster.slots[0].config().data_dir;
     let state = dir.join("state");
     let files = std::fs::read_dir(&state).unwrap().map(|file| file.unwrap().path());
     let checkpoint: Vec<_> = files.map(|file| (std::fs::read(&file).unwrap(), file)).collect();
+
     restart(&mut cluster, 0, None, &[]).await.unwrap();
     let logout = propose_with_retry(&cluster.nodes[0], revocation(&alice_family)).await;
     cluster.nodes[0].shutdown().await;
-    // A crash would have left the earlier checkpoint.
+
+    // Restore the earlier checkpoint, as if the node had crashed right after the logout.
     std::fs::remove_dir_all(&state).unwrap();
     std::fs::create_dir(&state).unwrap();
     for (bytes, file) in checkpoint {
         std::fs::write(file, bytes).unwrap();
     }
 
+    // Look up the id of the logout command in the log.
     let index = logout.position.0 >> Position::PLACE_BITS;
     let scratch = tempfile::tempdir().unwrap();
     let mut ids: Vec<CommandId> = Vec::new();
     let list = |CommandInfo { summary, .. }| {
         ids.extend(summary.may_revoke.then_some(summary.id));
+        // Continue the scan.
         true
     };
     let inspection = Inspection::open(&dir, scratch.path(), &OperatorKeys::default());
@@ -139,7 +148,9 @@ async fn skipping_acknowledged_command_requires_force() {
 
     let refused = restart(&mut cluster, 0, None, &ids).await.unwrap_err().to_string();
     assert!(refused.contains("already applied") && refused.contains(":force"), "{refused}");
-    // A power failure may lose the `APPLIED` file.
+
+    // A power failure may lose the `APPLIED` file. The node then can't rule out that it has applied
+    // the command, and still refuses to skip it.
     std::fs::remove_file(dir.join("APPLIED")).unwrap();
     let refused = restart(&mut cluster, 0, None, &ids).await.unwrap_err().to_string();
     assert!(refused.contains("may have applied"), "{refused}");
@@ -166,6 +177,7 @@ async fn members_and_offline_tools_skip_only_listed_commands() {
         config.sweep_interval = std::time::Duration::ZERO;
     })
     .await;
+
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     let down = (leader + 2) % 3;
@@ -174,6 +186,7 @@ async fn members_and_offline_tools_skip_only_listed_commands() {
     while node.status().level < jeton_core::level::Level::KNOWN {
         poll_delay(deadline).await;
     }
+
     let untouched = create_tenant_and_family(&node).await;
     let same_entry = new_family(&node).await;
     let later = new_family(&node).await;
@@ -181,6 +194,7 @@ async fn members_and_offline_tools_skip_only_listed_commands() {
     let after = Family::new();
     cluster.nodes[down].shutdown().await;
 
+    // Delay the panics until two entries are committed. The first entry contains two erasures.
     let guard = fault.0.write();
     let entry =
         vec![before.create(), erasure(), after.create(), erasure(), revocation(&same_entry)];
@@ -200,11 +214,13 @@ async fn members_and_offline_tools_skip_only_listed_commands() {
     let stopped = restart(&mut cluster, leader, fatal(), &[]).await.unwrap_err();
     assert_eq!(extract_command_id(&stopped.to_string()), first, "a refused setting skips nothing");
 
+    // With the first erasure skipped, the node fails at the second.
     let stopped = restart(&mut cluster, leader, fatal(), &[first]).await.unwrap_err();
     let second = extract_command_id(&stopped.to_string());
     assert!(second.index == first.index && second.place > first.place, "{first}, {second}");
 
-    // Offline tools skip what the directory skips: they apply only the second erasure.
+    // The data directory records the skipped command, so offline tools skip it, too. They apply
+    // only the second erasure.
     let dir = cluster.slots[leader].config().data_dir;
     let scratch = tempfile::tempdir().unwrap();
     let mut inspection = loop {
@@ -213,31 +229,39 @@ async fn members_and_offline_tools_skip_only_listed_commands() {
             Err(_) => poll_delay(deadline).await,
         }
     };
+
     let mut listed = Vec::new();
     let list = |CommandInfo { summary, is_skipped, revoked }| {
         listed.push((summary, is_skipped, revoked));
+        // Continue the scan.
         true
     };
     inspection.commands(first.index, first.index + 1, list).unwrap();
+
     assert_eq!(listed.len(), 5, "one entry has all commands");
     let (summary, is_skipped, revoked) = &listed[first.place];
     assert_eq!((summary.id, summary.operation, is_skipped), (first, "erase_subject", &true));
     assert_eq!((&summary.tenant, summary.may_revoke), (&Some(tenant()), true));
     assert_eq!(revoked.as_deref(), Some(r#"{"subject":"alice"}"#));
     assert_eq!(listed.iter().filter(|(_, is_skipped, _)| *is_skipped).count(), 1);
+
     inspection.replay().unwrap();
     let feed_rows = inspection.count().unwrap().kinds["feed"].rows;
-    assert_eq!(feed_rows, 2, "a revocation and one erasure, which leaves nothing to revoke");
+    assert_eq!(feed_rows, 2, "only the first revocation and the second erasure add rows");
 
-    // The first id is remembered. The member that was down needs no setting.
+    // The leader has stored the first id, so it only needs the second. The member that was down
+    // skips both commands without any setting.
     restart(&mut cluster, leader, fatal(), &[second]).await.unwrap();
     restart(&mut cluster, follower, fatal(), &[first, second]).await.unwrap();
     restart(&mut cluster, down, fatal(), &[]).await.unwrap();
+
     let node = &cluster.nodes[down];
     for family in [&same_entry, &later] {
         assert!(is_revoked(node, family).await);
     }
     assert!(!is_revoked(node, &untouched).await);
+
+    // Skipping must not shift the positions of the entry's other commands.
     let created = async |family| read(node, family, Consistency::Linearizable).await.unwrap();
     let creations = listed.iter().filter(|(summary, ..)| summary.operation == "create_family");
     let positions = creations.map(|(summary, ..)| {
@@ -262,12 +286,15 @@ async fn member_that_applied_skipped_command_is_fenced() {
         seams.events = fatal().filter(|_| index != SURVIVOR)
     })
     .await;
+
     let survivor = cluster.nodes[SURVIVOR].clone();
     let deadline = test_deadline();
     while survivor.status().level < jeton_core::level::Level::KNOWN {
         poll_delay(deadline).await;
     }
     let alice_family = create_tenant_and_family(&survivor).await;
+
+    // The survivor applies the erasure. The other nodes panic once they know that it is committed.
     let guard = fault.0.write();
     commit(&survivor, vec![erasure()]).await;
     let erased = |view: &jeton_storage::state::View<'_>, meta: &jeton_core::machine::Meta| {
@@ -276,6 +303,7 @@ async fn member_that_applied_skipped_command_is_fenced() {
     while survivor.query(erased).unwrap().is_ok_and(|family| family.dead.is_none()) {
         poll_delay(deadline).await;
     }
+
     let erased_by = survivor.status().position.0 >> Position::PLACE_BITS;
     while cluster.nodes.iter().any(|node| node.status().committed < erased_by) {
         poll_delay(deadline).await;
@@ -285,9 +313,12 @@ async fn member_that_applied_skipped_command_is_fenced() {
 
     let refused = restart(&mut cluster, SURVIVOR, None, &[id]).await.unwrap_err().to_string();
     assert!(refused.contains("already applied") && refused.contains("replace"), "{refused}");
+
     for index in 0..SURVIVOR {
         restart(&mut cluster, index, fatal(), &[id]).await.unwrap();
     }
+
+    // The survivor's state now differs from that of the majority.
     restart(&mut cluster, SURVIVOR, None, &[]).await.unwrap();
     let deadline = test_deadline();
     while !matches!(cluster.nodes[SURVIVOR].status().health, Health::Fenced(_)) {

@@ -18,7 +18,7 @@ use crate::harness::{
     propose_ok, propose_with_retry, read, start_single_node, test_deadline,
 };
 
-/// Runs an hour ahead.
+/// A wall clock that runs an hour ahead of the real time.
 struct HourAhead;
 
 impl Clock for HourAhead {
@@ -36,6 +36,8 @@ fn skew_first_node(index: usize, seams: &mut Seams) {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_skewed_clock_neither_leads_nor_affects_stamps() {
     let cluster = Cluster::start_with_seams(3, skew_first_node).await;
+
+    // Wait until the node has detected its skew, and another node leads.
     let deadline = test_deadline();
     loop {
         let status = cluster.nodes[0].status();
@@ -46,6 +48,7 @@ async fn node_with_skewed_clock_neither_leads_nor_affects_stamps() {
         }
         poll_delay(deadline).await;
     }
+
     create_tenant_and_family(&cluster.nodes[0]).await;
     for node in &cluster.nodes {
         let family = new_family(node).await;
@@ -54,6 +57,7 @@ async fn node_with_skewed_clock_neither_leads_nor_affects_stamps() {
         let ahead = reply.at.0.saturating_sub(SystemClock.wall().0);
         assert!(ahead < 60_000, "an entry is stamped {ahead} ms ahead of time");
     }
+
     assert_eq!(cluster.nodes[1].status().health, Health::Serving);
     cluster.stop().await;
 }
@@ -76,7 +80,7 @@ impl Clock for OffsetClock {
     }
 }
 
-/// Proposes an entry, and returns how far its stamp is from the real time.
+/// Proposes an entry, and returns the difference between its timestamp and the real time.
 async fn stamp_error_ms(node: &Node) -> u64 {
     let reply = propose_with_retry(node, create_tenant(0)).await;
     reply.at.0.abs_diff(SystemClock.wall().0)
@@ -88,6 +92,7 @@ async fn running_cluster_ignores_jump_of_all_wall_clocks() {
     let cluster =
         Cluster::start_with_seams(3, |_, seams| seams.clock = Arc::clone(&clock) as _).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
+
     for offset_ms in [DAYS_40_MS, -DAYS_40_MS, 0] {
         clock.set_offset(offset_ms);
         let deadline = test_deadline();
@@ -97,6 +102,7 @@ async fn running_cluster_ignores_jump_of_all_wall_clocks() {
             while !node.status().cluster_clock_ahead_ms.is_some_and(matches_offset) {
                 poll_delay(deadline).await;
             }
+
             let error_ms = stamp_error_ms(node).await;
             assert!(error_ms < 60_000, "{offset_ms} ms off: an entry is {error_ms} ms off");
             read(node, &family, Consistency::Linearizable).await.unwrap();
@@ -110,8 +116,8 @@ async fn restart_with_wrong_clocks() -> (Cluster, Arc<OffsetClock>, Family) {
     restart_with_offset(DAYS_40_MS).await
 }
 
-/// Creates a cluster with one login, and restarts it with all clocks `offset_ms` ahead. The nodes
-/// can't distinguish that from downtime.
+/// Creates a cluster with one login, and restarts it with all clocks `offset_ms` ahead. To the
+/// nodes, the jump looks like a downtime of that length.
 async fn restart_with_offset(offset_ms: i64) -> (Cluster, Arc<OffsetClock>, Family) {
     let clock = Arc::new(OffsetClock::default());
     let seams = |_: usize, seams: &mut Seams| seams.clock = Arc::clone(&clock) as _;
@@ -121,6 +127,7 @@ async fn restart_with_offset(offset_ms: i64) -> (Cluster, Arc<OffsetClock>, Fami
     while cluster.nodes.iter().any(|node| node.status().level < Level::OF_CLOCK) {
         poll_delay(deadline).await;
     }
+
     for node in &cluster.nodes {
         node.shutdown().await;
     }
@@ -128,6 +135,7 @@ async fn restart_with_offset(offset_ms: i64) -> (Cluster, Arc<OffsetClock>, Fami
     for index in 0..3 {
         cluster.restart_with_seams(index, seams).await;
     }
+
     // The first entry after the restart reveals the jump.
     let deadline = test_deadline();
     while cluster.nodes.iter().any(|node| node.status().clock_jump.0 < offset_ms.unsigned_abs() / 2)
@@ -146,8 +154,8 @@ async fn two_hours_of_downtime_raise_no_clock_warning() {
     let (cluster, _clock, old) = restart_with_offset(2 * 3_600_000).await;
     let node = &cluster.nodes[0];
     read(node, &old, Consistency::Linearizable).await.unwrap();
-    assert!(stamp_error_ms(node).await > 7_000_000, "nobody can know better");
-    assert!(node.status().clock_jump.0 > 7_000_000, "the status has it");
+    assert!(stamp_error_ms(node).await > 7_000_000, "the jump must count as downtime");
+    assert!(node.status().clock_jump.0 > 7_000_000, "the status must report the jump");
     assert!(!reports_clock_jump(node));
     cluster.stop().await;
 }
@@ -155,15 +163,18 @@ async fn two_hours_of_downtime_raise_no_clock_warning() {
 #[tokio::test(flavor = "multi_thread")]
 async fn operator_can_undo_clock_jump_while_wall_clocks_are_wrong() {
     let (cluster, _clock, old) = restart_with_wrong_clocks().await;
+
     let deadline = test_deadline();
     while let Err(error) = cluster.nodes[cluster.leader().await].set_clock_back(deadline).await {
-        // The node may have lost the lead just now.
+        // The node may just have lost its leadership.
         assert!(matches!(error, MembersError::NotLeader { .. }), "{error}");
         poll_delay(deadline).await;
     }
+
     let leader = &cluster.nodes[cluster.leader().await];
     assert!(stamp_error_ms(leader).await < 60_000);
     read(leader, &old, Consistency::Linearizable).await.unwrap();
+
     let refused = leader.set_clock_back(deadline).await.unwrap_err();
     assert!(refused.to_string().contains("nothing to undo"), "{refused}");
     cluster.stop().await;
@@ -182,17 +193,20 @@ async fn setting_clock_back_is_refused_without_a_jump() {
 async fn logins_expired_by_wrong_clocks_return_after_correction() {
     let (cluster, clock, old) = restart_with_wrong_clocks().await;
     let node = &cluster.nodes[0];
-    assert!(stamp_error_ms(node).await > 1_000_000, "nobody can know better");
+    assert!(stamp_error_ms(node).await > 1_000_000, "the jump must count as downtime");
     let refused = read(node, &old, Consistency::Linearizable).await;
     assert!(matches!(refused, Err(Refusal::NotFound | Refusal::Expired { .. })), "{refused:?}");
-    assert!(node.status().clock_jump.0 > 1_000_000, "the status reports it");
+    assert!(node.status().clock_jump.0 > 1_000_000, "the status must report the jump");
     assert!(reports_clock_jump(node));
+
     let new = new_family(node).await;
+    // Fix the wall clocks, and wait until the cluster's clock follows them.
     clock.set_offset(0);
     let deadline = test_deadline();
     while stamp_error_ms(node).await > 60_000 {
         poll_delay(deadline).await;
     }
+
     for family in [old, new] {
         let view = read(node, &family, Consistency::Linearizable).await.unwrap();
         assert_eq!(view.dead, None);
@@ -220,11 +234,13 @@ async fn resume_delayed_by_stall_is_declined() {
     let cluster =
         Cluster::start_with_seams(3, |index, seams| seams.clock = Arc::clone(&clocks[index]) as _)
             .await;
+
     let leader = cluster.leader().await;
     let family = create_tenant_and_family(&cluster.nodes[leader]).await;
     let what = Suspendable::Family(family.id);
     let suspend = Suspend { what: what.clone(), reason: None };
     propose_ok(&cluster.nodes[leader], command(suspend.into())).await;
+
     let resume = command(Resume { what }.into());
     let send = async |index: usize, timeout: Duration| {
         let (sink, reply) = ReplyWaiter::new(0);
@@ -233,17 +249,21 @@ async fn resume_delayed_by_stall_is_declined() {
         reply.await.unwrap()
     };
 
+    // Simulate a stall as long as the request's timeout, first on a follower and then on the
+    // leader.
     for index in [(leader + 1) % 3, leader] {
         clocks[index].0.fetch_add(3, Ordering::AcqRel);
         let declined = send(index, Duration::from_secs(3)).await;
         assert!(matches!(declined, Err(ProposeError::NotProposed { .. })), "{declined:?}");
     }
+
     // This follower did not stall, but its command may have waited at the leader.
     let follower = (leader + 2) % 3;
     let declined = send(follower, Duration::from_millis(200)).await;
     assert!(matches!(declined, Err(ProposeError::DeadlineExceeded { .. })), "{declined:?}");
     assert!(propose_with_retry(&cluster.nodes[leader], family.rotate().0).await.outcome.is_err());
 
+    // A timeout that is longer than the stall lets the command through.
     send(follower, Duration::from_secs(30)).await.unwrap();
     propose_ok(&cluster.nodes[leader], family.rotate().0).await;
     cluster.stop().await;

@@ -31,9 +31,12 @@ impl TestCa {
         Self { authority, dir: tempfile::tempdir().unwrap() }
     }
 
+    /// Issues a certificate for `name`, and returns the TLS configuration of a peer port that uses
+    /// it.
     fn port(&self, name: &str, mode: Mode) -> Arc<Port> {
         let names = [name.to_owned()];
         let issued = self.authority.issue(Purpose::Node, &names, DAY).unwrap();
+
         let write = |file: String, text: &str| {
             let path = self.dir.path().join(file);
             jeton_pki::write(&path, text, true, "").unwrap();
@@ -109,6 +112,7 @@ async fn peer_must_present_its_own_member_certificate() {
     let cluster = ca.cluster(Mode::Require).await;
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
     new_family(&cluster.nodes[1]).await;
+
     let mut names = wait_for_member_names(&cluster).await;
     names.sort();
     assert_eq!(names, ["node0.example", "node1.example", "node2.example"]);
@@ -120,14 +124,17 @@ async fn peer_must_present_its_own_member_certificate() {
     let tls_connector = |port: Arc<Port>| -> Arc<dyn Connector> {
         Arc::new(TlsConnector(Dialer::members(port, Arc::new(AnyCaller))))
     };
+
     let second = ca.port("node1.example", Mode::Require);
     let accepted =
         request_as_member(tls_connector(Arc::clone(&second)), id, node_id(1), node, address).await;
     assert_eq!(accepted, "applied: true");
+
+    // All these requests must be rejected. `message` is a part of the expected error.
     for (label, connector, cluster, from, message) in [
-        ("nobody", Arc::new(TcpConnector) as Arc<dyn Connector>, id, node_id(1), ""),
+        ("no TLS", Arc::new(TcpConnector) as Arc<dyn Connector>, id, node_id(1), ""),
         (
-            "a stranger",
+            "another CA",
             tls_connector(foreign_ca.port("node1.example", Mode::Require)),
             id,
             node_id(1),
@@ -141,7 +148,7 @@ async fn peer_must_present_its_own_member_certificate() {
             "is registered as node2.example",
         ),
         (
-            "a new one",
+            "an unregistered name",
             tls_connector(ca.port("node9.example", Mode::Require)),
             id,
             node_id(2),
@@ -170,6 +177,7 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
     let mut cluster = Cluster::start(3).await;
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
     let port = |index: usize, mode| Some(ca.port(&format!("node{index}.example"), mode));
+
     let refused = cluster.try_restart(0, |seams| seams.tls = port(0, Mode::Require)).await;
     match refused {
         Err(StartError::Config(message)) => {
@@ -178,8 +186,10 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
                 "{message}"
             );
         }
-        other => panic!("it started: {:?}", other.is_ok()),
+        other => panic!("expected a configuration error; started: {:?}", other.is_ok()),
     }
+
+    // Enable TLS with two rolling restarts.
     for mode in [Mode::Prefer, Mode::Require] {
         for index in 0..3 {
             cluster.try_restart(index, |seams| seams.tls = port(index, mode)).await.unwrap();
@@ -188,19 +198,24 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
         }
         wait_for_member_names(&cluster).await;
     }
+
+    // A node can't change its certificate's name while TLS is required.
     let renamed = Some(ca.port("other.example", Mode::Require));
     let Err(StartError::Config(reason)) =
         cluster.try_restart(0, |seams| seams.tls.clone_from(&renamed)).await
     else {
-        panic!("it started under a name that nobody knows");
+        panic!("the node must not start with an unregistered certificate name");
     };
     assert!(reason.contains("this node is registered as node0.example"), "{reason}");
+
+    // The name can change while TLS is only preferred.
     for index in 0..3 {
         let name =
             if index == 0 { "other.example".to_owned() } else { format!("node{index}.example") };
         let port = Some(ca.port(&name, Mode::Prefer));
         cluster.try_restart(index, |seams| seams.tls.clone_from(&port)).await.unwrap();
     }
+
     let deadline = test_deadline();
     while !wait_for_member_names(&cluster).await.contains(&"other.example".to_owned()) {
         poll_delay(deadline).await;

@@ -19,11 +19,12 @@ use tonic::{Code, Request, Response, Status};
 
 use super::in_process::LocalService;
 
-/// Time reserved before the deadline for responding that the cluster has not formed.
+/// `InitCluster` gives up this long before the deadline, so that the caller still receives the
+/// error.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
-/// `ClusterService` for a node that waits for its cluster, or recovers. `started` is when the
-/// process started.
+/// Returns the `ClusterService` of a node that is still waiting for its cluster, or is recovering
+/// its data. `started_at` is the start time of the process.
 pub fn service(progress: Arc<StartProgress>, started: UnixMs) -> LocalService {
     LocalService::from_fn(move |request| {
         let progress = Arc::clone(&progress);
@@ -81,7 +82,7 @@ fn init_failure(error: InitError) -> Failure {
     let message = error.to_string();
     match error {
         InitError::Members(problem) => Violation::new("members", problem).into(),
-        // The started node will serve the retry.
+        // The node has started in the meantime, so its regular service will handle the retry.
         InitError::Started => Failure::new(Code::Unavailable, reason::NOT_STARTED, message)
             .not_executed()
             .retry_after(Duration::from_millis(100)),

@@ -1,5 +1,6 @@
-//! `BrowseService`: the queries behind the console. The node computes states, causes and the order
-//! of events, so that no page has to derive them from partial lists.
+//! `BrowseService`: the queries that the web console uses. The node computes each login's state,
+//! the cause of its revocation, and the order of events, because the console only sees partial
+//! lists.
 
 mod events;
 mod lists;

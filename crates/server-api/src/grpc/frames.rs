@@ -1,8 +1,8 @@
 //! gRPC message framing: a compression flag byte, a four-byte length, and the message.
 //!
-//! tonic allocates whatever length a caller announces, and keeps a stream's largest buffer as long
-//! as the stream is open. Here a large message must first [reserve memory](crate::request_room),
-//! and an idle stream holds no buffer.
+//! This module replaces tonic's framing, which allocates whatever length a caller announces, and
+//! keeps a stream's largest buffer as long as the stream is open. Here a large message must first
+//! [reserve memory](crate::request_memory), and an idle stream holds no buffer.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -75,16 +75,20 @@ impl MessageReader {
         if !self.has_more().await? {
             return Ok(None);
         }
+
         let mut bytes = Vec::with_capacity(self.unread.len().clamp(HEADER_BYTES, 256));
         self.fill(&mut bytes, HEADER_BYTES).await?;
         let len = self.parse_length(&bytes)?;
+
         let reservation = if len > SMALL_REQUEST_BYTES {
             Some(self.memory_budget.reserve(self.caller, len).await?)
         } else {
             None
         };
+
         bytes.reserve_exact(len);
         let arrival = self.fill(&mut bytes, HEADER_BYTES + len);
+        // The timeout keeps a slow sender from holding its reservation indefinitely.
         match reservation {
             Some(_) => {
                 timeout(LARGE_MESSAGE_TIMEOUT, arrival).await.map_err(|_| receive_timeout())??
@@ -109,8 +113,9 @@ impl MessageReader {
         let is_compressed = header.get_u8() != 0;
         let len = header.get_u32() as usize;
         let max = self.bytes_max;
+
         if is_compressed {
-            return Err(Status::unimplemented("messages can't be compressed: turn that off"));
+            return Err(Status::unimplemented("messages can't be compressed: disable compression"));
         }
         if len > max {
             return Err(Status::out_of_range(format!(
@@ -124,7 +129,8 @@ impl MessageReader {
     /// Waits for at least one more byte. Returns `false` at the end of the request.
     async fn has_more(&mut self) -> Result<bool, Status> {
         while self.unread.is_empty() {
-            // Even an empty slice would keep the connection's buffer allocated.
+            // Drop the exhausted frame: even an empty slice of it would keep the connection's
+            // buffer allocated.
             self.unread = Bytes::new();
             match poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await {
                 Some(Ok(frame)) => self.unread = frame.into_data().unwrap_or_default(),
@@ -135,7 +141,7 @@ impl MessageReader {
         Ok(true)
     }
 
-    /// Reads until there are `len` bytes.
+    /// Appends request data to `bytes` until its length is `len`. Fails if the request ends first.
     async fn fill(&mut self, bytes: &mut Vec<u8>, len: usize) -> Result<(), Status> {
         while bytes.len() < len {
             if !self.has_more().await? {
@@ -162,7 +168,9 @@ pub(crate) fn encode_frame(capacity: usize, encode: impl FnOnce(&mut Vec<u8>)) -
     let mut bytes = Vec::with_capacity(HEADER_BYTES + capacity);
     bytes.resize(HEADER_BYTES, 0);
     encode(&mut bytes);
-    let len = u32::try_from(bytes.len() - HEADER_BYTES).expect("answers are far below 4 GiB");
+
+    // Fill in the length. The first byte, the compression flag, stays 0.
+    let len = u32::try_from(bytes.len() - HEADER_BYTES).expect("responses are far below 4 GiB");
     bytes[1..HEADER_BYTES].copy_from_slice(&len.to_be_bytes());
     bytes.into()
 }
@@ -193,6 +201,7 @@ impl<S: Stream<Item = Result<Bytes, Status>> + Unpin> http_body::Body for Respon
             Some(Err(status)) => status,
             None => Status::ok(""),
         };
+
         self.0 = None;
         let mut trailers = HeaderMap::new();
         Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
@@ -218,7 +227,8 @@ mod tests {
 
     const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
-    /// Returns a reader that receives `bytes` in chunks. The request stays open unless `ends`.
+    /// Returns a reader that receives `bytes` in chunks of `chunk_bytes`. After the last chunk, the
+    /// request stays open unless `is_closed` is true.
     fn chunked_request(
         budget: &Arc<RequestMemory>,
         bytes: &[u8],
@@ -252,11 +262,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn malformed_unary_request_is_rejected() {
         for (bytes, ends, code) in [
+            // A truncated header, and a truncated message.
             (&[0, 0, 0][..], true, Code::Internal),
             (&[0, 0, 0, 0, 2, 8], true, Code::Internal),
+            // A compressed message.
             (&[1, 0, 0, 0, 0], true, Code::Unimplemented),
+            // A length of one byte above the limit, and a large message that never arrives.
             (&[0, 0, 16, 0, 1], false, Code::OutOfRange),
             (&[0, 0, 16, 0, 0], false, Code::DeadlineExceeded),
+            // Two empty messages.
             (&[0; 10], true, Code::InvalidArgument),
         ] {
             let refused = chunked_request(&budget(), bytes, 100, ends).read_single().await.err();
@@ -268,6 +282,8 @@ mod tests {
     async fn memory_stays_reserved_only_while_message_is_referenced() {
         let budget = budget();
         let large = framed(&"x".repeat(MESSAGE_BYTES_MAX - 4));
+
+        // Keep one byte of each large message, until the memory budget is exhausted.
         let mut streams = Vec::new();
         let mut parts = Vec::new();
         let refusal = loop {
@@ -278,12 +294,16 @@ mod tests {
             }
         };
         assert_eq!((parts.len(), refusal.code()), (8, Code::ResourceExhausted));
+
+        // Small messages need no reservation.
         assert!(
             chunked_request(&budget, &framed(&"small".to_owned()), 100, true)
                 .read_single()
                 .await
                 .is_ok()
         );
+
+        // Dropping a message's last slice releases its reservation.
         parts.pop();
         assert!(chunked_request(&budget, &large, 16_384, true).read_single().await.is_ok());
     }

@@ -1,4 +1,5 @@
-//! Calls this process's gRPC services by path, including for requests that arrive as plain HTTP.
+//! Calls this process's gRPC services directly, without a connection. The HTTP interface uses this
+//! to serve JSON requests.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ pub struct LocalService(Arc<Handler>);
 type Handler = dyn Fn(http::Request<Body>) -> ResponseFuture + Send + Sync;
 
 impl LocalService {
-    /// Wraps a generated service. Also returns its name.
+    /// Wraps a service that tonic has generated, and returns it with its gRPC service name.
     pub fn named<S>(service: S) -> (&'static str, Self)
     where
         S: NamedService + Service<http::Request<Body>, Future = ResponseFuture>,
@@ -32,7 +33,7 @@ impl LocalService {
         (S::NAME, Self::from_fn(move |request| service.clone().call(request)))
     }
 
-    /// Wraps a function.
+    /// Creates a service that passes every request to `handler`.
     pub fn from_fn(
         handler: impl Fn(http::Request<Body>) -> ResponseFuture + Send + Sync + 'static,
     ) -> Self {

@@ -37,7 +37,9 @@ pub(super) async fn get_login_history(
     if local_state::read_state(node, |rows, _| read::was_deleted(rows, &tenant))? {
         return Err(refusal::failure(Refusal::TenantUnknown));
     }
-    // Once a login's row is removed, its subject is unknown, so its history can't be found.
+
+    // The history is indexed by subject, so a family or session must be resolved to its subject
+    // first. That is no longer possible once the login's row has been removed.
     let find_family = |family: FamilyId| {
         let result = node.query(|rows, _| read::past_family(rows, now, &tenant, family));
         match result.map_err(|error| state_unreadable(&error))? {
@@ -46,6 +48,7 @@ pub(super) async fn get_login_history(
             Err(refused) => Err(refusal::failure(refused)),
         }
     };
+
     let subject = match &selector {
         Whose::Reuses(_) => {
             let mut merged = query_all_members(
@@ -70,6 +73,7 @@ pub(super) async fn get_login_history(
         }
     };
     let Some(subject) = subject else { return Ok(v1::GetLoginHistoryResponse::default()) };
+
     let mut merged = query_all_members(&call.services, &tenant, Some(subject), call.deadline).await;
     merged.events.retain(|event| match &selector {
         Whose::Subject(_) | Whose::Reuses(_) => true,
@@ -77,6 +81,8 @@ pub(super) async fn get_login_history(
         Whose::Session(session) => event.session == *session,
     });
     merged.events.drain(..merged.events.len().saturating_sub(EVENTS_MAX));
+
+    // Add the current state of each family in the events, without its payload and attributes.
     let families: BTreeSet<_> = merged.events.iter().map(|event| event.family_id.clone()).collect();
     for family in families {
         if let Some(mut view) = find_family(check::family("family_id", &family)?)? {
@@ -119,7 +125,8 @@ pub(super) async fn export_events(
     })
 }
 
-/// Queries all members, and merges their events.
+/// Queries the login histories of all members, and merges their events in position order. Without a
+/// `subject`, queries the tenant's reuse events.
 pub(super) async fn query_all_members(
     services: &Services,
     tenant: &TenantId,
@@ -134,6 +141,7 @@ pub(super) async fn query_all_members(
             None => Whose::Reuses(true),
         }),
     };
+
     let local = query_local(services, tenant.clone(), subject);
     let (mut merged, others) =
         join(local, relay::call_other_members(&services.node, &request, deadline)).await;
@@ -144,10 +152,13 @@ pub(super) async fn query_all_members(
         merged.members.push(member.unwrap_or(v1::MemberHistory { node_id, ..Default::default() }));
     }
     merged.members.sort_by_key(|member| member.node_id);
-    // All members have the same events, except for those that they have missed.
+
+    // Most events are reported by several members, so remove the duplicates.
     merged.events.sort_by_cached_key(|event| (event.position, event.encode_to_vec()));
     merged.events.dedup();
-    // Release 0.2.0 omits the family from tenant-wide reuse events. Drop those duplicates.
+
+    // Members of release 0.2.0 omit the family id from tenant-wide reuse events. Drop such an event
+    // if another member has reported it with the id.
     let with_family = merged.events.iter().filter(|event| !event.family_id.is_empty());
     let with_family: BTreeSet<u64> = with_family.map(|event| event.position).collect();
     merged
@@ -176,12 +187,14 @@ async fn query_local(
         None => None,
     };
     let found = found.unwrap_or_default();
+
     let mut since_unix_ms = found.since_unix_ms;
-    // Older events are left out.
+    // The query has hit its limit, so the result is complete only after its oldest event.
     if since_unix_ms > 0 && found.events.len() >= EVENTS_MAX {
         let oldest = found.events.iter().map(|event| event.at_unix_ms).min();
         since_unix_ms = since_unix_ms.max(oldest.unwrap_or(0) + 1);
     }
+
     let member = v1::MemberHistory { node_id: services.node.id(), since_unix_ms, lost: found.lost };
     let events = found.events;
     let members = vec![member];

@@ -1,5 +1,6 @@
-//! The table of unary and streaming methods that are not operations. It handles size limits,
-//! deadlines, admission, and relaying reads to the leader for all of them.
+//! The table of gRPC methods that don't go through the dispatcher of operations, such as the admin
+//! methods. The table handles their size limits, deadlines and admission, and relays their reads to
+//! the leader if this node lags.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ use tonic::{Request, Response, Status};
 
 use super::in_process::{LocalService, ResponseFuture};
 
-/// Methods that never wait. Their callers need no deadline.
+/// Methods that respond without waiting for the cluster, so their requests need no deadline.
 const NON_BLOCKING_METHODS: [&str; 3] =
     [pb::GetStatusRequest::PATH, pb::InitClusterRequest::PATH, pb::WhoAmIRequest::PATH];
 
@@ -56,7 +57,8 @@ pub struct Call<Q> {
 }
 
 impl<Q: UnaryRequest> Call<Q> {
-    /// Updates a versioned resource, and returns its new version.
+    /// Executes an operation that changes a versioned resource, such as an identity or a stream.
+    /// Returns the resource's new version.
     pub async fn change(&self, operation: Operation) -> Result<u64, Failure> {
         self.permit.execute_versioned(&self.services.node, operation, self.deadline).await
     }
@@ -71,7 +73,7 @@ impl<Q: UnaryRequest> Call<Q> {
     }
 }
 
-/// The gRPC methods that are not operations, by their paths.
+/// Maps gRPC paths to handlers, for the methods that the dispatcher of operations doesn't serve.
 pub struct MethodTable {
     services: Arc<Services>,
     limits: Limits,
@@ -104,7 +106,8 @@ impl MethodTable {
         self.method_in_tenant(|_| None, handler)
     }
 
-    /// Adds a unary method that needs a permission in the tenant that its request names.
+    /// Adds a unary method that requires a permission in one tenant. `tenant` extracts that
+    /// tenant's name from the request.
     pub fn method_in_tenant<Q, A>(
         self,
         tenant: fn(&Q) -> Option<&str>,
@@ -137,7 +140,7 @@ impl MethodTable {
         })
     }
 
-    /// Adds a method that returns a stream. The stream ends when the server closes.
+    /// Adds a server-streaming method. Its response stream is closed when the server shuts down.
     pub(crate) fn stream<Q, R, A>(self, path: &'static str, handler: fn(Call<Q>) -> A) -> Self
     where
         Q: Message + Name + Default + 'static,
@@ -151,6 +154,7 @@ impl MethodTable {
                 let caller = access::caller(&extensions);
                 let mut closing = services.closing.clone();
                 let permit = admit(&services, &caller, None, path).await?;
+
                 let call = Call { request, services, caller, permit, deadline: Instant::now() };
                 let parts = handler(call).await?;
                 Ok(Response::new(parts.take_until(async move {
@@ -191,8 +195,8 @@ enum CallDisposition {
     Relayed(Bytes),
 }
 
-/// Computes the deadline, admits the call, and relays it to the leader if needed. Not generic, so
-/// that it is compiled only once.
+/// Computes the deadline, admits the call, and relays a read to the leader if this node lags. This
+/// function is not generic, so that it is compiled once instead of once per method.
 fn admit_or_relay<'a>(
     services: &'a Services,
     path: &'static str,
@@ -207,13 +211,16 @@ fn admit_or_relay<'a>(
         } else {
             deadline::from_metadata(&metadata, now)?
         };
+
         let tenant = tenant.map(check::tenant).transpose().map_err(Failure::from)?;
         let caller = access::caller(&extensions);
         let permit = admit(services, &caller, tenant.as_ref(), path).await?;
+
         let is_read = NON_BLOCKING_METHODS.contains(&path)
             || READ_METHOD_PREFIXES.iter().any(|verb| path.contains(verb));
         let deadline =
             if is_read { deadline } else { deadline::for_write(&services.node, now, deadline)? };
+
         Ok(match relay::relay_if_lagging(&services.node, path, &message, deadline).await {
             Some(response) => CallDisposition::Relayed(response?),
             None => CallDisposition::Admitted { caller, permit, deadline },
@@ -221,7 +228,8 @@ fn admit_or_relay<'a>(
     })
 }
 
-/// Admits a call when its message has arrived: its caller may have lost its access meanwhile.
+/// Checks whether a call may run, and returns its permit. Called after the whole request has
+/// arrived, because the caller may have lost its permissions since it sent the headers.
 pub(crate) fn admit<'a>(
     services: &'a Services,
     caller: &'a Arc<Caller>,

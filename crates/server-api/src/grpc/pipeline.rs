@@ -1,10 +1,10 @@
 //! `PipelineService`: a bidirectional stream with many operations per message. Each stream has a
 //! reader task and a writer task. No task is spawned per operation.
 //!
-//! Limits apply to the operations in a message, to its bytes (by the transport), and to the
-//! outstanding operations. If too many are outstanding, the next message is not read until results
-//! have been sent. So flow control slows the caller down. An invalid message ends the stream, after
-//! all earlier operations were answered.
+//! Three things are limited: the operations per message, the bytes per message, and the outstanding
+//! operations per stream. If too many operations are outstanding, the next message is not read
+//! until results have been sent, so HTTP/2 flow control slows the caller down. An invalid message
+//! closes the stream, after the results of all earlier operations have been sent.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -36,11 +36,13 @@ pub(crate) const PIPELINE: &str = "/jeton.v1.PipelineService/Pipeline";
 const OPERATIONS_MAX: usize = 1_024;
 /// Number of operations dispatched between checks of the response queue's capacity.
 const DISPATCH_CHUNK_SIZE: usize = 256;
-/// Approximate maximum of bytes of results in one message. A larger result is sent alone.
+/// Approximate limit on the total size of the results in one message. A larger result is sent
+/// alone.
 const RESULT_BYTES_MAX: usize = 1024 * 1024;
-/// Messages buffered for the transport. Results that complete meanwhile share the next message.
+/// Maximum number of messages buffered for the transport. Results that complete while the buffer is
+/// full are batched into the next message.
 const RESPONSE_CHANNEL_CAPACITY: usize = 2;
-/// The tag and the length that precede each result in a message.
+/// Maximum size of the protobuf tag and length that precede each result in a message.
 const FIELD_HEADER_BYTES_MAX: usize = 6;
 
 /// The service that takes many operations in one stream.
@@ -51,7 +53,8 @@ pub struct Pipelines {
     pub memory_budget: Arc<RequestMemory>,
 }
 
-/// A message queued for the transport, with its memory charge.
+/// A message queued for the transport, with a guard that counts its bytes as the caller's memory
+/// use.
 type QueuedMessage = (Result<Bytes, Status>, UsageGuard);
 type ResponseSender = mpsc::Sender<QueuedMessage>;
 
@@ -65,6 +68,7 @@ impl Pipelines {
         if request.uri().path() != PIPELINE {
             return unknown_method();
         }
+
         let queue = self.dispatcher.queue(self.outstanding_max, request.extensions());
         let body = request.into_body();
         let memory_budget = Arc::clone(&self.memory_budget);
@@ -74,6 +78,7 @@ impl Pipelines {
             memory_budget,
             queue.requester.caller_id(),
         );
+
         let (outgoing, responses) = mpsc::channel(RESPONSE_CHANNEL_CAPACITY);
         tokio::spawn(read_requests(self.dispatcher.clone(), incoming, queue.clone()));
         tokio::spawn(write_responses(self.dispatcher.clone(), queue, outgoing));
@@ -87,6 +92,8 @@ async fn next_request(incoming: &mut MessageReader) -> Result<Option<v1::Pipelin
     Ok(message.map(|framed| pipeline::decode_request(framed.into_message())).transpose()?)
 }
 
+/// Reads a stream's messages and dispatches their operations. Closes the response queue when the
+/// requests end, a message is invalid, or the server shuts down.
 async fn read_requests(
     dispatcher: Arc<Dispatcher>,
     mut incoming: MessageReader,
@@ -97,6 +104,7 @@ async fn read_requests(
         if !queue.wait_for_capacity().await {
             break None;
         }
+
         let message = tokio::select! {
             biased;
             _ = closing.wait_for(|closing| *closing) => break None,
@@ -109,13 +117,17 @@ async fn read_requests(
             Ok(Some(message)) => {
                 let received = Instant::now();
                 let dispatch = |operations: Vec<_>| {
+                    // The caller's permissions may have changed since the stream was opened.
                     queue.requesting_caller().invalidate_identity();
-                    // The headers of the stream belong to the call that opened it.
+                    // `None`: the trace context in the stream's headers belongs to the call that
+                    // opened the stream, not to these operations.
                     queue.traced.begin(&operations, received, None);
                     dispatcher.dispatch(operations, received, &queue);
                 };
+
                 let mut operations = message.operations;
-                // Most messages are small enough to be accepted as a whole.
+                // Dispatch a large message in chunks, and wait for capacity in between. Most
+                // messages fit into one chunk.
                 while operations.len() > DISPATCH_CHUNK_SIZE {
                     let rest = operations.split_off(DISPATCH_CHUNK_SIZE);
                     dispatch(std::mem::replace(&mut operations, rest));
@@ -128,12 +140,15 @@ async fn read_requests(
             Err(status) => break Some(status),
         }
     };
+
     final_status
         .iter()
         .for_each(|status| dispatcher.services().metrics.over_limit.count_status(status));
     queue.close(final_status);
 }
 
+/// Encodes completed results into messages, and sends them until the response queue is closed or
+/// the caller disconnects.
 async fn write_responses(
     dispatcher: Arc<Dispatcher>,
     queue: Arc<ResponseQueue>,
@@ -147,11 +162,12 @@ async fn write_responses(
         };
         let Some(mut ready) = ready else {
             if let Some(final_status) = queue.take_final_status() {
-                // The caller may have disconnected.
+                // Sending fails only if the caller has disconnected.
                 let _ = outgoing.send((Err(final_status), queue.unread.hold(0))).await;
             }
             break;
         };
+
         let mut reservation = std::mem::take(&mut ready.memory);
         let mut results = dispatcher.results(ready, &queue).into_iter().peekable();
         while results.peek().is_some() {
@@ -161,6 +177,8 @@ async fn write_responses(
             let message =
                 Ok(frames::encode_frame(capacity, |out| pipeline::encode_response(&response, out)));
             drop(response);
+
+            // The message's bytes stay charged to the caller until the transport takes it.
             let charge = reservation.bytes(&queue.unread).split_off(bytes);
             if outgoing.send((message, charge)).await.is_err() {
                 queue.abandon();
@@ -191,8 +209,8 @@ fn take_result_batch(
     (message, bytes)
 }
 
-/// The failure for a message with too many operations. None of them was executed, and earlier
-/// messages are still answered.
+/// Returns the failure for a message with too many operations. None of its operations is executed,
+/// but the results of earlier messages are still sent.
 fn too_many_operations(len: usize) -> Failure {
     let problem = format!("has {len} entries: the limit is {OPERATIONS_MAX}; send more messages");
     Violation::new("operations", problem).into()

@@ -1,5 +1,5 @@
-//! Routes the client port's gRPC calls by path. [`unary`] handles all operations, so they need no
-//! services here.
+//! Routes the client port's gRPC calls by path. Calls of operations, such as `Rotate`, go directly
+//! to [`unary`]. All other calls go to a registered service.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -23,7 +23,7 @@ use crate::request_memory::RequestMemory;
 /// Request size limit of services that have no limit of their own.
 const DEFAULT_REQUEST_BYTES_MAX: usize = 4 << 20;
 
-/// Passes each call to the service in its path.
+/// Routes each gRPC call to the service that its path names.
 #[derive(Clone)]
 pub struct GrpcRoutes {
     dispatcher: Arc<Dispatcher>,
@@ -50,7 +50,7 @@ impl GrpcRoutes {
         Self { dispatcher, bytes_max, memory_budget, services: Arc::default() }
     }
 
-    /// Adds other services, by their names.
+    /// Registers services for the methods that are not operations, keyed by gRPC service name.
     pub fn with_services(
         mut self,
         services: impl IntoIterator<Item = (&'static str, LocalService)>,
@@ -59,13 +59,13 @@ impl GrpcRoutes {
         self
     }
 
-    /// Looks up the service for a path. Operations are not included.
+    /// Returns the registered service that `path` names. Operations are routed without a service.
     pub fn service(&self, path: &str) -> Option<LocalService> {
         self.services.get(path.split('/').nth(1)?).cloned()
     }
 
-    /// Handles a call whose caller was checked. In-process calls reserve no memory, because the
-    /// request that they serve has already done so.
+    /// Handles a call whose caller has passed the access check. In-process calls reserve no memory,
+    /// because the HTTP request behind them has already reserved it.
     pub fn handle(&self, request: http::Request<Body>) -> ResponseFuture {
         let is_internal = request.extensions().get::<Arc<ConnectionSlot>>().is_none();
         if is_internal || is_client_streaming(request.uri().path()) {
@@ -91,6 +91,7 @@ impl GrpcRoutes {
             Arc::clone(&self.memory_budget),
             caller,
         );
+
         let (bytes, _reservation) = match incoming.read_single().await {
             Ok(message) => {
                 message.map(|framed| (framed.bytes, framed.reservation)).unwrap_or_default()
@@ -100,6 +101,7 @@ impl GrpcRoutes {
                 return Ok(status.into_http());
             }
         };
+
         let body = Body::new(axum::body::Body::from(bytes));
         self.dispatch(http::Request::from_parts(head, body)).await
     }
@@ -115,12 +117,14 @@ impl GrpcRoutes {
             return Limits { message_bytes_max: Some(self.bytes_max) }
                 .unary_bytes(request, Box::new(call));
         }
+
         let Some(service) = self.service(path) else {
             return Box::pin(async {
                 let message = "there is no such service here; see the .proto files of this version";
                 Ok(Status::unimplemented(message).into_http())
             });
         };
+
         let caller = access::caller(request.extensions());
         let access = &self.dispatcher.services().access;
         access.run_audited(&caller, request, move |request| service.handle(request))

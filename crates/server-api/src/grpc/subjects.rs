@@ -25,11 +25,11 @@ use super::method_table::{Call, MethodResult, MethodTable};
 
 /// Time after which a call returns a page token instead of continuing.
 const CALL_TIME_SLICE: Duration = Duration::from_millis(500);
-/// Rows read per scan step. Each step blocks the apply thread.
+/// Number of rows that one scan step reads. It is small, because each step blocks the apply thread.
 const SCAN_BATCH_ROWS: usize = 64;
 /// A page is full when its rows have this many bytes.
 const PAGE_BYTES: usize = 1 << 20;
-/// Longest page token: a kind, a tenant, and the key of a row.
+/// Maximum size of a page token, which encodes a row's kind, tenant and key.
 const PAGE_TOKEN_BYTES_MAX: usize = 2_048;
 
 pub fn methods(table: MethodTable) -> MethodTable {
@@ -48,8 +48,9 @@ fn parse_request(
     let tenant = check::tenant(tenant)?;
     let subject = SubjectId::new(subject);
     let subject = subject.map_err(|error| Violation::new("subject", error.to_string()))?;
+
     let cursor = (!cursor.is_empty()).then(|| codec::decode(cursor, PAGE_TOKEN_BYTES_MAX));
-    let problem = "is not from this method: begin without one";
+    let problem = "was not returned by this method: start again without a page token";
     let cursor = cursor.transpose().map_err(|_| Violation::new("page_token", problem))?;
     Ok((tenant, subject, cursor))
 }
@@ -62,6 +63,7 @@ async fn export_subject(
     if call.read_rows(|rows, _| read::tenant(rows, &tenant)).await?.is_none() {
         return Err(refusal::failure(Refusal::TenantUnknown));
     }
+
     let mut exported = Vec::new();
     let mut bytes = 0;
     let deadline = call.deadline.min(Instant::now() + CALL_TIME_SLICE);
@@ -78,7 +80,9 @@ async fn export_subject(
         bytes += found.iter().map(|row| row.json.len() + row.payload.len()).sum::<usize>();
         exported.extend(found);
         cursor = next;
+
         if cursor.is_none() || bytes >= PAGE_BYTES || Instant::now() >= deadline {
+            // The last page also contains the subject's events from the history of logins.
             if cursor.is_none() {
                 let events =
                     login_history::export_events(&call.services, &tenant, subject, call.deadline);
@@ -96,6 +100,7 @@ async fn erase_subject(
 ) -> MethodResult<v1::EraseSubjectResponse> {
     let v1::EraseSubjectRequest { tenant, subject, page_token } = &call.request;
     let (tenant, subject, mut cursor) = parse_request(tenant, subject, page_token)?;
+
     let suspension = call.read_rows(|rows, _| {
         Ok((personal_data::is_suspended(rows, &tenant, &subject)?, level::in_force(rows)?))
     });
@@ -105,6 +110,7 @@ async fn erase_subject(
                      upgrade all of them first, or resume the subject";
         return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
     }
+
     let started = Instant::now();
     let mut total_erased = 0;
     loop {
@@ -114,8 +120,9 @@ async fn erase_subject(
         let step = Operation::EraseSubject(Box::new(step));
         let done = call.permit.execute_operation(&call.services.node, step, call.deadline).await?;
         let Done::SubjectErased { next, erased, until: gone_at } = done else {
-            return Err(reply::internal_error("an erasure was answered as something else"));
+            return Err(reply::internal_error("unexpected reply to an erasure"));
         };
+
         total_erased += u64::from(erased);
         cursor = next;
         if cursor.is_none() || started.elapsed() >= CALL_TIME_SLICE {

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::method_table::{Call, MethodResult, MethodTable};
 
-/// Longest wait for all members.
+/// The largest `wait_ms` that a request may specify.
 const WAIT_MAX_MS: u64 = 60_000;
 /// Time reserved before the deadline for sending the response.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
@@ -25,12 +25,16 @@ async fn wait_for_all(call: Call<v1::WaitForAllRequest>) -> MethodResult<v1::Wai
         let problem = format!("is {wait_ms}: give 1 to {WAIT_MAX_MS}");
         return Err(Violation::new("wait_ms", problem).into());
     }
+
     let requested = Instant::now() + Duration::from_millis(wait_ms);
     let deadline = call
         .deadline
         .checked_sub(RESPONSE_MARGIN)
         .map_or(requested, |latest| requested.min(latest));
     let pending = call.services.node.wait_for_all(Position(position), deadline).await;
+
+    // A member that is still pending may serve stale reads until the largest staleness bound has
+    // passed.
     let bounded_reads_safe_after_ms =
         if pending.is_empty() { 0 } else { limits::BOUNDED_AGE_MAX.0 };
     let pending = pending.into_iter();

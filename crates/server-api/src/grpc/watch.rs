@@ -1,9 +1,13 @@
 //! `WatchService`: streams the feed of revocations. Each watcher has one task, which sleeps until
 //! there are new events.
 //!
-//! Events are never dropped, since they are read from rows. A watcher that reads nothing for
-//! [`SLOW_CONSUMER_TIMEOUT`] is disconnected with a failure, and resumes from its position when it
-//! reconnects.
+//! Events are never dropped, because they are read from the stored state instead of a buffer. A
+//! watcher that reads nothing for [`SLOW_CONSUMER_TIMEOUT`] is disconnected with a failure, and
+//! resumes from its position when it reconnects.
+//!
+//! To check that it is up to date, a watcher sends a heartbeat request (a *probe*). The node waits
+//! for a read barrier, sends all events up to that barrier, and then sends the heartbeat response
+//! (an *echo*).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,9 +41,10 @@ use super::method_table::admit;
 const RESPONSE_CHANNEL_CAPACITY: usize = 64;
 /// A watcher that reads nothing for this time is disconnected.
 const SLOW_CONSUMER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of outstanding probes per watcher.
+/// Maximum number of heartbeat requests (probes) per watcher that may await their response.
 const PROBES_MAX: usize = 64;
-/// Timeout of a probe's read barrier. A probe that times out gets no echo.
+/// Timeout of the read barrier for a heartbeat request (probe). After a timeout, no response is
+/// sent.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of the read barrier at the start of a watch or snapshot.
 const WATCH_START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,7 +54,7 @@ const SNAPSHOT_BATCH_ROWS: usize = 64;
 pub(crate) const WATCH: &str = "/jeton.v1.WatchService/Watch";
 const SNAPSHOT: &str = "/jeton.v1.WatchService/SnapshotRevocations";
 
-/// The service that streams revocations, and their snapshots.
+/// Implements `WatchService`, which streams new revocations and snapshots of those in force.
 pub struct Watches(pub Arc<Services>);
 
 type Responses<T> = BoxStream<'static, Result<T, Status>>;
@@ -96,6 +101,7 @@ where
     let (messages, receiver) = mpsc::channel(RESPONSE_CHANNEL_CAPACITY);
     let (failure_sender, end) = oneshot::channel();
     let work = work(ResponseSender(messages));
+
     tokio::spawn(async move {
         let result = tokio::select! {
             biased;
@@ -103,10 +109,11 @@ where
             result = work => result,
         };
         if let Err(failure) = result {
-            // The caller may have disconnected.
+            // Sending fails only if the caller has disconnected.
             let _ = failure_sender.send(Status::from(failure));
         }
     });
+
     let end = stream::once(end).filter_map(|end| async move { end.ok().map(Err) });
     ReceiverStream::new(receiver).map(Ok).chain(end).boxed()
 }
@@ -115,11 +122,12 @@ where
 struct ResponseSender<T>(mpsc::Sender<T>);
 
 impl<T> ResponseSender<T> {
-    /// Sends a message, unless the caller reads nothing for too long.
+    /// Sends a message. Fails if the caller disconnects, or reads nothing for
+    /// [`SLOW_CONSUMER_TIMEOUT`].
     async fn send(&self, message: T) -> Result<(), Failure> {
         match self.0.send_timeout(message, SLOW_CONSUMER_TIMEOUT).await {
             Ok(()) => Ok(()),
-            // Nobody receives this failure.
+            // The caller is gone, so this failure only serves to stop the task.
             Err(mpsc::error::SendTimeoutError::Closed(_)) => {
                 Err(Failure::from(&Status::cancelled("the caller has disconnected")))
             }
@@ -139,7 +147,7 @@ fn feed_position(services: &Services, position: Position, at: UnixMs) -> v1::Fee
     wire::encode_cursor(&FeedPlace { cluster: services.node.cluster(), position, at })
 }
 
-/// Checks after a barrier that the tenant exists.
+/// Waits for a read barrier, and then fails if the tenant doesn't exist.
 async fn check_tenant_exists(services: &Services, tenant: &TenantId) -> Result<(), Failure> {
     services.admission.check_cluster()?;
     catch_up(&services.node, Instant::now() + WATCH_START_TIMEOUT).await?;
@@ -164,7 +172,7 @@ async fn send_snapshot(
     let cluster = services.node.cluster();
     let mut snapshot = Snapshot::default();
     loop {
-        // Yield explicitly, because sending never blocks if the caller reads fast.
+        // Yield to other tasks explicitly, because sending never waits if the caller reads fast.
         yield_now().await;
         let ((found, is_last), position, clock) = read_state(&services.node, |tables, meta| {
             let part = snapshot.next_part(tables, meta, tenant, SNAPSHOT_BATCH_ROWS)?;
@@ -173,6 +181,7 @@ async fn send_snapshot(
         if found.is_empty() && !is_last {
             continue;
         }
+
         let events = found.iter().map(|entry| wire::encode_event(cluster, entry)).collect();
         let complete_at = is_last.then(|| feed_position(services, position, clock.confirmed_now()));
         let part = v1::SnapshotRevocationsResponse { events, complete_at };
@@ -192,6 +201,7 @@ struct Watcher {
     sender: ResponseSender<v1::WatchResponse>,
     /// The position up to which all events were sent, and the cluster's time at that position.
     cursor: (Position, UnixMs),
+    /// Tracks the start of the retained revocation history, which each heartbeat response reports.
     horizon: HorizonCursor,
 }
 
@@ -205,6 +215,7 @@ impl Watcher {
         let Some(start) = read_start_message(&mut incoming).await? else { return Ok(()) };
         let watching = services.metrics.watching.clone();
         let mut watcher = Self::start(services, caller, &start, sender).await?;
+
         let _open = watching.open();
         let result = watcher.follow(incoming).await;
         if result.as_ref().is_err_and(|failure| failure.reason == reason::SLOW_CONSUMER) {
@@ -221,6 +232,7 @@ impl Watcher {
     ) -> Result<Self, Failure> {
         let tenant = check::tenant(&start.tenant)?;
         admit(&services, &caller, Some(&tenant), WATCH).await?;
+
         let from = start.from.as_ref().map(|from| wire::decode_cursor("start.from", from));
         let from = from.transpose()?;
         if from.is_some_and(|from| from.cluster != services.node.cluster()) {
@@ -228,11 +240,15 @@ impl Watcher {
                          position";
             return Err(Failure::new(Code::FailedPrecondition, reason::WRONG_CLUSTER, message));
         }
+
         check_tenant_exists(&services, &tenant).await?;
         let feed = services.feed(&tenant)?;
         let (position, clock) = read_state(&services.node, |tables, meta| {
             Ok((meta.position, FeedClock::load(tables, meta)?))
         })?;
+
+        // Start at the requested position, or else at the current one. The feed must still have all
+        // later events.
         let cursor =
             from.map_or((position, clock.confirmed_now()), |from| (from.position, from.at));
         if cursor.0 > position {
@@ -242,6 +258,7 @@ impl Watcher {
         if !clock.reaches_back_to(cursor.0, cursor.1) {
             return Err(compacted());
         }
+
         let started = feed_position(&services, cursor.0, cursor.1);
         let horizon = HorizonCursor::default();
         let watcher = Self { services, caller, tenant, feed, sender, cursor, horizon };
@@ -249,18 +266,19 @@ impl Watcher {
         Ok(watcher)
     }
 
-    /// Sends new events and echoes probes, until the caller disconnects.
+    /// Sends new events and responds to heartbeat requests (probes), until the caller disconnects.
     async fn follow(&mut self, mut incoming: Streaming<v1::WatchRequest>) -> Result<(), Failure> {
         let mut wakes = self.feed.subscribe();
         let mut probes = FuturesUnordered::new();
         let mut is_input_open = true;
         self.catch_up(Position::default()).await?;
+
         loop {
             let services = self.services.clone();
             let channel = self.sender.0.clone();
             tokio::select! {
                 () = channel.closed() => return Ok(()),
-                // The sender exists, since this watcher holds the feed.
+                // `changed` can't fail, because this watcher keeps the feed and its sender alive.
                 _ = wakes.changed() => self.catch_up(Position::default()).await?,
                 message = incoming.message(), if is_input_open => match message {
                     Ok(Some(message)) => {
@@ -276,7 +294,8 @@ impl Watcher {
                             (nonce, node.read_point(Consistency::Linearizable, deadline).await)
                         });
                     }
-                    // The watcher sends nothing more, but may continue to read.
+                    // The caller has closed its side of the stream, but may continue to read
+                    // events.
                     Ok(None) => {
                         is_input_open = false;
                         probes.clear();
@@ -290,20 +309,24 @@ impl Watcher {
         }
     }
 
-    /// Answers a probe, after all events up to its barrier.
+    /// Responds to a heartbeat request (probe), after sending all events up to its read barrier
+    /// `point`.
     async fn echo(
         &mut self,
         nonce: u64,
         point: Result<ReadPoint, ReadError>,
     ) -> Result<(), Failure> {
         self.services.admission.check_cluster()?;
-        // Without a quorum, send no echo, so that the watcher notices that its view is stale.
+        // Without a quorum, send no response, so that the watcher notices that its view is stale.
         let Ok(point) = point else { return Ok(()) };
-        // This is read first, so that the last events of a finished sweep precede the echo.
+
+        // Check for an unfinished sweep before sending the events. If the response reports that no
+        // sweep is running, the last sweep's events have then all been sent.
         let (incomplete, position) = read_state(&self.services.node, |tables, meta| {
             Ok((feed::is_incomplete(tables, &self.tenant)?, meta.position))
         })?;
         self.catch_up(point.position.max(position)).await?;
+
         let node = &self.services.node;
         let (horizon, formed_at) = read_state(node, |tables, meta| {
             let horizon = self.horizon.advance(tables, meta, &self.tenant, self.cursor.1)?;
@@ -326,7 +349,9 @@ impl Watcher {
         self.caller.invalidate_identity();
         let access = &self.services.access;
         let permission = access.check(WATCH, &self.caller, Some(&self.tenant));
-        // A deletion takes the caller's role away, too. Its revocation is the stream's last event.
+
+        // Deleting a tenant also removes the caller's role in it. In that case, ignore the denial,
+        // so that the watcher receives the tenant's revocation as its last event.
         let deleted_by = read_state(&self.services.node, |rows, meta| {
             Ok(read::was_deleted(rows, &self.tenant)?.then_some(meta.position))
         })?;
@@ -335,6 +360,7 @@ impl Watcher {
                 access.audit_refusal(WATCH, &self.caller, Some(&self.tenant), denial)
             })?;
         }
+
         let min_position = deleted_by.unwrap_or(min_position);
         loop {
             let next =
@@ -384,6 +410,7 @@ fn probe_nonce(message: &v1::WatchRequest) -> Result<u64, Failure> {
     }
 }
 
+/// Returns the failure for a position whose later events the feed no longer has.
 fn compacted() -> Failure {
     let message = "the position is older than 24 hours, or the cluster's clock was set back since: \
                  take a snapshot, and watch from its position";

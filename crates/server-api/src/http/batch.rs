@@ -1,8 +1,8 @@
 //! Several operations in one JSON request: `POST /v1/PipelineService/Pipeline`.
 //!
 //! Each operation is validated and executed separately, as in a gRPC pipeline. But the results are
-//! sent in one response, in request order. To bound its memory, the number of operations is
-//! limited, and list operations need separate calls.
+//! sent in one response, in request order. To bound the size of that response, the number of
+//! operations is limited, and operations that return lists are not allowed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use jeton_wire::{Failure, Violation};
 use super::json::Call;
 use super::{empty_criteria, request_id};
 
-/// The method's full name.
+/// The fully qualified protobuf name of the pipeline method.
 pub(super) const PIPELINE: &str = "jeton.v1.PipelineService.Pipeline";
 /// Maximum number of operations per request.
 const OPERATIONS_MAX: usize = 32;
@@ -36,6 +36,8 @@ pub(super) async fn call(
             request_id::fill_operation(request, call.headers, index)?;
         }
     }
+
+    // Operations may complete in any order. Their tags restore the order of the request.
     let index_by_tag: HashMap<u64, usize> =
         operations.iter().map(|operation| operation.tag).zip(0..).collect();
     let queue = dispatcher.queue(operations.len(), &call.extensions());
@@ -51,6 +53,7 @@ fn prepare(operations: &mut [v1::Operation], timeout_ms: u64) -> Result<(), Viol
         let problem = format!("has {len} entries: send 1 to {OPERATIONS_MAX}");
         return Err(Violation::new("operations", problem));
     }
+
     let untagged = operations.iter().all(|operation| operation.tag == 0);
     for (operation, index) in operations.iter_mut().zip(0..) {
         if untagged {
@@ -59,17 +62,19 @@ fn prepare(operations: &mut [v1::Operation], timeout_ms: u64) -> Result<(), Viol
         if operation.deadline_ms == 0 {
             operation.deadline_ms = timeout_ms;
         }
+
         let path = operation.request.as_ref().map(|request| Kind::from_request(request).path());
         if path.is_some_and(unread_responses::is_page) {
             let field = format!("operations[{index}]");
             return Err(Violation::new(&field, "asks for a list: send that as a call of its own"));
         }
     }
+
     let mut tags: Vec<u64> = operations.iter().map(|operation| operation.tag).collect();
     tags.sort_unstable();
     tags.dedup();
     if tags.len() != len {
-        let problem = "has a tag twice: give each operation its own, or none to any";
+        let problem = "has a tag twice: give each operation a unique tag, or omit all tags";
         return Err(Violation::new("operations", problem));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Reads request bodies, and limits their type, size and time.
+//! Reads request bodies with a size limit and a timeout, and checks their content type.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub fn has_content_type(headers: &HeaderMap, expected: &str) -> bool {
     essence.is_some_and(|essence| essence.trim().eq_ignore_ascii_case(expected))
 }
 
-/// Reads a body of at most `max` bytes. Its memory is erased when it is dropped.
+/// Reads a whole body of at most `max` bytes. The returned buffer is zeroized on drop.
 pub async fn read(
     body: Body,
     max: usize,
@@ -55,7 +55,8 @@ impl BodyReader {
         Self { frames: body.into_data_stream(), max, read_deadline, bytes: Zeroizing::default() }
     }
 
-    /// Reads until more than `bytes` bytes are buffered. Returns `false` if the body ends first.
+    /// Reads until more than `threshold` bytes are buffered. Returns `false` if the body ends
+    /// first.
     pub(crate) async fn read_beyond(&mut self, bytes: usize) -> Result<bool, BodyError> {
         while self.bytes.len() <= bytes {
             match timeout_at(self.read_deadline, self.frames.next()).await {
@@ -67,7 +68,8 @@ impl BodyReader {
         Ok(true)
     }
 
-    /// Moves the data to a larger buffer. Reallocating would leave copies in freed memory.
+    /// Copies the data to a larger buffer, and zeroizes the old one. Letting the `Vec` reallocate
+    /// would leave secrets in freed memory.
     pub(crate) fn grow(&mut self, capacity: usize) {
         let mut larger = Zeroizing::new(Vec::with_capacity(capacity));
         larger.extend_from_slice(&self.bytes);
@@ -101,7 +103,7 @@ mod tests {
     async fn body_size_limit_is_inclusive() {
         let deadline = Instant::now() + Duration::from_secs(5);
         let read_whole = |max| read(frames(vec![b"abc", b"", b"def"]), max, deadline);
-        assert_eq!(read_whole(6).await.expect("it fits").as_slice(), b"abcdef");
+        assert_eq!(read_whole(6).await.expect("the body fits").as_slice(), b"abcdef");
         assert_eq!(read_whole(5).await, Err(BodyError::TooLarge));
         assert_eq!(read_whole(0).await, Err(BodyError::TooLarge));
     }

@@ -21,6 +21,7 @@ macro_rules! files {
     };
 }
 
+/// The name, content type and content of each file of the console.
 const FILES: &[(&str, &str, &str)] = files! {
     "text/html": "index.html";
     "image/svg+xml": "icon.svg";
@@ -30,7 +31,7 @@ const FILES: &[(&str, &str, &str)] = files! {
         "table.js" "text.js" "topology.js";
 };
 
-/// The routes of the console.
+/// Returns a router that serves the console's embedded files.
 pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     FILES.iter().fold(Router::new(), |router, &(file, content_type, text)| {
         let path = format!("/console/{file}");

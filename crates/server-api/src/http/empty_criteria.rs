@@ -1,9 +1,10 @@
-//! Refuses a revocation if one of its criteria was sent without a value. A script does so if a
-//! variable is unset.
+//! Refuses a revocation if one of its criteria was sent with an empty value. That typically happens
+//! when a shell script uses an unset variable.
 //!
-//! In the decoded message an empty criterion looks like an absent one, so the revocation would
-//! match the whole tenant. Therefore the original JSON is checked. Empty counts as absent only if
-//! the JSON contains all criteria, as protobuf's printers write it when they print defaults.
+//! In the decoded message an empty criterion looks like an absent one, so the revocation could
+//! match the whole tenant. Therefore the original JSON is checked. Empty values are accepted only
+//! if the JSON contains all criteria, because protobuf's JSON printers produce that form when they
+//! include default values.
 
 use jeton_wire::Violation;
 use jeton_wire::pb::v1;
@@ -11,7 +12,7 @@ use jeton_wire::pb::v1::operation::Request;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-/// The criteria that are strings. The others have a value if they are present.
+/// The criteria of type string. Criteria of other types can't be sent with an empty value.
 const STRING_CRITERIA: [&str; 6] = ["subject", "client", "device", "session", "region", "ip"];
 
 type Criteria = Map<String, Value>;
@@ -30,7 +31,7 @@ struct Operation {
     revoke_where: Option<Criteria>,
 }
 
-/// Checks a request that was sent as `json`.
+/// Checks that a request has no empty revocation criterion. `json` is the request's original body.
 ///
 /// # Errors
 /// A [`Violation`] with the name of a criterion that is present but empty.
@@ -53,6 +54,7 @@ pub(super) fn check_all(operations: &[v1::Operation], json: &[u8]) -> Result<(),
     {
         return Ok(());
     }
+
     let batch: Batch = serde_json::from_slice(json).unwrap_or_default();
     let mut criteria =
         batch.operations.iter().filter_map(|operation| operation.revoke_where.as_ref());
@@ -67,9 +69,11 @@ fn may_match_whole_tenant(request: &Request) -> bool {
 fn check_criteria(criteria: &Criteria) -> Result<(), Violation> {
     let is_empty =
         |name: &&&str| matches!(&criteria[**name], Value::Null) || criteria[**name] == "";
+    // All criteria are present, so a protobuf printer has written the defaults.
     if STRING_CRITERIA.iter().all(|name| criteria.contains_key(*name)) {
         return Ok(());
     }
+
     match STRING_CRITERIA.iter().filter(|name| criteria.contains_key(**name)).find(is_empty) {
         Some(name) => Err(Violation::new(
             name,
@@ -103,9 +107,10 @@ mod tests {
         );
         assert_eq!(rejected_field(r#"{"subject":"a\u0062","reason":""}"#), None);
         assert_eq!(rejected_field(r#"{"wholeTenant":true}"#), None);
+
         let printed = r#"{"subject":"","client":"web","device":"","session":"","region":"","ip":"",
                           "attributes":{},"exceptSessions":[]}"#;
-        assert_eq!(rejected_field(printed), None, "a printer wrote all that there is");
+        assert_eq!(rejected_field(printed), None, "printed default values must be accepted");
     }
 
     #[test]

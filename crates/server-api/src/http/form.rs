@@ -1,5 +1,5 @@
-//! Parses forms (`application/x-www-form-urlencoded`) strictly: only UTF-8, and no parameter twice
-//! (RFC 6749 §3.1). Their memory is erased when they are dropped.
+//! A strict parser for forms (`application/x-www-form-urlencoded`). It requires UTF-8, and rejects
+//! repeated parameters (RFC 6749 §3.1). Names and values are zeroized on drop.
 
 use zeroize::Zeroizing;
 
@@ -28,6 +28,7 @@ impl Form {
             if parameters.len() == PARAMETERS_MAX {
                 return Err(FormError::TooMany);
             }
+
             let mut halves = part.splitn(2, |b| *b == b'=');
             let name = decode(halves.next().unwrap_or_default()).ok_or(FormError::Encoding)?;
             let value = decode(halves.next().unwrap_or_default()).ok_or(FormError::Encoding)?;
@@ -44,17 +45,17 @@ impl Form {
         self.0.iter().map(|(name, _)| name.as_str()).find(|name| !known.contains(name))
     }
 
-    /// A parameter's value. An empty value counts as absent (RFC 6749 §3.1).
+    /// Returns a parameter's value. An empty value counts as absent (RFC 6749 §3.1).
     pub fn get(&self, name: &str) -> Option<&str> {
         let found = self.0.iter().find(|(known, _)| known.as_str() == name);
         found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 }
 
-/// Decodes one name or value.
+/// Percent-decodes a name or value. Returns `None` for an invalid escape or invalid UTF-8.
 pub fn decode(text: &[u8]) -> Option<Zeroizing<String>> {
-    // The result is never longer than the text, so the buffer doesn't grow and leaves no copies
-    // behind.
+    // The result is never longer than the input. So the buffer is never reallocated, which would
+    // leave secrets in freed memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(text.len()));
     let mut rest = text;
     while let [first, tail @ ..] = rest {
@@ -69,6 +70,7 @@ pub fn decode(text: &[u8]) -> Option<Zeroizing<String>> {
             other => bytes.push(*other),
         }
     }
+
     Some(Zeroizing::new(std::str::from_utf8(&bytes).ok()?.to_owned()))
 }
 
@@ -81,7 +83,7 @@ mod tests {
     use super::*;
 
     fn get(form: &[u8], name: &str) -> Option<String> {
-        Form::parse(form).expect("a good form").get(name).map(str::to_owned)
+        Form::parse(form).expect("the form is valid").get(name).map(str::to_owned)
     }
 
     fn parse_error(form: &[u8]) -> Option<FormError> {
@@ -94,7 +96,7 @@ mod tests {
         assert_eq!(get(b"token=a=b", "token").as_deref(), Some("a=b"));
         assert_eq!(get(b"&&token=a&", "token").as_deref(), Some("a"));
         assert_eq!(get(b"t%6Fken=a", "token").as_deref(), Some("a"));
-        assert_eq!(get(b"token=", "token"), None, "no value: left out");
+        assert_eq!(get(b"token=", "token"), None, "an empty value counts as absent");
         assert_eq!(get(b"token", "token"), None);
         assert_eq!(get(b"", "token"), None);
     }
@@ -104,9 +106,11 @@ mod tests {
         assert_eq!(parse_error(b"token=a&token=a"), Some(FormError::Duplicate));
         assert_eq!(parse_error(b"token=a&t%6fken=b"), Some(FormError::Duplicate));
         assert_eq!(parse_error(b"x&x"), Some(FormError::Duplicate));
+
         for broken in [&b"a=%"[..], b"a=%4", b"a=%zz", b"a=%+1", b"a=\xff", b"%ff=a", b"a=%c3"] {
             assert_eq!(parse_error(broken), Some(FormError::Encoding), "{broken:?}");
         }
+
         let many = |n: usize| (0..n).map(|i| format!("p{i}=1&")).collect::<String>();
         assert_eq!(parse_error(many(PARAMETERS_MAX).as_bytes()), None);
         assert_eq!(parse_error(many(PARAMETERS_MAX + 1).as_bytes()), Some(FormError::TooMany));

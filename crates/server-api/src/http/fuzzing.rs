@@ -6,7 +6,8 @@ use super::form::Form;
 use super::json::to_json;
 use super::transcode;
 
-/// Decodes operations from JSON, and returns their message; `None` if the JSON is refused.
+/// Parses a JSON `PipelineRequest`, and returns its protobuf encoding, or `None` if the JSON is
+/// invalid.
 ///
 /// # Panics
 /// Panics if the message changes in a round trip through JSON.
@@ -14,10 +15,11 @@ use super::transcode;
 pub fn message_of(json: &[u8]) -> Option<Vec<u8>> {
     let shape = transcode::schema("jeton.v1.PipelineRequest");
     let read = |json: &[u8]| Some(transcode::parse(shape, json).ok()?.bytes);
-    let print = |message: &[u8]| to_json(shape, message).expect("what was read can be printed");
+    let print = |message: &[u8]| to_json(shape, message).expect("a parsed message is printable");
+
     let message = read(json)?;
     let printed = print(&message);
-    let reparsed = read(&printed).expect("what was printed can be read");
+    let reparsed = read(&printed).expect("printed JSON can be parsed again");
     assert!(print(&reparsed) == printed, "{}", String::from_utf8_lossy(&printed));
     Some(message)
 }

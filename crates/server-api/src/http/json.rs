@@ -6,11 +6,12 @@
 //! ```
 //!
 //! Checks, refusals and metrics are the same as for gRPC calls, and new services work without any
-//! change here. Refusals by the state machine are data, with status 200. Failures are problem
-//! details (RFC 9457), which use the JSON names of fields.
+//! change here. A refusal by the state machine is a normal response with status 200. Failures are
+//! returned as problem details (RFC 9457), which use the JSON names of fields.
 //!
-//! The content type must be `application/json`. Browsers send that to another origin only after a
-//! preflight request, which this server does not answer.
+//! The content type must be `application/json`, which prevents cross-site request forgery. Browsers
+//! send that type to another origin only after a CORS preflight request, which this server never
+//! approves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +55,7 @@ pub const DEADLINE_MS_DEFAULT: u64 = 5_000;
 #[derive(Clone, Copy)]
 pub struct ReceivedAt(pub Instant);
 
-/// One method of the API, as JSON.
+/// The handler that serves one API method as JSON.
 #[derive(Clone)]
 pub(crate) struct Method {
     api: Arc<JsonApi>,
@@ -74,6 +75,8 @@ enum Route {
 }
 
 impl Method {
+    /// Creates the handler for `method`.
+    ///
     /// # Panics
     /// If the API has no such method.
     pub(crate) fn new(method: &MethodDescriptor, api: &Arc<JsonApi>) -> Self {
@@ -86,7 +89,7 @@ impl Method {
         };
         Self {
             api: Arc::clone(api),
-            path: path.parse().expect("names are letters and dots"),
+            path: path.parse().expect("protobuf names are valid in a URI path"),
             input,
             output: transcode::schema(method.output().full_name()),
             route,
@@ -106,17 +109,21 @@ impl Method {
         if !body::has_content_type(&parts.headers, "application/json") {
             return Err(Problem::unsupported_media_type("application/json"));
         }
+
         let deadline = received + request_timeout(&parts.headers)?;
         let caller = access::caller(&parts.extensions);
         let (bytes, _reservation) = self.read_body(body, &caller, deadline).await?;
         let parsed = from_json(self.input, &bytes)?;
         let has_proto_names = parsed.has_proto_names;
+
         let call = Call { headers: &parts.headers, json: &bytes, caller, received, deadline };
         let result = match self.route {
             Route::Operation(kind) => self.call_operation(kind, parsed, call).await,
             Route::Batch => self.call_batch(parsed, call).await,
             Route::Service => self.call_service(parsed, call).await,
         };
+
+        // Name fields in errors the way the caller did: by their .proto names or their JSON names.
         result.map_err(|failure| {
             if has_proto_names { failure.into() } else { failure_in_json_names(failure).into() }
         })
@@ -134,17 +141,22 @@ impl Method {
             BodyError::TooLarge => Problem::too_large(*max),
             BodyError::Incomplete => incomplete_body().into(),
         };
+
+        // A small body needs no memory reservation.
         let announced = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
         let mut body = BodyReader::new(body, *max, deadline);
         if !body.read_beyond(SMALL_REQUEST_BYTES).await.map_err(problem)? {
             return Ok((body.bytes, None));
         }
+
+        // Reserve the announced length, or the maximum if the length is unknown.
         let bytes = announced.unwrap_or(*max).min(*max);
         let services = dispatcher.services();
         let reservation =
             memory_budget.reserve(services.admission.requester(caller).caller_id(), bytes).await;
         let reservation = reservation
             .inspect_err(|failure| services.metrics.over_limit.count_failure("", failure))?;
+
         body.grow(bytes);
         body.read_beyond(*max).await.map_err(problem)?;
         Ok((body.bytes, Some(reservation)))
@@ -159,6 +171,7 @@ impl Method {
         let mut request = operation::request_from_bytes(kind, parsed.bytes.into())?;
         empty_criteria::check(&request, call.json)?;
         request_id::fill_operation(&mut request, call.headers, 0)?;
+
         let dispatcher = &self.api.dispatcher;
         let queue = dispatcher.queue(1, &call.extensions());
         let timeout_ms = call.timeout_ms()?;
@@ -178,6 +191,7 @@ impl Method {
                 *failure = failure_in_json_names(std::mem::take(failure).into()).into();
             }
         }
+
         let mut encoded = Vec::new();
         pipeline::encode_response(&response, &mut encoded);
         to_json(self.output, &encoded)
@@ -227,6 +241,7 @@ pub fn request_timeout(headers: &HeaderMap) -> Result<Duration, Failure> {
     let Some(header) = headers.get(DEADLINE_HEADER) else {
         return Ok(Duration::from_millis(DEADLINE_MS_DEFAULT));
     };
+
     let digits = header.to_str().ok().filter(|text| text.bytes().all(|b| b.is_ascii_digit()));
     match digits.and_then(|digits| digits.parse().ok()) {
         Some(ms @ 1..=DEADLINE_MS_MAX) => Ok(Duration::from_millis(ms)),
@@ -256,7 +271,7 @@ fn from_json(shape: &MessageSchema, json: &[u8]) -> Result<EncodedMessage, Failu
 pub(super) fn to_json(shape: &MessageSchema, message: &[u8]) -> Result<Vec<u8>, Failure> {
     let mut json = Vec::with_capacity(2 * message.len() + 256);
     let printed = transcode::print(shape, message, &mut json);
-    printed.map_err(|MalformedMessage| reply::internal_error("the answer can't be JSON"))?;
+    printed.map_err(|MalformedMessage| reply::internal_error("can't encode the JSON response"))?;
     Ok(json)
 }
 
@@ -273,7 +288,8 @@ fn failure_in_json_names(mut failure: Failure) -> Failure {
 /// The shared state of the JSON API's handlers.
 pub struct JsonApi {
     pub dispatcher: Arc<Dispatcher>,
-    /// The gRPC services that answer JSON requests.
+    /// The in-process gRPC services that handle the JSON requests for methods other than
+    /// operations.
     pub grpc: LocalService,
     /// Largest JSON body, in bytes.
     pub json_bytes_max: usize,
@@ -296,7 +312,7 @@ mod tests {
     #[test]
     fn json_output_has_string_integers_base64_bytes_and_default_fields() {
         let parsed = r#"{"tenant":"acme","request":{"id":"AAECAwQFBgcICQoLDA0ODw==","ageMs":"7"}}"#;
-        let message = request(parsed).expect("good").bytes;
+        let message = request(parsed).expect("the request is valid").bytes;
         let text = String::from_utf8(to_json(shape(), &message).expect("JSON")).expect("UTF-8");
         for part in [r#""ageMs":"7""#, r#""id":"AAECAwQFBgcICQoLDA0ODw==""#, r#""subject":"""#] {
             assert!(text.contains(part), "{part} is not in {text}");
@@ -322,8 +338,9 @@ mod tests {
             assert!(failure.message.contains(message), "{json}: {}", failure.message);
             assert!(!failure.message.contains("secret"), "{json}: {}", failure.message);
         }
+
         let deep = "[".repeat(10_000);
-        assert!(request(&deep).is_err(), "depth is bounded");
+        assert!(request(&deep).is_err(), "deeply nested JSON must be rejected");
     }
 
     #[test]
@@ -335,6 +352,7 @@ mod tests {
             }
             request_timeout(&headers)
         };
+
         assert_eq!(parse_header(None), Ok(Duration::from_secs(5)));
         assert_eq!(parse_header(Some("1")), Ok(Duration::from_millis(1)));
         assert_eq!(parse_header(Some("600000")), Ok(Duration::from_secs(600)));

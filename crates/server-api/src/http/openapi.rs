@@ -1,5 +1,6 @@
-//! The OpenAPI 3.1 document of the HTTP interface. The API's part is made from the descriptors, the
-//! rest is written here. `docs/openapi.json` is a copy, and `/openapi.json` serves it.
+//! The OpenAPI 3.1 document of the HTTP interface. The API's methods are generated from the
+//! protobuf descriptors, and the other endpoints are described here by hand. `/openapi.json` serves
+//! the document, and `docs/openapi.json` is a copy of it.
 
 mod schema;
 mod signals;
@@ -42,6 +43,7 @@ pub fn document() -> String {
         .map(|(name, description)| json!({ "name": name, "description": description }))
         .collect();
     schemas.insert("Problem", problem_schema());
+
     let document = json!({
         "openapi": "3.1.0",
         "info": {
@@ -73,7 +75,8 @@ pub fn document() -> String {
             },
         },
     });
-    let text = serde_json::to_string_pretty(&document).expect("plain values");
+
+    let text = serde_json::to_string_pretty(&document).expect("a JSON value can be serialized");
     text + "\n"
 }
 
@@ -87,6 +90,7 @@ fn operation(method: &MethodDescriptor, comments: &Comments, schemas: &mut Schem
     if method.input().get_field_by_name("request").is_some() {
         parameters.push(json!({ "$ref": "#/components/parameters/IdempotencyKey" }));
     }
+
     let request = schemas.message(&method.input());
     let response = schemas.message(&method.output());
     json!({
@@ -162,6 +166,7 @@ fn problem_schema() -> Value {
     })
 }
 
+/// Describes the endpoints that are not generated from the protobuf descriptors.
 fn fixed_paths() -> Map<String, Value> {
     let text = |description: &str| {
         let content = json!({ "text/plain": { "schema": { "type": "string" } } });
@@ -172,6 +177,7 @@ fn fixed_paths() -> Map<String, Value> {
             json!({ "operationId": id, "description": description, "responses": responses });
         json!({ "get": operation })
     };
+
     let live = json!({ "200": text("It answers.") });
     let ready = json!({ "200": text("It serves."), "503": text("It doesn't serve, and why.") });
     let page = json!({ "200": text("The page.") });
@@ -188,6 +194,8 @@ fn fixed_paths() -> Map<String, Value> {
     ];
     let served = served.into_iter().map(|(path, item)| (path.to_owned(), item));
     let mut paths: Map<_, _> = served.collect();
+
+    // Each OAuth endpoint exists with and without a tenant in its path.
     let tenant = json!({
         "name": "tenant", "in": "path", "required": true, "schema": { "type": "string" },
     });
@@ -203,6 +211,7 @@ fn fixed_paths() -> Map<String, Value> {
         let in_tenant = oauth_path(&id, description, &success, json!([tenant, deadline]));
         paths.insert(format!("/t/{{tenant}}/oauth2/{name}"), in_tenant);
     }
+
     signals::add(&mut paths);
     paths
 }
@@ -216,6 +225,7 @@ fn watch_path() -> Value {
             "description": description,
         })
     };
+
     let text = json!({ "type": "string" });
     let parameters = [
         parameter("tenant", "query", text.clone(), "Whose revocations."),
@@ -233,6 +243,7 @@ fn watch_path() -> Value {
             "The same, as browsers send it. Overrides `from`.",
         ),
     ];
+
     json!({ "get": {
         "operationId": "watch",
         "description": "Revocations as they happen, as server-sent events: docs/reference/http.md.",
@@ -248,7 +259,7 @@ fn watch_path() -> Value {
     } })
 }
 
-/// The response of an introspection (RFC 7662 §2.2).
+/// Describes the response of token introspection (RFC 7662 §2.2).
 fn introspection_response() -> Value {
     let members = json!({
         "type": "object",
@@ -288,6 +299,7 @@ fn oauth_path(id: &str, description: &str, success: &Value, parameters: Value) -
             "client_assertion": { "type": "string" },
         },
     });
+
     let error = json!({
         "description": "An error as in RFC 6749 section 5.2.",
         "content": { "application/json": { "schema": {
@@ -299,6 +311,7 @@ fn oauth_path(id: &str, description: &str, success: &Value, parameters: Value) -
             },
         } } },
     });
+
     json!({ "post": {
         "operationId": format!("oauth2_{id}"),
         "description": description,

@@ -1,4 +1,5 @@
-//! The HTTP paths of all unary methods, from their descriptors: a new method needs no code here.
+//! Derives the HTTP paths of all unary methods from their descriptors, so a new method needs no
+//! code here.
 //! The pipeline has a path, too, for [several operations](super::batch) in one request.
 //!
 //! ```text
@@ -23,11 +24,12 @@ pub(crate) fn methods() -> BTreeMap<String, MethodDescriptor> {
     for service in API.services() {
         let Some(package) = service.package_name().strip_prefix(PACKAGE_PREFIX) else { continue };
         for method in service.methods() {
-            // Streams need gRPC.
+            // Streaming methods get no JSON path, except for the pipeline.
             let is_stream = method.is_client_streaming() || method.is_server_streaming();
             if is_stream && method.full_name() != PIPELINE {
                 continue;
             }
+
             let folder = package.replace('.', "/");
             let path = format!("/{folder}/{}/{}", service.name(), method.name());
             methods.insert(path, method);
@@ -56,6 +58,7 @@ mod tests {
             let name = format!("/{}/{}", method.parent_service().full_name(), method.name());
             assert_eq!(method_at(&path), Some(name));
         }
+
         for other in ["/livez", "/v1/TokenService/Nothing", "/t/acme/oauth2/revoke"] {
             assert_eq!(method_at(other), None, "{other}");
         }

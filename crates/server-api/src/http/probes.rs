@@ -12,13 +12,14 @@ use tokio::time::Instant;
 
 use super::problem::Problem;
 
-/// `GET /livez`: whether this process answers. It doesn't depend on the cluster, so that no
-/// orchestrator restarts nodes because a quorum is missing.
+/// `GET /livez`: the liveness check, which always succeeds. It ignores the cluster's health, so
+/// that an orchestrator doesn't restart nodes just because there is no quorum.
 pub(crate) async fn live() -> &'static str {
     "ok\n"
 }
 
-/// `GET /readyz`: whether this node serves and has a quorum; if not, 503 and the reason.
+/// `GET /readyz`: the readiness check. Succeeds if this node serves requests and has a quorum.
+/// Otherwise returns 503 with the reason.
 pub(crate) async fn ready(State(services): State<Arc<Services>>) -> Response {
     match services.status().why_not_ready() {
         None => "ok\n".into_response(),
@@ -41,6 +42,8 @@ pub(crate) async fn metrics(
     let access = &services.access;
     let action = Action::method("/metrics");
     services.admission.admit_after_catch_up(&caller, None, action, deadline).await?;
+
+    // Only a caller that may list the tenants sees their names in the metrics.
     let may_list_tenants =
         access.check("/jeton.admin.v1.TenantService/ListTenants", &caller, None).is_ok();
     let page = services.metrics.page(&services.status(), may_list_tenants);

@@ -1,4 +1,4 @@
-//! Problem details (RFC 9457): the failures of everything except the OAuth endpoints.
+//! Renders failures as problem details (RFC 9457), for all HTTP endpoints except those of OAuth.
 //!
 //! The type is always `about:blank`. Programs compare `reason`, which is the same as in gRPC
 //! failures.
@@ -15,11 +15,11 @@ use tonic::Code;
 /// The `Retry-After` value of a 503 response whose failure has no retry delay.
 const DEFAULT_RETRY_AFTER_SECS: u64 = 1;
 
-/// A failed request.
+/// The HTTP error response for a failed request.
 #[derive(Debug)]
 pub struct Problem {
     status: StatusCode,
-    // Boxed, since it is rare and part of many results.
+    // Boxed to keep the many `Result`s with this error type small.
     failure: Box<Failure>,
     /// Whether the caller presented a token or key that was rejected.
     is_invalid_token: bool,
@@ -108,6 +108,8 @@ impl IntoResponse for Problem {
         if !failure.metadata.is_empty() {
             problem["metadata"] = json!(failure.metadata);
         }
+
+        // The body has the retry delay in milliseconds. The header needs whole seconds.
         let mut retry_after = None;
         if let Some(after) = failure.retry_after {
             let ms = millis(after);
@@ -116,6 +118,7 @@ impl IntoResponse for Problem {
         } else if status == StatusCode::SERVICE_UNAVAILABLE {
             retry_after = Some(DEFAULT_RETRY_AFTER_SECS);
         }
+
         let head = [(CONTENT_TYPE, "application/problem+json"), (CACHE_CONTROL, "no-store")];
         let mut response = (status, head, problem.to_string()).into_response();
         let headers = response.headers_mut();
@@ -162,6 +165,7 @@ mod tests {
             .not_executed()
             .retry_after(Duration::from_millis(1_200))
             .leader(Some("n2:7401".to_owned()));
+
         let (status, retry, body) = render(failure.into()).await;
         assert_eq!((status.as_u16(), retry.as_deref()), (503, Some("2")));
         assert_eq!(body["title"], "Service Unavailable");
@@ -178,6 +182,6 @@ mod tests {
     #[tokio::test]
     async fn overlong_path_is_not_echoed() {
         let (_, _, body) = render(Problem::unknown_path(&"/x".repeat(400))).await;
-        assert!(body["detail"].as_str().expect("words").starts_with("there is nothing at this"));
+        assert!(body["detail"].as_str().expect("a string").starts_with("there is nothing at this"));
     }
 }

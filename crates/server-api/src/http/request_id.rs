@@ -18,9 +18,9 @@ use super::transcode::{EncodedMessage, MessageSchema};
 
 /// The header that identifies retries of one request.
 pub(super) const HEADER: &str = "idempotency-key";
-/// Longest value of the header.
+/// Maximum length of an idempotency key.
 const KEY_BYTES_MAX: usize = 255;
-/// The field with the request id in requests that are not operations.
+/// The name of the request id field in requests that are not operations, such as admin requests.
 const REQUEST_ID_FIELD: &str = "request_id";
 
 /// Adds a request id to an operation that needs one and has none. `index` is the operation's index
@@ -72,7 +72,8 @@ fn generate_id(
     Ok(v1::RequestName { id, age_ms: 0 })
 }
 
-/// Returns the idempotency key. Strips the quotes that some clients add for a structured field.
+/// Returns the value of the `Idempotency-Key` header, if any. Strips the quotes that some clients
+/// add because they send the key as a structured field (RFC 8941).
 fn key(headers: &HeaderMap) -> Result<Option<&str>, Violation> {
     let mut values = headers.get_all(HEADER).iter();
     let Some(first) = values.next() else { return Ok(None) };
@@ -103,23 +104,26 @@ mod tests {
     fn id(mut request: Request, key: Option<&'static str>) -> Result<Bytes, Failure> {
         fill_operation(&mut request, &headers(key), 0)?;
         let name = operation::name(&mut request).expect("a mutation").take();
-        Ok(name.expect("a name").id)
+        Ok(name.expect("an id is assigned").id)
     }
 
     #[test]
     fn request_id_is_derived_from_idempotency_key_and_method() {
         let revoke = || Request::RevokeWhere(v1::RevokeWhereRequest::default());
         let end = || Request::EndSession(v1::EndSessionRequest::default());
-        let assigned_id = |request, key| id(request, key).expect("a name");
+        let assigned_id = |request, key| id(request, key).expect("an id is assigned");
+
         assert_eq!(assigned_id(revoke(), Some("a")), assigned_id(revoke(), Some("\"a\"")));
         assert_ne!(assigned_id(revoke(), Some("a")), assigned_id(revoke(), Some("b")));
         assert_ne!(assigned_id(revoke(), Some("a")), assigned_id(end(), Some("a")));
         assert_ne!(assigned_id(revoke(), None), assigned_id(revoke(), None));
+
         let explicit = v1::RequestName { id: Bytes::from_static(&[7; 16]), age_ms: 1 };
         let request = Some(explicit.clone());
         let with_id = v1::RevokeWhereRequest { request, ..v1::RevokeWhereRequest::default() };
         let preserved = assigned_id(Request::RevokeWhere(with_id), Some("a"));
-        assert_eq!(preserved, explicit.id, "a name that is there is kept");
+        assert_eq!(preserved, explicit.id, "an explicit id must not be replaced");
+
         for bad in ["", "\"\"", "  "] {
             assert_eq!(id(revoke(), Some(bad)).expect_err(bad).reason, "INVALID_REQUEST");
         }
@@ -127,24 +131,29 @@ mod tests {
 
     #[test]
     fn operations_and_admin_requests_derive_ids_the_same_way() {
+        // `fill_operation` derives each request's type name from its method's name.
         for kind in Kind::ALL {
             let path = kind.path().trim_start_matches("/jeton.").replacen('.', "/", 1);
             let input = paths::methods()[&format!("/{path}")].input();
             let method = path.rsplit('/').next().expect("a method");
             assert_eq!(input.full_name(), format!("jeton.v1.{method}Request"));
         }
+
         let shape = transcode::schema("jeton.admin.v1.CreateTenantRequest");
         let with_id = |json: &[u8], key| {
             let mut parsed = transcode::parse(shape, json).expect("a request");
             fill_message(shape, &mut parsed, &headers(key)).map(|()| parsed.bytes)
         };
-        let by_key = with_id(b"{}", Some("a")).expect("a name");
-        assert_eq!(with_id(b"{}", Some("a")).expect("a name"), by_key);
+
+        let by_key = with_id(b"{}", Some("a")).expect("an id is assigned");
+        assert_eq!(with_id(b"{}", Some("a")).expect("an id is assigned"), by_key);
         assert!(by_key.len() > 16);
+
+        // An explicit id is kept, whether or not there is an idempotency key.
         let explicit = br#"{"requestId":"AAECAwQFBgcICQoLDA0ODw=="}"#;
         assert_eq!(
-            with_id(explicit, None).expect("kept"),
-            with_id(explicit, Some("a")).expect("kept")
+            with_id(explicit, None).expect("the request is valid"),
+            with_id(explicit, Some("a")).expect("the request is valid")
         );
     }
 }

@@ -14,7 +14,7 @@ use super::problem::Problem;
 use super::{console, openapi, paths, probes, server_sent_events};
 use crate::grpc::in_process::ResponseFuture;
 
-/// The HTTP interface.
+/// Routes the client port's plain HTTP requests to their handlers.
 #[derive(Clone)]
 pub struct HttpRouter {
     router: Router,
@@ -27,6 +27,7 @@ impl HttpRouter {
         let services = Arc::clone(api.dispatcher.services());
         let api = Arc::new(api);
         let metrics = Arc::clone(&services.metrics);
+
         let mut router = Router::new()
             .route("/livez", get(probes::live))
             .route("/readyz", get(probes::ready))
@@ -39,11 +40,13 @@ impl HttpRouter {
         if has_console {
             router = router.merge(console::routes());
         }
+
         for (path, method) in paths::methods() {
             let method = json::Method::new(&method, &api);
             let handler = move |request: Request| method.handle(request);
             router = router.route(&path, post(handler));
         }
+
         let router = router
             .fallback(async |request: Request| Problem::unknown_path(request.uri().path()))
             .method_not_allowed_fallback(async |request: Request| {

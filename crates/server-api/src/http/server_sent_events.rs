@@ -6,16 +6,19 @@
 //! ```
 //!
 //! The `id` of an event is its position in the feed. A client that reconnects with `Last-Event-ID`,
-//! as browsers do by themselves, continues there, at any node. This module buffers nothing: it
-//! requests the next message when the caller has read the last one, and the watch service
-//! disconnects callers that read nothing.
+//! as browsers do automatically, resumes at that position, on any node. This module keeps no
+//! backlog: it requests the next message when the caller has read the previous one, and the watch
+//! service disconnects callers that read nothing.
 //!
-//! An `EventSource` reconnects only after status 200. So it gets temporary failures as an event,
-//! whichever part of the node reports them: see [`failure_response`].
+//! A browser's `EventSource` reconnects only after status 200. Transient failures are therefore
+//! sent to it as an event instead of an error status, whichever part of the node reports them: see
+//! [`failure_response`].
 //!
-//! Callers can't send probes, so the node probes the service once a second. That shows a caller how
-//! old the node's data was, but not the delivery latency. To measure it, the caller makes its own
-//! read, and waits for that position: see `docs/reference/http.md`.
+//! The stream is one-way, so callers can't send heartbeat requests (probes). The node sends one to
+//! the watch service every second, and passes the response on as a `fresh` event. That event shows
+//! how old the node's data was, but not the delivery latency. To include the latency, the caller
+//! makes its own read, and waits until the stream reaches that read's position: see
+//! `docs/reference/http.md`.
 
 use std::time::Duration;
 
@@ -46,7 +49,8 @@ use crate::grpc::in_process::LocalService;
 
 /// The path of the stream.
 pub const PATH: &str = "/v1/WatchService/Watch";
-/// Interval between freshness probes. An idle stream gets a keep-alive at the same interval.
+/// Interval between heartbeat requests (probes) to the watch service. An idle stream gets a
+/// keep-alive comment at the same interval.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a client should wait before it reconnects, in milliseconds.
 const RECONNECT_DELAY_MS: u64 = 1_000;
@@ -54,7 +58,8 @@ const RECONNECT_DELAY_MS: u64 = 1_000;
 const EVENT_STREAM_TYPE: &str = "text/event-stream";
 /// Header with the id of the last event that a reconnecting client has received.
 const LAST_EVENT_ID: &str = "last-event-id";
-/// Maximum number of probes queued for the service. Each is echoed or dropped within seconds.
+/// Maximum number of heartbeat requests (probes) queued for the watch service, which responds to
+/// each one or drops it within seconds.
 const PROBE_CHANNEL_CAPACITY: usize = 4;
 
 /// The parameters of a request.
@@ -92,8 +97,8 @@ fn is_event_source<B>(request: &http::Request<B>) -> bool {
         && accepted.any(|value| value.as_bytes().starts_with(EVENT_STREAM_TYPE.as_bytes()))
 }
 
-/// The response to a failed request. An `EventSource` gets a temporary failure as a stream with one
-/// event, which then ends.
+/// Builds the response to a failed request, usually problem details. For a transient failure, an
+/// `EventSource` instead gets a stream with a single event, so that it reconnects.
 pub fn failure_response<B>(request: &http::Request<B>, failure: Failure) -> Response {
     let is_transient = matches!(
         failure.code,
@@ -102,6 +107,7 @@ pub fn failure_response<B>(request: &http::Request<B>, failure: Failure) -> Resp
     if !is_transient || !is_event_source(request) {
         return Problem::from(failure).into_response();
     }
+
     let wait =
         failure.retry_after.map_or(RECONNECT_DELAY_MS, |wait| wait.as_millis().max(1) as u64);
     let text = format!("retry: {wait}\n{}", final_event(&failure));
@@ -116,22 +122,26 @@ pub(crate) async fn watch(State(grpc): State<LocalService>, request: Request) ->
         Ok(parameters) => parameters,
         Err(failure) => return failure_response(&request, failure),
     };
+
     let services = grpc.on_behalf_of(request.extensions());
     let (sender, texts) = mpsc::channel(1);
     tokio::spawn(async move {
         if let Err(status) =
             send_events(WatchServiceClient::new(services), parameters, &sender).await
         {
-            // The caller may have disconnected.
+            // Sending fails only if the caller has disconnected.
             let _ = sender.send(Err(status)).await;
         }
     });
+
+    // Wait for the first event, so that a failure at the start can still set the HTTP status.
     let mut texts = ReceiverStream::new(texts);
     let first = match texts.next().await.unwrap_or_else(|| Err(interrupted())) {
         Ok(first) => first,
         Err(status) => return failure_response(&request, Failure::from(&status)),
     };
-    // From here on a failure is sent as an event, too.
+
+    // The status is 200 from here on, so later failures must be sent as events.
     let rest = texts.map(|text| text.unwrap_or_else(|status| final_event(&Failure::from(&status))));
     event_stream_response(
         stream::iter([format!("retry: {RECONNECT_DELAY_MS}\n{first}")]).chain(rest),
@@ -151,6 +161,8 @@ async fn send_events(
     let WatchParameters { tenant, snapshot, from, is_cursor_in_url } = parameters;
     let mut watching = None;
     let mut text = String::new();
+
+    // Try to start without a snapshot, unless the caller wants one and has no position.
     if !snapshot || from.is_some() {
         match EventWatch::begin(&mut client, &tenant, from)
             .await
@@ -164,16 +176,21 @@ async fn send_events(
                     &position_json(&cursor).to_string(),
                 );
             }
-            // Sent as an event: a browser doesn't reconnect after an error.
+            // Report the invalid position as an event, because a browser doesn't reconnect after an
+            // error status.
             Err(failure) if is_cursor_invalid(&failure) => text = final_event(&failure),
             Err(failure) => return Err(failure.into()),
         }
-        // The client reconnects without its old position. If the position is in the URL, the same
-        // failure would repeat for ever, so a snapshot follows at once.
+
+        // That event clears the client's `Last-Event-ID`, so close the stream and let it reconnect.
+        // A position in the URL can't be cleared and would fail forever, so in that case a snapshot
+        // follows at once.
         if watching.is_none() && !is_cursor_in_url {
             return send(sender, text).await;
         }
     }
+
+    // If no watch has started, send a snapshot, and watch from the snapshot's position.
     let mut watching = match watching {
         Some(watching) => watching,
         None => {
@@ -191,6 +208,7 @@ async fn send_events(
                 }
                 send(sender, std::mem::take(&mut text)).await?;
             };
+
             text += &format_event(
                 "complete",
                 Some(&event_id(&cursor)),
@@ -199,6 +217,7 @@ async fn send_events(
             EventWatch::begin(&mut client, &tenant, Some(cursor)).await?.1
         }
     };
+
     loop {
         send(sender, text).await?;
         text = tokio::select! {
@@ -212,7 +231,8 @@ async fn send(sender: &EventSender, text: String) -> Result<(), Status> {
     sender.send(Ok(text)).await.map_err(|_| Status::cancelled("the caller has disconnected"))
 }
 
-/// Formats the last event of a stream. The event clears the client's position if it is invalid.
+/// Formats a failure as the last event of a stream. If the client's position is invalid, the event
+/// has an empty id, which clears the client's `Last-Event-ID`.
 fn final_event(failure: &Failure) -> String {
     let data = json!({ "reason": failure.reason, "detail": failure.message }).to_string();
     if is_cursor_invalid(failure) {
@@ -231,6 +251,7 @@ impl WatchParameters {
             let problem = format!("has an unknown parameter of {} bytes", name.len());
             return Err(Violation::new("query", problem).into());
         }
+
         let Some(tenant) = form.get("tenant") else {
             return Err(Violation::new("tenant", "is missing: give it in the query").into());
         };
@@ -239,6 +260,7 @@ impl WatchParameters {
             Some("true") => true,
             Some(_) => return Err(Violation::new("snapshot", "must be true or false").into()),
         };
+
         // A reconnecting client sends both `from` and the header. The header is newer.
         let last = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty());
         let from = match last {
@@ -249,21 +271,23 @@ impl WatchParameters {
             let problem = "must be the id of an event of this stream, unchanged";
             parse_event_id(text).ok_or_else(|| Violation::new(field, problem))
         });
+
         let tenant = tenant.to_owned();
         let is_cursor_in_url = last.is_none();
         Ok(Self { tenant, snapshot, from: from.transpose()?, is_cursor_in_url })
     }
 }
 
-/// A watch of new events.
+/// An open in-process stream from the watch service, whose messages become server-sent events.
 struct EventWatch {
     requests: mpsc::Sender<v1::WatchRequest>,
     responses: Streaming<v1::WatchResponse>,
-    /// When the stream began. A probe's nonce is the time from then until it was sent, in
-    /// milliseconds.
+    /// The start time of the stream. Each heartbeat request (probe) carries the milliseconds since
+    /// this time as its nonce, so the nonce in a response reveals that response's age.
     started_at: Instant,
     next_probe_at: Instant,
-    /// Whether an event was sent to the caller since the last probe.
+    /// Whether an event was sent to the caller since the last heartbeat request. If not, a
+    /// keep-alive is due.
     has_sent: bool,
 }
 
@@ -279,11 +303,14 @@ impl EventWatch {
         let start = v1::watch_request::Request::Start(start);
         // The channel is new, so it has capacity and its receiver exists.
         let _ = requests.try_send(v1::WatchRequest { request: Some(start) });
+
         let mut responses = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
         let first = responses.message().await?.and_then(|message| message.response);
         let Some(WatchReply::Started(cursor)) = first else { return Err(interrupted()) };
+
         let started_at = Instant::now();
-        // A view can't check tokens before its first echo, so the first probe is sent at once.
+        // The caller's view can't check tokens before its first `fresh` event, so the first
+        // heartbeat request is due at once.
         Ok((
             cursor,
             Self { requests, responses, started_at, next_probe_at: started_at, has_sent: true },
@@ -294,6 +321,8 @@ impl EventWatch {
         millis(self.started_at.elapsed())
     }
 
+    /// Waits for the next event or keep-alive, and returns its text. Sends heartbeat requests
+    /// (probes) while it waits.
     async fn next(&mut self) -> Result<String, Status> {
         loop {
             let received = tokio::select! {
@@ -311,6 +340,7 @@ impl EventWatch {
                     continue;
                 }
             };
+
             self.has_sent = true;
             let text = match received.and_then(|message| message.response) {
                 Some(WatchReply::Event(event)) => {
@@ -353,7 +383,7 @@ fn format_event(event: &str, id: Option<&str>, data: &str) -> String {
 fn event_json(event: &v1::RevocationEvent) -> Result<String, Status> {
     let json =
         json::to_json(transcode::schema("jeton.v1.RevocationEvent"), &event.encode_to_vec())?;
-    String::from_utf8(json).map_err(|_| Status::internal("an event can't be JSON"))
+    String::from_utf8(json).map_err(|_| Status::internal("an event can't be encoded as JSON"))
 }
 
 fn position_json(cursor: &v1::FeedPosition) -> Value {
@@ -372,6 +402,7 @@ fn parse_event_id(text: &str) -> Option<v1::FeedPosition> {
     let position = parts.next()?;
     let at = parts.next()?;
     let cluster: [u8; size_of::<ClusterId>()] = hex::decode_array(cluster)?;
+
     let is_plain = parts.next().is_none()
         && [position, at].iter().all(|number| number.bytes().all(|b| b.is_ascii_digit()));
     if !is_plain {
@@ -393,6 +424,7 @@ mod tests {
         let cluster_id = Bytes::from_static(&[0xab; 16]);
         let cursor = v1::FeedPosition { cluster_id, position: u64::MAX, at_unix_ms: 7 };
         assert_eq!(parse_event_id(&event_id(&cursor)), Some(cursor.clone()));
+
         let good = event_id(&cursor);
         for bad in ["", "..", "1.2.3", &good[2..], &format!("{good}.1"), &format!("{good}0x")] {
             assert_eq!(parse_event_id(bad), None, "{bad}");
@@ -411,12 +443,14 @@ mod tests {
             }
             WatchParameters::parse(query, &headers)
         };
+
         let cursor = |position| format!("{}.{position}.7", "ab".repeat(16));
         let both =
-            parse(&format!("tenant=acme&from={}", cursor(1)), Some(&cursor(2))).expect("good");
+            parse(&format!("tenant=acme&from={}", cursor(1)), Some(&cursor(2))).expect("valid");
         assert_eq!(both.from.map(|cursor| cursor.position), Some(2));
-        let again = parse("tenant=acme&snapshot=true", Some("")).expect("good");
+        let again = parse("tenant=acme&snapshot=true", Some("")).expect("valid");
         assert!(again.snapshot && again.from.is_none());
+
         for bad in ["", "tenant=", "tenant=a&tenant=b", "tenant=a&x=1", "tenant=a&snapshot=1"] {
             assert_eq!(parse(bad, None).err().expect(bad).reason, "INVALID_REQUEST", "{bad}");
         }

@@ -4,9 +4,9 @@
 //!  revocations ─▶ ordinary commands ─▶ costly commands, while their tenant is not in debt
 //! ```
 //!
-//! Within each class, every combination of origin, caller and tenant has a lane, and lanes are
-//! served round-robin. Costly commands come last in a batch, because an entry may end after any of
-//! them.
+//! Within each class, every combination of forwarding node, caller and tenant has a FIFO queue,
+//! called a lane. Lanes are served round-robin. Costly commands come last in a batch, because any
+//! of them may exhaust the entry's budget, which leaves the commands after it unapplied.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -40,7 +40,8 @@ enum Class {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct LaneKey {
     class: Class,
-    /// Costly revocations have a lane of their own, too.
+    /// Whether the commands are revocations. Separates them from other commands of the costly
+    /// class.
     is_urgent: bool,
     origin: Option<NodeId>,
     caller: u64,
@@ -56,8 +57,8 @@ struct Lane {
 /// All commands that wait for a batch.
 #[derive(Default)]
 pub(super) struct Lanes {
-    /// There are few lanes, and every command looks one up: comparing is faster than hashing. Empty
-    /// lanes are removed, so that former callers cost nothing.
+    /// The non-empty lanes. Every command needs a lookup, and with so few lanes a `BTreeMap` is
+    /// faster than hashing. Empty lanes are removed, so that former callers use no memory.
     lanes: BTreeMap<LaneKey, Lane>,
     /// The lanes of each class, in round-robin order.
     round_robin: [VecDeque<LaneKey>; 3],
@@ -79,6 +80,7 @@ impl BatchBuilder {
         self.commands.push(pending);
     }
 
+    /// Whether `next` fits within the limits. An empty batch accepts any command.
     fn has_capacity(&self, next: &PendingCommand, commands_max: usize, bytes_max: usize) -> bool {
         self.commands.is_empty()
             || self.commands.len() < commands_max && self.bytes + next.bytes <= bytes_max
@@ -98,7 +100,8 @@ impl Lanes {
         LaneKey { class, is_urgent, origin, caller, tenant: pending.command.tenant.clone() }
     }
 
-    /// Counts a command, and returns the lane to put it in.
+    /// Adds a command to the size counters, and returns the lane into which the caller must push
+    /// it. Creates the lane if necessary.
     fn reserve_lane(&mut self, pending: &mut PendingCommand) -> &mut VecDeque<PendingCommand> {
         pending.prepaid = Work::NONE;
         self.pacer.record_tenant(pending);
@@ -106,6 +109,7 @@ impl Lanes {
             self.round_robin[key.class as usize].push_back(key.clone());
             Lane::default()
         });
+
         self.len += 1;
         self.bytes += pending.bytes;
         lane.bytes += pending.bytes;
@@ -127,6 +131,7 @@ impl Lanes {
         commands: usize,
         bytes: usize,
     ) -> bool {
+        // One extra share is reserved for a caller that has no lane yet.
         let shares = self.lanes.len() + 1;
         let lane = self.lanes.get(&self.lane_key(pending));
         lane.is_none_or(|lane| {
@@ -149,18 +154,20 @@ impl Lanes {
         let lane = self.lanes.get_mut(round_robin.front()?)?;
         let pending = lane.commands.pop_front_if(|next| is_wanted(next))?;
         lane.bytes -= pending.bytes;
+
         let key = round_robin.pop_front()?;
         if lane.commands.is_empty() {
             self.lanes.remove(&key);
         } else {
             round_robin.push_back(key);
         }
+
         self.len -= 1;
         self.bytes -= pending.bytes;
         Some(pending)
     }
 
-    /// Takes commands in their order, whatever they cost.
+    /// Takes commands in priority order up to the given limits, without throttling costly commands.
     pub(super) fn take(&mut self, commands_max: usize, bytes_max: usize) -> Vec<PendingCommand> {
         let mut taken = BatchBuilder::default();
         for class in [Class::Urgent, Class::Ordinary, Class::Costly] {
@@ -182,26 +189,32 @@ impl Lanes {
     ) -> (Vec<PendingCommand>, Vec<PendingCommand>) {
         let commands = Vec::with_capacity(self.len.min(BATCH_COMMANDS_MAX));
         let mut batch = BatchBuilder { commands, bytes: 0 };
+
+        // Divide the batch's slots among the classes.
         let has_costly = !self.round_robin[Class::Costly as usize].is_empty();
         let mut slots = BATCH_COMMANDS_MAX - if has_costly { COSTLY_SLOTS } else { 0 };
         let mut urgent_slots = slots;
         if self.pacer.is_shared(now) {
             slots = slots.min(speed.shared_batch_commands());
-            // One tenant's flood of revocations must not keep the others from logging in.
+            // Reserve an eighth of the slots for ordinary commands, so that one tenant's flood of
+            // revocations can't block other tenants' logins.
             let has_ordinary = !self.round_robin[Class::Ordinary as usize].is_empty();
             urgent_slots = slots - if has_ordinary { slots / 8 } else { 0 };
         }
+
         for (class, slots) in [(Class::Urgent, urgent_slots), (Class::Ordinary, slots)] {
             while let Some(pending) =
                 self.pop_if(class, |next| batch.has_capacity(next, slots, BATCH_BYTES_MAX))
             {
                 match self.pacer.estimate(&pending) {
-                    // Similar commands have proved costly since this one was queued.
+                    // Similar commands have proved costly since this one was queued, so move it to
+                    // a costly lane.
                     Some(_) => self.push_back(pending),
                     None => batch.push(pending),
                 }
             }
         }
+
         let shed = if self.round_robin[Class::Costly as usize].is_empty() {
             Vec::new()
         } else {
@@ -222,6 +235,7 @@ impl Lanes {
         let mut work = Work::NONE;
         let mut skipped = 0;
         let class_index = Class::Costly as usize;
+
         while let Some(next) = self.peek(Class::Costly) {
             let must_wait = work >= Work::STEP
                 || self.pacer.is_throttled(next, now)
@@ -232,6 +246,8 @@ impl Lanes {
                     skipped = 0;
                     continue;
                 }
+
+                // Try the next lane. Stop once all lanes have been skipped in a row.
                 skipped += 1;
                 if skipped >= self.round_robin[class_index].len() {
                     break;
@@ -239,11 +255,13 @@ impl Lanes {
                 self.round_robin[class_index].rotate_left(1);
                 continue;
             }
+
             // The first costly command is exempt from the byte limit.
             let bytes_max = if work == Work::NONE { usize::MAX } else { BATCH_BYTES_MAX };
             let fits =
                 |next: &PendingCommand| batch.has_capacity(next, BATCH_COMMANDS_MAX, bytes_max);
             let Some(mut pending) = self.pop_if(Class::Costly, fits) else { break };
+
             self.pacer.prepay(&mut pending, now);
             work += pending.prepaid.max(Work::rows(1));
             skipped = 0;

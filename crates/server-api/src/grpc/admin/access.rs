@@ -24,6 +24,7 @@ async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::Se
     if version != requested.version {
         return Err(refusal::failure(Refusal::VersionMismatch { version }));
     }
+
     let changes_roles =
         existing.as_ref().is_none_or(|stored| stored.identity.grants != requested.grants);
     let keys = existing.map(|stored| stored.identity.keys).unwrap_or_default();
@@ -32,18 +33,22 @@ async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::Se
         certificates: requested.certificates,
         grants: requested.grants,
     };
+
     let set =
         SetIdentity { name: requested.name.clone(), identity: Some(identity.clone()), version };
     let set = Operation::SetIdentity(Box::new(set));
+
     let mut streams = Vec::new();
     if changes_roles {
-        // First release the streams that the new roles would reactivate.
+        // Release the identity's Shared Signals streams both before and after the change. The first
+        // pass keeps the new roles from reactivating streams that it could no longer access.
         streams = release_identity_streams(&call, &requested.name).await?;
     }
     let version = call.change(set).await?;
     if changes_roles {
         streams.extend(release_identity_streams(&call, &requested.name).await?);
     }
+
     let identity = wire::to_pb(&requested.name, &KeptIdentity { identity, version });
     Ok(pb::SetIdentityResponse { identity: Some(identity), streams })
 }
@@ -70,8 +75,9 @@ async fn who_am_i(call: Call<pb::WhoAmIRequest>) -> MethodResult<pb::WhoAmIRespo
     Ok(leader::who_am_i_response(call.services.access.resolve_identity(&call.caller)?))
 }
 
-/// Returns the API keys of an updated identity or client: the retained keys, and the new keys with
-/// the next free numbers.
+/// Returns the API keys of an identity or OAuth client after an update. Existing keys that the
+/// request lists keep their numbers, and new keys get the next free numbers. Fails if the request
+/// lists an unknown number.
 pub fn merge_api_keys(
     node: &Node,
     field: &str,

@@ -8,6 +8,7 @@ pub fn address_problem(address: &str) -> Option<String> {
     if let Some(suggestion) = with_brackets(address) {
         return Some(format!("is an IPv6 address without brackets: write \"{suggestion}\""));
     }
+
     let format_error = || {
         "is not host:port: write it as in \"node1.example.com:7402\" or \"[2001:db8::1]:7402\""
             .to_owned()
@@ -21,6 +22,7 @@ pub fn address_problem(address: &str) -> Option<String> {
     {
         return Some(format_error());
     }
+
     match port.parse::<u16>() {
         Ok(0) => Some("has port 0, which others can't reach: name the real port".to_owned()),
         Ok(_) => None,

@@ -1,5 +1,5 @@
-//! `AuditService`: returns this node's audit log as a stream, and checks whether lines of any node
-//! are genuine.
+//! `AuditService`: streams this node's audit log, and verifies the MACs of audit lines that any
+//! node has written.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -44,6 +44,7 @@ async fn check_audit_lines(
         let problem = format!("has {} entries: the limit is {LINES_MAX}", lines.len());
         return Err(Violation::new("lines", problem).into());
     }
+
     let chains = call.read_rows(|rows, _| audit::chains(rows)).await?;
     let chain_keys: BTreeMap<_, _> = chains.iter().map(|(id, chain)| (*id, &chain.key)).collect();
     let verify_line = |line: &pb::AuditLine| {
@@ -53,6 +54,7 @@ async fn check_audit_lines(
         let mac = Mac(<[u8; 16]>::try_from(&*line.code).ok()?);
         Some(audit::line_mac(key, &sha256) == mac)
     };
+
     let chain = |(id, chain): &(ChainId, audit::Chain)| pb::AuditChain {
         chain: Bytes::copy_from_slice(&id.0),
         node_id: chain.node,
@@ -66,11 +68,13 @@ async fn check_audit_lines(
     })
 }
 
-/// Opens all files of a log. A file that is renamed meanwhile stays open under its new name.
+/// Opens all files of the audit log. The handles stay valid if log rotation renames the files
+/// later.
 fn open_log_files(log: &Path) -> io::Result<Vec<Arc<dyn DiskFile>>> {
     loop {
         let names = files(&RealDisk, log)?;
         let opened: io::Result<Vec<_>> = names.iter().map(|file| RealDisk.open(file)).collect();
+        // Start over if the log was rotated while its files were being opened.
         if files(&RealDisk, log)? == names {
             return opened;
         }
@@ -100,6 +104,7 @@ fn send_log(
 ) -> io::Result<()> {
     for file in open_log_files(log)? {
         let mut offset = 0;
+        // Any non-zero value starts the loop.
         let mut read = 1;
         let mut buffer = Vec::new();
         while read > 0 {
@@ -107,6 +112,7 @@ fn send_log(
             read = file.read_at(&mut data, offset)?;
             offset += read as u64;
             buffer.extend_from_slice(&data[..read]);
+
             // Send only complete lines, except at the end of the file.
             let complete_len = match buffer.iter().rposition(|byte| *byte == b'\n') {
                 Some(end) if read > 0 => end + 1,
@@ -133,15 +139,17 @@ async fn read_audit_log(
         let message = "this node keeps no audit log: set audit_log";
         return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
     };
+
     let (sender, receiver) = mpsc::channel(RESPONSE_CHANNEL_CAPACITY);
     let started = background::thread("jeton-audit-read", move || {
         if let Err(error) = send_log(&file, &key, &sender) {
             let message = format!("the audit log can't be read: {error}");
             let failure = Failure::new(Code::Unavailable, reason::STORAGE_FAILED, message);
-            // The caller may have disconnected.
+            // Sending fails only if the caller has disconnected.
             let _ = sender.blocking_send(Err(failure.into()));
         }
     });
     started.map_err(|error| Failure::from(&Status::unavailable(error.to_string())))?;
+
     Ok(ReceiverStream::new(receiver).boxed())
 }

@@ -1,4 +1,4 @@
-//! `BackupService`: returns the state of this node as one file, in a stream.
+//! `BackupService`: streams a backup of this node's state to the caller, as one file.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,15 +30,18 @@ async fn create_backup(
     let backup_time = catch_up(&call.services.node, deadline).await?;
     let backup = call.services.node.backup(call.request.encrypt).await;
     let backup = backup.map_err(|source| backup_failure(&source))?;
+
     let total_bytes = backup.bytes;
     let position = backup.header.meta.position.0;
     info!(position, bytes = total_bytes, "sending a backup");
+
     let chunks = ReceiverStream::new(backup.stream().map_err(|source| backup_failure(&source))?);
     let metrics = Arc::clone(&call.services.metrics);
     let mut sent_bytes = 0;
     let responses = chunks.map(move |chunk| match chunk {
         Ok(data) => {
             sent_bytes += data.len() as u64;
+            // Only a backup that was sent completely counts as the latest backup.
             if sent_bytes == total_bytes {
                 metrics.backup_ms.store(backup_time.0, Ordering::Relaxed);
             }

@@ -26,7 +26,8 @@ use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 
 /// Interval between attempts to promote a learner that is catching up.
 const PROMOTION_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Time reserved before the deadline for responding that a learner has not caught up.
+/// Promotion retries stop this long before the deadline, so that the caller still receives the
+/// error.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
 /// Registers the service's methods. `recent_log` returns this process's latest log lines.
@@ -51,6 +52,7 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> MethodResult<pb::GetSta
     let (base_index, base_bytes) = status.base.unwrap_or_default();
     let unprotected = call.services.metrics.missing_protections();
     let checks = &status.local_checks.setting;
+
     Ok(pb::GetStatusResponse {
         cluster_id: Bytes::copy_from_slice(&status.cluster.0),
         node_id: status.node,
@@ -96,6 +98,7 @@ async fn get_diagnostics(
     let processors = std::thread::available_parallelism().map_or(0, usize::from);
     Ok(pb::GetDiagnosticsResponse {
         settings: metrics.settings.get().cloned().unwrap_or_default(),
+        // `false`: the page must not reveal the tenants' names.
         metrics: metrics.page(&call.services.status(), false),
         log: recent_log(),
         machine: format!(
@@ -108,7 +111,7 @@ async fn get_diagnostics(
 }
 
 async fn init_cluster(call: Call<pb::InitClusterRequest>) -> MethodResult<pb::InitClusterResponse> {
-    // A running node belongs to a cluster, which it formed or joined at its start.
+    // A running node has already formed or joined a cluster, so this call never creates one.
     let cluster = call.services.node.cluster();
     if call.services.node.status().members.is_empty() {
         let message = format!(
@@ -117,6 +120,7 @@ async fn init_cluster(call: Call<pb::InitClusterRequest>) -> MethodResult<pb::In
         );
         return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
     }
+
     let cluster_id = Bytes::copy_from_slice(&cluster.0);
     Ok(pb::InitClusterResponse { cluster_id, created: false })
 }
@@ -125,6 +129,7 @@ async fn add_member(call: Call<pb::AddMemberRequest>) -> MethodResult<pb::AddMem
     if let Some(problem) = address_problem(&call.request.peer_address) {
         return Err(Violation::new("peer_address", problem).into());
     }
+
     let member = Member { peer_addr: call.request.peer_address.clone(), ..Member::default() };
     let node = &call.services.node;
     let added = if call.request.voter {
@@ -133,6 +138,7 @@ async fn add_member(call: Call<pb::AddMemberRequest>) -> MethodResult<pb::AddMem
         node.add_learner(member, call.deadline).await
     };
     let node_id = added.map_err(from_members_error)?;
+
     if call.request.voter {
         promote_when_caught_up(&call, node_id).await?;
     }
@@ -194,8 +200,9 @@ async fn set_clock_back(
     Ok(pb::SetClockBackResponse { by_ms: offset.0 })
 }
 
-/// A checkpoint continues after the deadline, since a retry would start it anew. The deadline is
-/// still required, so that no caller waits for ever.
+/// Writes a checkpoint, or a base file if requested. The work continues after the call's deadline,
+/// because a retry would have to start over. The call still needs a deadline, so that no caller
+/// waits forever.
 async fn checkpoint(call: Call<pb::CheckpointRequest>) -> MethodResult<pb::CheckpointResponse> {
     let node = &call.services.node;
     let result = if call.request.base {
@@ -208,12 +215,14 @@ async fn checkpoint(call: Call<pb::CheckpointRequest>) -> MethodResult<pb::Check
         let message = format!("the checkpoint failed: {source}; check the disk and the node's log");
         Failure::new(Code::Unavailable, reason::STORAGE_FAILED, message)
     })?;
+
     let status = node.status();
     let base_index = if call.request.base { status.base.unwrap_or_default().0 } else { 0 };
     Ok(pb::CheckpointResponse { checkpoint_index: status.checkpoint, base_index })
 }
 
-/// Writes a base file, and removes what erased subjects have left in older files and the history.
+/// Writes a base file, and removes the data of erased subjects from older files and from the
+/// history of logins.
 async fn compact_erased_data(services: &Services) -> std::io::Result<()> {
     services.node.rebase_and_forget().await?;
     match &services.history {
@@ -228,11 +237,14 @@ fn promotion_failure(node: u64, error: MembersError) -> Failure {
         format!("node {node} is a learner, but not a voter yet ({error}): promote it later");
     let mut failure = from_members_error(error);
     failure.message = message.into();
+
     if failure.reason == reason::NOT_LEADER {
-        // The new leader has the learner, too: the same call there would add it again.
+        // `NOT_LEADER` would make the client repeat the call at the new leader, which would add the
+        // learner a second time.
         failure.code = Code::FailedPrecondition;
         failure.reason = reason::NOT_POSSIBLE_NOW.into();
     }
+
     failure.metadata.insert("node_id".to_owned(), node.to_string());
     failure.not_executed = false;
     failure

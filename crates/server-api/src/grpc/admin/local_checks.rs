@@ -10,8 +10,9 @@ use jeton_wire::{Violation, check};
 
 use crate::grpc::method_table::{Call, MethodResult};
 
-/// The kinds in which the adapters keep access tokens and web sessions. Kinds that a refresh or a
-/// rate limiter rewrites are missing on purpose: each such write would wait like a revocation.
+/// The record kinds in which the adapters store access tokens and web sessions. Local checks cover
+/// these kinds by default. Kinds that a refresh or a rate limiter overwrites are left out on
+/// purpose, because each overwrite would have to wait for all members, as a revocation does.
 const ADAPTER_RECORD_KINDS: [&str; 9] = [
     "auth-js:session",
     "authlib/access",
@@ -38,7 +39,8 @@ pub(super) fn to_pb(kinds: &[RecordKind]) -> pb::LocalChecks {
     pb::LocalChecks { record_kinds: kinds.iter().map(ToString::to_string).collect() }
 }
 
-/// Returns this node's statistics on local checks. All fields are unset while they are disabled.
+/// Returns this node's statistics on local checks. All fields are unset if local checks are
+/// disabled.
 pub fn report(status: &Status) -> pb::MemberChecks {
     let checks = Some(&status.local_checks).filter(|checks| checks.setting.is_on);
     let awaited = checks.and_then(|checks| checks.waits.latest);
@@ -59,15 +61,17 @@ fn requested_kinds(
         return if record_kinds.is_empty() && except_record_kinds.is_empty() {
             Ok(None)
         } else {
-            Err(Violation::new("enabled", "is false: then name no kinds of records"))
+            Err(Violation::new("enabled", "is false: leave out the kinds of records"))
         };
     }
+
     if let Some(other) =
         except_record_kinds.iter().find(|kind| !ADAPTER_RECORD_KINDS.contains(&kind.as_str()))
     {
-        let problem = format!("{other:?} is none of {}", ADAPTER_RECORD_KINDS.join(", "));
+        let problem = format!("{other:?} is not one of {}", ADAPTER_RECORD_KINDS.join(", "));
         return Err(Violation::new("except_record_kinds", problem));
     }
+
     let mut names: BTreeSet<&str> = record_kinds.iter().map(String::as_str).collect();
     names.extend(ADAPTER_RECORD_KINDS);
     names.retain(|name| !except_record_kinds.iter().any(|except| except == name));

@@ -1,9 +1,9 @@
-//! Releases Shared Signals streams whose owner has lost access to them, so that a later identity or
-//! client of the same name doesn't inherit them.
+//! Releases Shared Signals streams whose owner has lost access to them. Releasing a stream clears
+//! its owner, so that a later identity or client of the same name doesn't inherit the stream.
 //!
-//! Each stream is changed by a command of its own, so a crash may leave some with their owner.
-//! Those deliver nothing ([`has_owner_lost_access`]), and are released before the name gets a role
-//! again.
+//! Each stream is released by a separate command, so a crash may leave some streams unreleased.
+//! Such streams deliver no events ([`has_owner_lost_access`]), and are released before their
+//! owner's name is granted a role again.
 
 use futures::future::try_join_all;
 use jeton_core::command::{Operation, SetStream};
@@ -20,7 +20,8 @@ use jeton_wire::rpc::client::UnaryRequest;
 
 use crate::grpc::method_table::Call;
 
-/// Streams read per scan step. Each step blocks the apply thread.
+/// Number of streams that one scan step reads. It is small, because each step blocks the apply
+/// thread.
 const SCAN_BATCH_ROWS: usize = 64;
 
 /// Releases the streams that an identity may no longer own, or all its streams if it was removed.
@@ -49,18 +50,21 @@ pub async fn release_client_streams<Q: UnaryRequest>(
     .await
 }
 
+/// Scans the streams of all tenants, and releases those for which `should_release` is true.
 async fn release_matching<Q: UnaryRequest>(
     call: &Call<Q>,
     should_release: impl Fn(&View<'_>, &NamedStream) -> Result<bool, TablesError>,
 ) -> Result<Vec<ReleasedStream>, Failure> {
     let node = &call.services.node;
     catch_up(node, call.deadline).await?;
+
     let mut released = Vec::new();
     let mut cursor = None;
     loop {
         let (to_release, last) = read_state(node, |rows, _| {
             let page = stream::page(rows, cursor.as_ref(), SCAN_BATCH_ROWS)?;
             let mut to_release = Vec::new();
+            // Only a full page can be followed by another one.
             let last = page.get(SCAN_BATCH_ROWS - 1).map(|(name, _)| name.clone());
             for entry in page {
                 if should_release(rows, &entry)? {
@@ -69,9 +73,11 @@ async fn release_matching<Q: UnaryRequest>(
             }
             Ok((to_release, last))
         })?;
+
         released.extend(
             try_join_all(to_release.into_iter().map(|entry| release_stream(call, entry))).await?,
         );
+
         if last.is_none() {
             return Ok(released);
         }
@@ -87,6 +93,7 @@ async fn release_stream<Q: UnaryRequest>(
 ) -> Result<ReleasedStream, Failure> {
     let disabled = stream.depends_on_owner(&id);
     let released = ReleasedStream { tenant: tenant.to_string(), id: id.to_string(), disabled };
+
     let status = if disabled { Status::Disabled } else { stream.status };
     let stream = Some(Stream { owner: "".into(), status, redirected: false, ..stream });
     call.change(Operation::SetStream(Box::new(SetStream { tenant, id, stream, version }))).await?;

@@ -34,7 +34,8 @@ pub fn methods(table: MethodTable) -> MethodTable {
         .method_in_tenant(|request| Some(&request.tenant), list_record_kinds)
 }
 
-/// Proposes a command. Refusals become failures, since these responses have no field for them.
+/// Proposes a command, and returns its position and result. A refusal becomes a failure, because
+/// this service's responses have no field for refusals.
 async fn propose(
     call: &Call<impl UnaryRequest>,
     command: Command,
@@ -56,7 +57,8 @@ async fn read_tenant(
     Ok(TenantView { logins: call.services.metrics.logins.for_tenant(&view.tenant), ..view })
 }
 
-/// Changes a tenant, and returns it in the state after the change or in a later one.
+/// Proposes a change to a tenant, and then reads the tenant. The result includes this change, and
+/// possibly later ones.
 async fn update_tenant(
     call: &Call<impl UnaryRequest>,
     name: &str,
@@ -96,6 +98,8 @@ async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> MethodResult<pb::Li
             Violation::new("page_token", "is invalid: send the last page's next_page_token")
         })?),
     };
+
+    // Read one extra tenant to find out whether there is a next page.
     let mut views = call.read_rows(|rows, _| read::tenants(rows, after.as_ref(), size + 1)).await?;
     let more = views.len() > size;
     views.truncate(size);
@@ -103,6 +107,7 @@ async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> MethodResult<pb::Li
         Some(last) if more => last.tenant.as_str().to_owned(),
         _ => String::new(),
     };
+
     let logins = call.services.metrics.logins.newest();
     for view in &mut views {
         view.logins = logins.as_ref().and_then(|counts| counts.get(&view.tenant).cloned());
@@ -120,6 +125,8 @@ async fn delete_tenant(
         return Err(Violation::new("forever", "must be true: a deletion can't be undone").into());
     }
     check_redis_apps(&call, &step.tenant).await?;
+
+    // Remove rows step by step. If time runs out, `more` asks the caller to call again.
     let started = Instant::now();
     let mut removed = 0;
     loop {
@@ -128,6 +135,7 @@ async fn delete_tenant(
         let Done::Swept { reclaimed, more, .. } = done else {
             return Err(reply::internal_error("the reply does not fit the request"));
         };
+
         removed += u64::from(reclaimed);
         if !more || started.elapsed() >= DELETION_TIME_SLICE {
             return Ok(pb::DeleteTenantResponse { removed, more });
@@ -135,8 +143,9 @@ async fn delete_tenant(
     }
 }
 
-/// Refuses to delete the tenant `default` if Redis clients could then move to another tenant. A
-/// client that names no tenant uses `default`, or else its identity's only tenant.
+/// Refuses to delete the tenant `default` if Redis clients could then silently switch to another
+/// tenant. A Redis client that names no tenant uses `default`, and falls back to its identity's
+/// only tenant.
 async fn check_redis_apps(
     call: &Call<impl UnaryRequest>,
     deleted: &TenantId,
@@ -144,6 +153,7 @@ async fn check_redis_apps(
     if deleted.as_str() != "default" {
         return Ok(());
     }
+
     for (name, stored) in call.read_rows(|rows, _| identity::identities(rows)).await? {
         let grants = stored.identity.grants.iter().filter(|grant| grant.role == Role::AuthServer);
         let tenants: Vec<_> = grants.filter_map(|grant| grant.tenant.as_ref()).collect();

@@ -24,6 +24,7 @@ pub(super) async fn list_events(
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
     let id = &reader.tenant;
     let page = &call.request.page_token;
+
     let (found, next_page_token) = match call.request.kind() {
         EventKind::Theft => return list_thefts(&reader, page).await,
         EventKind::Revocation => {
@@ -39,15 +40,18 @@ pub(super) async fn list_events(
         }
         _ => return Err(Violation::new("kind", "must be theft, revocation or suspension").into()),
     };
+
     let events = found.into_iter().map(summarize_ending).collect();
     Ok(pb::ListEventsResponse { events, next_page_token, ..Default::default() })
 }
 
+/// Lists one page of a tenant's thefts, newest first, from the members' histories of logins.
 async fn list_thefts(reader: &TenantReader, page: &str) -> MethodResult<pb::ListEventsResponse> {
     let before = reader.page_cursor(page)?.0;
     let history =
         login_history::query_all_members(&reader.services, &reader.tenant, None, reader.deadline)
             .await;
+
     let mut list = pb::ListEventsResponse {
         releases: count_thefts_by_release(&history.events),
         ..Default::default()
@@ -57,7 +61,9 @@ async fn list_thefts(reader: &TenantReader, page: &str) -> MethodResult<pb::List
     } else if history.events.len() >= EVENTS_MAX {
         list.gap = "There are too many thefts to list the older ones.".into();
     }
+
     for event in history.events.iter().rev().filter(|event| event.position < before) {
+        // End a full page only between two positions, because the page token is a position.
         if let Some(last) =
             list.events.get(PAGE_ITEMS - 1).filter(|summary| summary.position > event.position)
         {
@@ -71,14 +77,15 @@ async fn list_thefts(reader: &TenantReader, page: &str) -> MethodResult<pb::List
     Ok(list)
 }
 
-/// Adds the login's owner to a theft, if the login is still stored. The tenant-wide history of
-/// thefts contains no subjects.
+/// Adds the subject, client and family of the affected login to a theft, if that login is still
+/// stored. The lookup is needed because the tenant-wide history of thefts contains no subjects.
 async fn with_owner(
     reader: &TenantReader,
     event: &LoginEvent,
     theft: EventSummary,
 ) -> Result<EventSummary, Failure> {
     let Ok(family) = FamilyId::from_slice(&event.family_id) else { return Ok(theft) };
+
     let now = reader.now;
     let id = &reader.tenant;
     Ok(
@@ -86,6 +93,7 @@ async fn with_owner(
             .read_step(|rows, _| ignore_not_found(read::past_family(rows, now, id, family)))
             .await?
         {
+            // A login that was created after the theft only reuses the family's id.
             Some(login)
                 if login.created.0 <= event.position
                     && login.subject != personal_data::erased_subject() =>
@@ -109,6 +117,7 @@ pub(super) fn summarize_theft(event: &LoginEvent, reuse: &Reused) -> EventSummar
     };
     let result = if reuse.revoked { "Jeton ended that login" } else { "That revoked nothing" };
     let release = Some(event.release.clone()).filter(|name| !name.is_empty());
+
     EventSummary {
         kind: EventKind::Theft.into(),
         at_unix_ms: event.at_unix_ms,
@@ -120,6 +129,7 @@ pub(super) fn summarize_theft(event: &LoginEvent, reuse: &Reused) -> EventSummar
     }
 }
 
+/// Counts thefts for each OAuth client and release of its application, most affected first.
 fn count_thefts_by_release(events: &[LoginEvent]) -> Vec<pb::ReleaseThefts> {
     let mut releases = BTreeMap::new();
     for LoginEvent { kind, client, release, at_unix_ms, .. } in events {
@@ -134,6 +144,7 @@ fn count_thefts_by_release(events: &[LoginEvent]) -> Vec<pb::ReleaseThefts> {
         counts.ended += u32::from(reuse.revoked);
         counts.last_at_unix_ms = *at_unix_ms;
     }
+
     let mut releases: Vec<_> = releases.into_values().collect();
     releases.sort_by_key(|counts| Reverse(counts.thefts));
     releases

@@ -16,7 +16,8 @@ const SUBJECTS_MAX: usize = 50;
 const LOCKS_MAX: usize = 100;
 /// Maximum number of clients whose indexes are merged to list the newest logins.
 const CLIENTS_MAX: usize = 100;
-/// Maximum number of listed web sessions per subject. Each page rescans all earlier pages.
+/// Maximum number of listed web sessions per subject. The limit is needed because each page rescans
+/// all earlier pages.
 const WEB_SESSIONS_MAX: usize = 1_000;
 
 pub(super) async fn find_subjects(
@@ -28,7 +29,10 @@ pub(super) async fn find_subjects(
     {
         return Err(Violation::new("prefix", error.to_string()).into());
     }
+
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
+
+    // The indexes are case-sensitive, so search for the common spellings of the prefix.
     let lower = prefix.trim().to_lowercase();
     let spellings = [
         prefix.clone(),
@@ -37,6 +41,7 @@ pub(super) async fn find_subjects(
         capitalized(&lower),
         lower,
     ];
+
     let mut found = Vec::new();
     for spelling in BTreeSet::from(spellings) {
         for mut search in NameSearch::for_subjects(&reader.tenant, &spelling) {
@@ -45,6 +50,8 @@ pub(super) async fn find_subjects(
                 found.extend(reader.read_step(|rows, _| Ok(search.next_subject(rows)?)).await?);
             }
         }
+
+        // A subject that has only web sessions can be found only by its exact name.
         let Ok(exact_subject) = SubjectId::new(&spelling) else { continue };
         for store in [WebSessionStore::Records, WebSessionStore::Redis] {
             let page = list_web_sessions(&reader, &exact_subject, store, "").await?;
@@ -52,6 +59,8 @@ pub(super) async fn find_subjects(
             found.extend(has_any.then(|| exact_subject.clone()));
         }
     }
+
+    // Remove duplicates, and put the shortest names first.
     let found: BTreeSet<_> =
         found.iter().map(|subject| (subject.as_str().len(), subject.to_string())).collect();
     let more = found.len() > SUBJECTS_MAX;
@@ -65,6 +74,7 @@ pub(super) async fn list_logins(
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
     let subject = parse_subject(&call.request.subject);
     let page = &call.request.page_token;
+
     match call.request.kind() {
         LoginKind::Family if call.request.subject.is_empty() => {
             let (clients, gap) = clients(&reader).await?;
@@ -96,6 +106,7 @@ async fn clients(reader: &TenantReader) -> Result<(Vec<ClientId>, String), Failu
     if all.len() <= CLIENTS_MAX {
         return Ok((all, String::new()));
     }
+
     let counted = reader.services.metrics.logins.for_tenant(&reader.tenant);
     let largest =
         counted.map_or(all, |counts| counts.clients.into_iter().map(|counts| counts.0).collect());
@@ -127,6 +138,7 @@ async fn list_sessions(
 ) -> MethodResult<pb::ListLoginsResponse> {
     let after = (!page.is_empty()).then(|| SessionId::new(page)).transpose();
     let after = after.map_err(|_| invalid_page_token())?;
+
     let page = reader.read_step(|rows, _| {
         let now = reader.now;
         let id = &reader.tenant;
@@ -160,6 +172,7 @@ async fn list_web_sessions(
                 "This user has too many to list them all. A logout ends the others, too.".into();
             return Ok(list);
         }
+
         let more = reader.read_step(|rows, _| {
             let owner = (&reader.tenant, subject);
             let range = (skipped, PAGE_ITEMS);
@@ -183,11 +196,14 @@ pub(super) async fn list_locks(
     let page = &call.request.page_token;
     let after = (!page.is_empty()).then(|| LockName::new(page)).transpose();
     let after = after.map_err(|_| invalid_page_token())?;
+
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
     let id = &reader.tenant;
+    // Read one extra lock to find out whether there is a next page.
     let limit = LOCKS_MAX + 1;
     let found =
         reader.read_step(|rows, meta| browse::locks(rows, meta, id, after.as_ref(), limit)).await?;
+
     let next_page_token = string_or_empty(found.get(LOCKS_MAX).map(|_| &found[LOCKS_MAX - 1].0));
     let locks = found.into_iter().take(LOCKS_MAX).map(|(name, view)| pb::LockSummary {
         lock: name.to_string(),

@@ -22,6 +22,7 @@ use crate::grpc::method_table::{Call, MethodResult};
 /// Timeout for collecting the other members' overviews.
 const MEMBER_QUERY_TIMEOUT: Duration = Duration::from_millis(800);
 
+/// Returns the caller's name, the tenants that it may browse, and its permissions in each.
 pub(super) async fn get_viewer(
     call: Call<pb::GetViewerRequest>,
 ) -> MethodResult<pb::GetViewerResponse> {
@@ -30,7 +31,9 @@ pub(super) async fn get_viewer(
     let identity = access.resolve_identity(&call.caller)?;
     let is_allowed =
         |path, tenant: Option<&TenantId>| access.check(path, &call.caller, tenant).is_ok();
-    // Only a role for the whole cluster needs the list of all tenants.
+
+    // Collect the tenants in which the caller has a role. The result is `None` if there is no
+    // identity, or if a role covers the whole cluster. Only then must all tenants be read.
     let granted = identity
         .as_ref()
         .and_then(|viewer| viewer.grants.iter().map(|grant| grant.tenant.clone()).collect());
@@ -44,6 +47,7 @@ pub(super) async fn get_viewer(
     names.sort();
     names.dedup();
     names.retain(|name| is_allowed(pb::FindSubjectsRequest::PATH, Some(name)));
+
     let tenants = names.iter().map(|name| pb::ViewedTenant {
         tenant: name.to_string(),
         may_end: is_allowed(Kind::RevokeWhere.path(), Some(name)),
@@ -62,6 +66,7 @@ pub(super) async fn get_overview(
     let services = &call.services;
     let deadline = call.deadline.min(Instant::now() + MEMBER_QUERY_TIMEOUT);
     let now = services.metrics.traffic.now();
+
     let mut merged = local_overview(services);
     let others = relay::call_other_members(&services.node, &call.request, deadline).await;
     for part in others.into_iter().filter_map(|(_, part)| part) {
@@ -69,6 +74,7 @@ pub(super) async fn get_overview(
         merged.samples.extend(part.samples);
         merged.backup_at_unix_ms = merged.backup_at_unix_ms.max(part.backup_at_unix_ms);
     }
+
     let status = services.status();
     let members =
         status.members.iter().map(|member| member_state(&status, member, &merged.members));
@@ -119,10 +125,12 @@ fn member_state(
         Problem::SelfReported { node: None, .. } => member.id == status.node,
         other => other.node() == Some(member.id),
     });
+
     let (severity, state) = match (report, problem) {
         (Some(report), _) if report.severity() == pb::Severity::Critical => return report.clone(),
         (None, _) if member.reachable != Some(true) => (pb::Severity::Critical, "unreachable"),
-        // Older releases never respond to this query, so they get no warning.
+        // Warn about a missing report, unless the member runs an older release that never sends
+        // one.
         (None, _)
             if member.health.level.is_none_or(|level| level >= Level::OF_MEMBER_REPORTS.0) =>
         {
@@ -131,16 +139,19 @@ fn member_state(
         (_, Some(problem)) => (pb::Severity::Warning, problem.kind().trim_start_matches("member_")),
         (_, None) => (pb::Severity::Unspecified, "healthy"),
     };
+
     let severity = severity.into();
     let state = state.replace('_', " ");
     pb::MemberState { node_id: member.id, severity, state, counted: report.is_some() }
 }
 
+/// Returns the cluster's overall severity, and a sentence that describes its health.
 fn health(status: &Status, members: &[pb::MemberState]) -> (pb::Severity, &'static str) {
     use pb::Severity::{Critical, Unspecified, Warning};
     let has_problem = |predicate: fn(&Problem) -> bool| status.problems.iter().any(predicate);
     let none_serves = !members.iter().any(|state| state.counted && state.severity() != Critical);
     let voters = || status.members.iter().zip(members).filter(|(member, _)| member.voter);
+
     if none_serves && voters().filter(|(_, state)| state.counted).count() * 2 <= voters().count() {
         (Critical, "Logins, refreshes and logouts fail here: no majority of the nodes is in reach.")
     } else if none_serves {

@@ -1,4 +1,5 @@
-//! Reads a tenant's rows in short steps, which are paced like the reads of operations.
+//! Reads a tenant's rows in short steps. The steps share the rate limit for the tenant's other
+//! reads.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::grpc::method_table::Call;
 
 /// Target number of items per page.
 pub(super) const PAGE_ITEMS: usize = 20;
-/// Time limit for filling a page. After it, a partial page is returned.
+/// Time limit for filling a page. When it is exceeded, a partial page is returned.
 const PAGE_TIME_LIMIT: Duration = Duration::from_millis(500);
 
 /// Reads the rows of an existing tenant, after a read barrier.
@@ -35,19 +36,22 @@ pub(super) struct TenantReader {
 }
 
 impl TenantReader {
+    /// Waits for a read barrier, and creates a reader. Fails if the tenant doesn't exist.
     pub(super) async fn open<Q: Sync>(call: &Call<Q>, tenant: &str) -> Result<Self, Failure> {
         let services = Arc::clone(&call.services);
         let tenant = check::tenant(tenant)?;
         let now = catch_up(&services.node, call.deadline).await?;
+
         let known = read_state(&services.node, |rows, meta| {
             Ok(read::tenant(rows, &tenant)?.map(|_| meta.position))
         })?;
         let position = known.ok_or_else(|| refusal::failure(Refusal::TenantUnknown))?;
+
         let caller = services.admission.requester(&call.caller).caller_id();
         Ok(Self { services, tenant, now, deadline: call.deadline, position, caller })
     }
 
-    /// Yields to other tasks, and then runs one paced read.
+    /// Yields to other tasks, waits until the tenant's rate limit allows a read, and runs `query`.
     pub(super) async fn read_step<T>(
         &self,
         query: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
@@ -56,17 +60,20 @@ impl TenantReader {
         let node = &self.services.node;
         let tenant = &self.tenant;
         let reads = PacedReads { pacer, node, tenant, caller_id: self.caller, kind: "browse" };
+
         tokio::task::yield_now().await;
         if Instant::now() >= self.deadline {
             return Err(failures::timed_out());
         }
+
         let _permit = reads.acquire(self.deadline).await?;
         let found =
             reads.read_rows(Work::COMMAND, query).map_err(|error| state_unreadable(&error))?;
         found.map_err(refusal::failure)
     }
 
-    /// Returns the exclusive upper position of a newest-first page.
+    /// Parses the page token of a newest-first list. The page holds the items below the returned
+    /// position. An empty token starts at the newest item.
     pub(super) fn page_cursor(&self, page_token: &str) -> Result<Position, Violation> {
         Ok(Position(parse_page(page_token)?.unwrap_or(self.position.0 + 1)))
     }
@@ -83,6 +90,9 @@ impl TenantReader {
             let (found, cursor) = self.read_step(|rows, _| step(rows)).await?;
             items.extend(found);
             let Some(cursor) = cursor else { return Ok((items, String::new())) };
+
+            // Return a partial page only once the cursor has moved, so that paging always makes
+            // progress.
             let has_moved = *first_cursor.get_or_insert(cursor) != cursor;
             if items.len() >= PAGE_ITEMS || has_moved && started.elapsed() >= PAGE_TIME_LIMIT {
                 return Ok((items, cursor.0.to_string()));

@@ -92,7 +92,8 @@ impl TenantReader {
         })
     }
 
-    /// Returns a summary with only the state, cause, reason and end time set.
+    /// Returns a summary in which only the login's state, cause, reason and end time are set.
+    /// `refusal` is the reason why the login can't be used, or `None` if it is active.
     fn summarize_state(
         &self,
         rows: &MeteredRows<'_, '_>,
@@ -117,11 +118,13 @@ impl TenantReader {
                 );
                 (LoginState::Revoked, cause, by.reason.as_ref(), by.at)
             }
+            // A login that expired before it was revoked, or while suspended, counts as expired.
             Some(other) => {
                 let idle = matches!(other, Refusal::Expired { absolute, idle } if idle < absolute);
                 (LoginState::Expired, causes::describe_expiry(idle).to_owned(), None, expiry)
             }
         };
+
         let state = state.into();
         let cause = capitalized(&cause);
         let reason = string_or_empty(reason);
@@ -133,7 +136,7 @@ fn is_suspension(by: &RevokedBy) -> bool {
     by.cause == RevocationCause::Suspension
 }
 
-/// Summarizes a revocation or suspension, without its target.
+/// Summarizes a revocation or suspension. The caller fills in the affected subject and client.
 pub(super) fn summarize_revocation(
     by: &RevokedBy,
     scope: Option<RevocationScope<'_>>,
@@ -163,6 +166,7 @@ pub(super) fn summarize_ending(Ending { by, target }: Ending) -> EventSummary {
         EndingTarget::Login(login) => return with_login(summarize_revocation(&by, None), &login),
         EndingTarget::Matching(matching, exceptions) => (matching, exceptions),
     };
+
     let details = [
         ("session", string_or_empty(criteria.session.as_ref())),
         ("region", string_or_empty(criteria.region.as_ref())),
@@ -174,6 +178,7 @@ pub(super) fn summarize_ending(Ending { by, target }: Ending) -> EventSummary {
         .map(|pair| (pair.0.to_owned(), pair.1));
     let attributes =
         string_pairs(&criteria.attributes).map(|pair| (format!("attribute {}", pair.0), pair.1));
+
     EventSummary {
         subject: string_or_empty(criteria.subject.as_ref()),
         client: string_or_empty(criteria.client.as_ref()),

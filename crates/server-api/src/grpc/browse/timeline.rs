@@ -1,6 +1,6 @@
-//! Builds the timeline of a subject's logins from two sources. The history has addresses, devices,
-//! thefts and old events. The state has each login's last refresh, and the revocations and expiries
-//! that no event reports.
+//! Builds the timeline of a subject's logins from two sources. The history of logins provides
+//! addresses, devices, thefts and older events. The replicated state provides each login's last
+//! refresh, and those revocations and expiries for which the history has no event.
 
 use std::collections::BTreeSet;
 
@@ -30,6 +30,8 @@ pub(super) async fn get_timeline(
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
     let now = reader.now;
     let id = &reader.tenant;
+
+    // Collect the events from the members' histories.
     let history = login_history::query_all_members(
         &reader.services,
         id,
@@ -43,6 +45,7 @@ pub(super) async fn get_timeline(
         history.events.iter().filter(matches_filter).filter_map(summarize_history_event).collect();
     events.iter_mut().for_each(|event| event.subject = subject.to_string());
 
+    // Add the events that can be derived from the stored logins.
     let (logins, next_page) = match family_filter {
         Some(family) => {
             let found = reader
@@ -54,6 +57,7 @@ pub(super) async fn get_timeline(
             reader.fill_page(|rows| scan.step(rows, now, id)).await?
         }
     };
+
     let mut response = pb::GetTimelineResponse::default();
     for login in &logins {
         let summary = reader.read_step(|rows, _| reader.summarize_family(rows, login)).await?;
@@ -64,6 +68,7 @@ pub(super) async fn get_timeline(
     }
     sort_and_dedup(&mut events);
 
+    // Add a notice if the timeline may be incomplete.
     let earliest_login = logins.iter().map(|login| login.created_at.0).min().unwrap_or(u64::MAX);
     if events.len() > EVENTS_MAX || !next_page.is_empty() {
         response.gap = "These are the newest events. Each login's page has its own.".into();
@@ -74,11 +79,15 @@ pub(super) async fn get_timeline(
     {
         response.gap = "No node has the whole history, so events may be missing.".into();
     }
+
     response.last_theft = events.iter().rfind(|entry| entry.kind() == EventKind::Theft).cloned();
     response.events = events.split_off(events.len().saturating_sub(EVENTS_MAX));
+
     let suspension =
         reader.read_step(|rows, _| browse::subject_suspension(rows, now, id, &subject)).await?;
     response.suspension = suspension.map(|by| summarize_revocation(&by, None));
+
+    // Report the subject's last logout only if it came after the last theft.
     let logout = reader.read_step(|rows, _| Ok(browse::last_logout(rows, id, &subject)?)).await?;
     let later = logout
         .zip(response.last_theft.as_ref())
@@ -114,6 +123,7 @@ fn summarize_history_event(entry: &LoginEvent) -> Option<EventSummary> {
             return Some(EventSummary { family, client, ..summarize_revocation(&by, None) });
         }
     };
+
     let position = entry.position;
     let device = entry.device.clone();
     let ip = entry.ip.clone();
@@ -125,6 +135,7 @@ fn events_from_state(login: &FamilyView, summary: &LoginSummary) -> Vec<EventSum
     let sign_in = new_event(EventKind::SignIn, login.created_at.0, "Signed in");
     let device = summary.device.clone();
     let mut events = vec![EventSummary { position: login.created.0, device, ..sign_in }];
+
     if login.generation.0 > 0 {
         let what = match login.generation.0 {
             1 => "Refreshed".to_owned(),
@@ -133,6 +144,7 @@ fn events_from_state(login: &FamilyView, summary: &LoginSummary) -> Vec<EventSum
         let last = new_event(EventKind::Refresh, login.rotated_at.0, &what);
         events.push(EventSummary { ip: summary.ip.clone(), ..last });
     }
+
     events.extend(match (summary.state(), &login.dead) {
         (LoginState::Revoked, Some(Refusal::Revoked(by))) => {
             Some(EventSummary { what: summary.cause.clone(), ..summarize_revocation(by, None) })
@@ -144,8 +156,9 @@ fn events_from_state(login: &FamilyView, summary: &LoginSummary) -> Vec<EventSum
     events
 }
 
-/// Sorts events by time, and removes duplicates. The history's copy wins, because it has the
-/// address and device. A theft replaces the revocation that it caused.
+/// Sorts events by time, and removes duplicates. If both the history and the state report an event,
+/// the history's version is kept, because it has the address and device. A theft replaces the
+/// revocation that it caused.
 fn sort_and_dedup(events: &mut Vec<EventSummary>) {
     let rank = |summary: &EventSummary| match summary.kind() {
         EventKind::SignIn => 0,
@@ -154,8 +167,11 @@ fn sort_and_dedup(events: &mut Vec<EventSummary>) {
         _ => 3,
     };
     events.sort_by_key(|summary| (summary.at_unix_ms, rank(summary)));
+
     let mut seen = BTreeSet::new();
     events.retain(|summary| {
+        // Sign-ins and refreshes are identified by their time, other events by their position.
+        // Capping the rank at 2 gives a theft and its revocation the same key.
         let when = if rank(summary) < 2 { summary.at_unix_ms } else { summary.position };
         seen.insert((summary.family.clone(), rank(summary).min(2), when))
     });

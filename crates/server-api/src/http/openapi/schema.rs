@@ -23,7 +23,7 @@ impl Comments {
         Self(comments.collect())
     }
 
-    /// The comment before the declaration at `path`; empty if there is none.
+    /// Returns the comment before the declaration at `path`, or an empty string if there is none.
     #[must_use]
     pub fn at(&self, path: &[i32]) -> &str {
         self.0.get(path).map_or("", String::as_str)
@@ -43,17 +43,20 @@ impl Schemas {
         Value::Object(self.0)
     }
 
-    /// A reference to a message's schema, which is created if it doesn't exist.
+    /// Returns a `$ref` to a message's schema, and generates the schema on first use.
     pub(super) fn message(&mut self, message: &MessageDescriptor) -> Value {
         let name = message.full_name();
         if !self.0.contains_key(name) {
-            // Inserted first, since a message may contain itself.
+            // Insert a placeholder first, so that a message that contains itself doesn't recurse
+            // forever.
             self.insert(name, Value::Null);
+
             let comments = Comments::from_file(&message.parent_file());
             let mut properties = Map::new();
             for field in message.fields() {
                 properties.insert(field.json_name().to_owned(), self.field(&field, &comments));
             }
+
             let schema = json!({
                 "type": "object",
                 "description": comments.at(message.path()),
@@ -78,6 +81,7 @@ impl Schemas {
                 ));
                 names.push(value.name().to_owned());
             }
+
             let schema = json!({ "type": "string", "enum": names, "description": description });
             self.insert(name, schema);
         }
@@ -94,8 +98,9 @@ impl Schemas {
         } else {
             self.kind(&field.kind())
         };
+
         let mut description = comments.at(field.path()).to_owned();
-        // proto3's `optional` is a oneof with one field: don't mention it.
+        // proto3 represents an `optional` field as a oneof with one field, which needs no remark.
         if let Some(oneof) = field.containing_oneof().filter(|oneof| oneof.fields().len() > 1) {
             description.push_str(&format!(" At most one of `{}`.", oneof.name()));
         }
@@ -103,7 +108,7 @@ impl Schemas {
         schema
     }
 
-    /// The schema of a value in protobuf's JSON form.
+    /// Returns the schema of a field type in protobuf's JSON form.
     fn kind(&mut self, kind: &Kind) -> Value {
         let string_integer = |format: &str| json!({ "type": "string", "format": format });
         match kind {

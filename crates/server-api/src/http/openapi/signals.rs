@@ -1,5 +1,6 @@
-//! The paths of Shared Signals, public keys and status lists, for generated clients. Receivers know
-//! their content from the standards.
+//! Describes the endpoints for Shared Signals, public keys and status lists, so that generated
+//! clients can call them. Their bodies are not described in detail, because the standards define
+//! them.
 
 use serde_json::{Map, Value, json};
 
@@ -15,8 +16,8 @@ const DISCOVERY: &str = "/.well-known/ssf-configuration";
 const STREAM: &str = "/t/{tenant}/ssf/stream";
 const STATUS: &str = "/t/{tenant}/ssf/status";
 
-/// Path, method, name, description and response. Requests have a JSON body, except for `get` and
-/// `delete`.
+/// Each endpoint's path, HTTP method, operation id, description and successful response. Requests
+/// have a JSON body, except for `get` and `delete`.
 const PATHS: [(&str, &str, &str, &str, StatusAndSchema); 14] = [
     (DISCOVERY, "get", "transmitter", "Discovery (SSF 1.0 §7).", OBJECT),
     (
@@ -68,12 +69,14 @@ const PATHS: [(&str, &str, &str, &str, StatusAndSchema); 14] = [
 pub(super) fn add(paths: &mut Map<String, Value>) {
     for (path, method, id, description, (status, content_type)) in PATHS {
         let has_body = !matches!(method, "get" | "delete");
+        // Splitting at braces makes every second piece a parameter name.
         let path_parameters = path.split(['{', '}']).skip(1).step_by(2);
         let mut parameters: Vec<Value> =
             path_parameters.map(|name| parameter(name, "path")).collect();
         if !has_body && path.contains("/ssf/") {
             parameters.push(parameter("stream_id", "query"));
         }
+
         let object = json!({ "type": "object" });
         let mut success = json!({ "description": "It is done." });
         if let Some(content_type) = content_type {
@@ -81,6 +84,7 @@ pub(super) fn add(paths: &mut Map<String, Value>) {
             let schema = if content_type.ends_with("+jwt") { &text } else { &object };
             success["content"] = json!({ content_type: { "schema": schema } });
         }
+
         let mut operation = json!({
             "operationId": format!("signals_{id}"),
             "description": description,
@@ -97,6 +101,7 @@ pub(super) fn add(paths: &mut Map<String, Value>) {
             operation["requestBody"] =
                 json!({ "required": true, "content": { JSON: { "schema": object } } });
         }
+
         let path_item = paths.entry(path).or_insert_with(|| json!({}));
         path_item[method] = operation;
     }
