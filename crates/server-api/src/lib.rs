@@ -1,4 +1,5 @@
-//! Jeton's own API, as gRPC and as JSON over HTTP, with the probes and the console.
+//! Serves Jeton's own API as gRPC and as JSON over HTTP. Also serves the health probes and the web
+//! console.
 //!
 //! ```text
 //!  JSON ─▶ http ─┬─ operations ───────────▶ dispatcher (jeton-server-base)
@@ -6,7 +7,8 @@
 //!  gRPC ──────────────────────▶ ┘     └───▶ method_table ─▶ admission ─▶ a service
 //! ```
 //!
-//! Both forms have the same checks, refusals and metrics, because JSON is converted to protobuf.
+//! JSON requests are converted to protobuf, so gRPC and JSON share the same checks, refusals and
+//! metrics.
 
 // The memory limit for large gRPC and JSON requests.
 pub mod request_memory;

@@ -4,8 +4,9 @@
 //! reserve memory before it is read, and each caller gets only a share of that memory. Small
 //! requests never wait: the limits on connections and calls bound them.
 //!
-//! A request waits only briefly before it is refused. Unread requests fill the window of their
-//! HTTP/2 connection, and could block requests that already hold a reservation.
+//! A request waits only briefly for memory before it is refused. While it waits, its unread bytes
+//! fill the flow-control window of its HTTP/2 connection, which could block other requests that
+//! already hold a reservation.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,9 +21,9 @@ use tonic::Code;
 
 /// A request of up to this many bytes needs no reservation.
 pub const SMALL_REQUEST_BYTES: usize = 64 * 1024;
-/// How many callers can have their whole share at once.
+/// The number of equal shares into which the memory is divided. A caller may use one share.
 const SHARE_COUNT: u32 = 3;
-/// A share holds at least this many of the largest requests.
+/// The minimum size of a caller's share, as a number of requests of the maximum size.
 const SHARE_REQUESTS_MIN: usize = 8;
 /// How long a request waits for free memory.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,14 +42,16 @@ fn kib(bytes: usize) -> u32 {
 }
 
 impl RequestMemory {
-    /// Creates a pool of about `bytes`, or more if requests of `request_bytes_max` require it.
+    /// Creates a memory pool of about `bytes`. The pool is enlarged if a caller's share would
+    /// otherwise hold fewer than `SHARE_REQUESTS_MIN` requests of `request_bytes_max`.
     pub fn new(bytes: usize, request_bytes_max: usize) -> Self {
         let share = (kib(bytes) / SHARE_COUNT).max(kib(request_bytes_max * SHARE_REQUESTS_MIN));
         let free_kib = Arc::new(Semaphore::new(share as usize * SHARE_COUNT as usize));
         Self { free_kib, callers: Shares::new(share) }
     }
 
-    /// Reserves memory for a request of the caller with this id. Fails after a timeout.
+    /// Reserves `bytes` of memory, first from the caller's share and then from the whole pool.
+    /// Fails with `OVERLOADED` if the memory doesn't become free within `RESERVATION_TIMEOUT`.
     pub(crate) async fn reserve(
         &self,
         caller: u64,
@@ -59,6 +62,7 @@ impl RequestMemory {
             let units = u32::try_from(share_permit.num_permits()).ok()?;
             Some([share_permit, Arc::clone(&self.free_kib).acquire_many_owned(units).await.ok()?])
         };
+
         timeout(RESERVATION_TIMEOUT, acquire).await.ok().flatten().ok_or_else(overloaded_failure)
     }
 }
@@ -94,9 +98,13 @@ mod tests {
         let memory = RequestMemory::new(30 * REQUEST_BYTES_MAX, REQUEST_BYTES_MAX);
         let (first, refusal) = fill(&memory, 1).await;
         assert!(refusal.not_executed && refusal.reason == reason::OVERLOADED);
+
+        // Three callers use up the whole pool, so a fourth caller gets nothing.
         let others = [fill(&memory, 2).await.0, fill(&memory, 3).await.0];
         assert_eq!([first.len(), others[0].len(), others[1].len()], [10; 3]);
         assert!(fill(&memory, 4).await.0.is_empty());
+
+        // The fourth caller gets the memory that the first one releases.
         drop(first);
         assert_eq!(fill(&memory, 4).await.0.len(), 10);
     }

@@ -9,14 +9,17 @@
 //! on the tenant, it is checked again once the tenant is known: for each operation of a pipeline
 //! separately.
 //!
-//! The caller's identity is looked up when a call begins, and again for each message that has
-//! arrived. So a change takes effect as soon as this node has applied it, also on open streams and
-//! for calls whose message comes late. A node that lags may not know a caller yet: callers that
-//! present a certificate or key are refused only after a read barrier. A node that can't keep up
-//! asks its leader for the identity of each call. Methods that are not in the table are refused.
+//! The caller's identity is looked up when a call begins, and again whenever a message arrives. A
+//! change to an identity therefore takes effect as soon as this node has applied it, even on open
+//! streams and for calls whose message arrives late.
 //!
-//! OAuth's endpoints authenticate their clients themselves, and put them into the [`Caller`]. A
-//! call without credentials is anonymous. Protocols use this module only through `admission`.
+//! This node may not have applied a new identity yet, so it refuses a certificate or API key only
+//! after a read barrier. A node that can't keep up with the log requests each caller's identity
+//! from the leader. Methods that are missing from the permission table are refused.
+//!
+//! The OAuth endpoints authenticate OAuth clients themselves, and store the authenticated client in
+//! the [`Caller`]. A call without credentials is anonymous. Protocols use this module only through
+//! `admission`.
 
 mod directory;
 pub mod leader;
@@ -55,7 +58,7 @@ use crate::calls::local_state::catch_up;
 use crate::connections::limit::Remote;
 use crate::traces::context::Trace;
 
-/// How long a node may take to catch up with the callers' permissions.
+/// Timeout for the read barrier that brings identities and their permissions up to date.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Prefix of API keys.
 const KEY_PREFIX: &str = "jkey_";
@@ -78,27 +81,28 @@ pub struct Caller {
     identity: Mutex<CachedIdentity>,
 }
 
-/// The identity of a caller, as last looked up. It is behind a plain lock: an `ArcSwap` would visit
-/// every thread at each change, and when it is dropped.
+/// The cached result of looking up a caller's identity. A mutex protects it, because an `ArcSwap`
+/// would visit the state of every thread on each update and on drop.
 #[derive(Default)]
 struct CachedIdentity {
-    /// The last identity that the leader returned, on a node that can't keep up.
+    /// The leader's latest response about this caller. It is used only while this node lags.
     from_leader: Option<LeaderResponse>,
-    /// The result of the last lookup, or `None` if the next use must look it up.
+    /// The result of the last lookup, or `None` if the identity must be looked up again.
     resolved: Option<Result<CallerIdentity, Failure>>,
-    /// Counts invalidations, so that a lookup that overlaps one doesn't cache a stale result.
+    /// How often the cache was invalidated. If this count changes during a lookup, the lookup's
+    /// result may be stale and is not cached.
     invalidations: u64,
 }
 
-/// The API key in a header.
+/// The API key that the caller presented, if any.
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 enum PresentedKey {
     #[default]
     None,
-    /// A key that arrived over a confidential connection.
+    /// The hash of a key that arrived over TLS or over the loopback interface.
     Key(KeyHash),
-    /// A key that was sent over a network without TLS. It proves nothing, since others may have
-    /// read it.
+    /// A key that was sent over a network without TLS. It is not accepted, because an eavesdropper
+    /// may have read it.
     Unencrypted,
 }
 
@@ -108,7 +112,8 @@ impl Caller {
         Self { is_relay: true, ..Self::default() }
     }
 
-    /// Copies the caller for an OAuth endpoint, adding the client that it authenticated, if any.
+    /// Returns a copy of this caller for use by an OAuth endpoint. `client` is the OAuth client
+    /// that the endpoint has authenticated, if any.
     pub fn for_oauth_endpoint(
         &self,
         client: Option<AuthenticatedClient>,
@@ -125,8 +130,8 @@ impl Caller {
         self.client.as_ref()
     }
 
-    /// Whether a relaying node or an OAuth endpoint has checked the caller, which then needs no
-    /// identity.
+    /// Returns whether a relaying node or an OAuth endpoint has already checked the caller. Such a
+    /// caller doesn't need an identity.
     fn is_preauthorized(&self) -> bool {
         self.is_relay || self.client.is_some()
     }
@@ -134,11 +139,13 @@ impl Caller {
     /// Creates a caller from a request's headers and its connection.
     pub fn from_headers(headers: &HeaderMap, remote: &Arc<Remote>) -> Self {
         let mut key = PresentedKey::None;
-        // OAuth's endpoints also use this header, for other credentials.
+        // Skip values that are not API keys: OAuth clients send their credentials in this header,
+        // too.
         for value in headers.get_all(header::AUTHORIZATION) {
             let Some(text) = parse_bearer(value.as_bytes()) else { continue };
             key = PresentedKey::new(remote, text);
         }
+
         Self {
             remote: Arc::clone(remote),
             trace: Trace::from_headers(headers),
@@ -178,6 +185,7 @@ pub fn is_method(path: &str) -> bool {
 
 /// Extracts the API key from an `Authorization: Bearer` header.
 fn parse_bearer(value: &[u8]) -> Option<&[u8]> {
+    // "Bearer " has seven bytes.
     let (scheme, text) = value.split_at_checked(7)?;
     parse_key(text).filter(|_| scheme.eq_ignore_ascii_case(b"bearer "))
 }
@@ -193,15 +201,15 @@ fn parse_key(text: &[u8]) -> Option<&[u8]> {
 pub struct Access {
     directory: Directory,
     is_enabled: bool,
-    /// Where calls and refusals are logged.
+    /// The audit log, which records calls and refusals.
     pub audit: Arc<Audit>,
     throttle: LoginThrottle,
 }
 
 impl Access {
-    /// `operators` are names in certificates. Their holders are operators even before the cluster's
-    /// state contains any identity. `None`: access control is off, and every caller may do
-    /// everything.
+    /// Creates the node's access control. A caller whose certificate has one of the names in
+    /// `operators` is an operator, even before the cluster's state contains any identity. If
+    /// `operators` is `None`, access control is off and every caller may do everything.
     pub fn new(
         operators: Option<Vec<String>>,
         clock: Arc<dyn Clock>,
@@ -212,12 +220,12 @@ impl Access {
         Arc::new(Self { directory, is_enabled, audit, throttle: LoginThrottle::default() })
     }
 
-    /// Uses the state of the started node from now on to identify callers.
+    /// Attaches the node once it has started. From then on, identities are looked up in its state.
     pub fn attach_node(&self, node: Node) {
         self.directory.attach_node(node);
     }
 
-    /// Replaces the names in certificates that make their holders operators.
+    /// Replaces the list of certificate names that are granted the operator role by the settings.
     pub fn set_operators(&self, operators: &[String]) {
         self.directory.set_operators(operators);
     }
@@ -245,7 +253,8 @@ impl Access {
         }
     }
 
-    /// Logs the failure if the caller was refused for lack of authentication or permission.
+    /// Writes `failure` to the audit log if it is an authentication or permission failure. Returns
+    /// `failure` unchanged.
     pub fn audit_refusal(
         &self,
         path: &str,
@@ -303,12 +312,14 @@ impl Access {
             Some(permission) => permission,
             None => return Err(denied(&format!("{path} is not available to any client"))),
         };
+
         let Some(identity) = self.resolve_identity(caller)? else { return Ok(()) };
         check_grants(&identity, permission, path, tenant)
     }
 
-    /// Checks an API key and its permission although access control is off, for the paths that
-    /// authenticate their callers in any case. Returns the name of its identity.
+    /// Checks that an API key is valid and permits calling `path`, and returns the name of the
+    /// key's identity. The check runs even if access control is off, because some endpoints always
+    /// require authentication.
     pub async fn require_key(
         &self,
         path: &str,
@@ -323,19 +334,24 @@ impl Access {
             let identity = self.directory.find(&credentials, None)?;
             check_grants(&identity, permission, path, Some(tenant)).map(|()| identity.name)
         };
+
         let caught_up = match self.directory.node() {
             Some(node) => catch_up(node, Instant::now() + CATCH_UP_TIMEOUT).await.map(drop),
             None => Ok(()),
         };
+
         let result =
             authorize().map_err(|failure| self.audit_refusal(path, caller, Some(tenant), failure));
         if result.as_ref().is_err_and(|failure| failure.code == Code::Unauthenticated) {
             self.throttle_failed_login(caller).await;
         }
+
         caught_up.and(result)
     }
 
-    /// Like [`Access::check`], but conclusive: waits for this node to catch up if necessary.
+    /// Decides whether a caller may call a method, and writes a refusal to the audit log. Unlike
+    /// [`Access::check`], it waits for this node to catch up before it refuses credentials, because
+    /// the identity may just have been created.
     pub async fn authorize(
         &self,
         path: &str,
@@ -343,16 +359,22 @@ impl Access {
         tenant: Option<&TenantId>,
         deadline: Instant,
     ) -> Result<(), Failure> {
-        // The message may have arrived long after the call began.
+        // The message may have arrived long after the call began, so the cached identity may be
+        // stale.
         caller.invalidate_identity();
-        // Otherwise a caller could abort the check with a short deadline, and guess keys unlogged.
+
+        // Enforce a minimum deadline. With a short one, a caller could abort the check before the
+        // refusal is logged, and so guess API keys unnoticed.
         let deadline = deadline.max(Instant::now() + CATCH_UP_TIMEOUT);
+
         let result = match self.check(path, caller, tenant) {
             Ok(()) if self.can_identify_locally(caller) => return Ok(()),
             Err(failure) if caller.is_anonymous() => Err(failure),
             local_result => match self.identify(caller, deadline).await {
                 Ok(()) => self.check(path, caller, tenant),
                 Err(failure) => {
+                    // The identity could not be refreshed. Accept the caller if the local state
+                    // permits the call.
                     let Err(unknown) = local_result else { return Ok(()) };
                     if unknown.code == Code::Unauthenticated {
                         self.throttle_failed_login(caller).await;
@@ -361,6 +383,7 @@ impl Access {
                 }
             },
         };
+
         let Err(failure) = result else { return Ok(()) };
         let failure = self.audit_refusal(path, caller, tenant, failure);
         if failure.code == Code::Unauthenticated && !caller.is_anonymous() {
@@ -369,7 +392,7 @@ impl Access {
         Err(failure)
     }
 
-    /// Delays the response to a caller that presented a wrong secret or key.
+    /// Delays the response to a caller that presented an invalid client secret or API key.
     pub async fn throttle_failed_login(&self, caller: &Caller) {
         self.throttle.delay_failure(caller.remote.from).await;
     }
@@ -383,11 +406,13 @@ impl Access {
         !self.node().is_some_and(Node::lags) || caller.is_preauthorized() || caller.is_anonymous()
     }
 
-    /// Waits until this node can identify a caller from all acknowledged changes. A node that has
-    /// not started only knows the operators in its settings.
+    /// Brings the caller's identity up to date with all acknowledged writes, by a read barrier or,
+    /// if this node lags, by a request to the leader. Does nothing before the node has started,
+    /// when only the operators from the settings are known.
     pub(crate) async fn identify(&self, caller: &Caller, deadline: Instant) -> Result<(), Failure> {
         let Some(directory) = self.directory() else { return Ok(()) };
         let Some(node) = directory.node() else { return Ok(()) };
+
         let mut from_leader = None;
         if node.lags() {
             let credentials = caller.credentials();
@@ -397,6 +422,7 @@ impl Access {
             };
             from_leader = leader::request_identity(node, &credentials).await;
         }
+
         let identified = match from_leader {
             Some(from_leader) => {
                 caller.identity.lock().from_leader = Some(from_leader);
@@ -406,6 +432,7 @@ impl Access {
             None if node.lags() => catch_up(node, Instant::now()).await.map(drop),
             None => catch_up(node, deadline).await.map(drop),
         };
+
         caller.invalidate_identity();
         identified
     }
@@ -424,10 +451,12 @@ impl Access {
         directory.find(credentials, None).map(Some)
     }
 
-    /// Returns the caller's identity, or `None` if access control is off. On success, ends the
-    /// probation of the caller's connection.
+    /// Returns the caller's identity, or `None` if access control is off. If the caller is known,
+    /// also marks its connection as identified, which lifts the restrictions on unauthenticated
+    /// connections.
     pub fn resolve_identity(&self, caller: &Caller) -> Result<Option<CallerIdentity>, Failure> {
         let Some(directory) = self.directory() else { return Ok(None) };
+
         let (from_leader, invalidations) = {
             let identity = caller.identity.lock();
             if let Some(resolved) = &identity.resolved {
@@ -435,29 +464,35 @@ impl Access {
             }
             (identity.from_leader.clone(), identity.invalidations)
         };
+
         let from_leader = from_leader.filter(|_| directory.node().is_some_and(Node::lags));
         let resolved = directory.find(&caller.credentials(), from_leader.as_ref());
+
+        // Cache the result, unless the cache was invalidated during the lookup.
         let mut identity = caller.identity.lock();
         if identity.invalidations == invalidations {
             identity.resolved = Some(resolved.clone());
         }
         drop(identity);
+
         if resolved.is_ok() {
             caller.remote.mark_identified();
         }
         resolved.map(Some)
     }
 
-    /// Ends the probation of a caller's connection, if this node knows the caller.
+    /// Marks the caller's connection as identified if this node knows the caller's credentials.
+    /// That lifts the restrictions on unauthenticated connections.
     pub fn recognize(&self, caller: &Caller) {
         if !caller.is_anonymous() {
-            // An unknown caller is refused when it needs a permission.
+            // Ignore a failure here. An unknown caller is refused later, when a call requires a
+            // permission.
             let _ = self.resolve_identity(caller);
         }
     }
 
-    /// Returns the caller's key for rate limits: its identity, or its address if access control is
-    /// off.
+    /// Returns the name under which the caller is rate-limited: the name of its identity, or its
+    /// address if access control is off.
     pub(crate) fn limit_name(&self, caller: &Caller) -> Option<Arc<str>> {
         let name = self.name(caller).unwrap_or_else(|| Arc::clone(&caller.remote.address));
         Some(name).filter(|name| !name.is_empty())
@@ -465,15 +500,16 @@ impl Access {
 }
 
 impl Caller {
-    /// Clears the cached identity, which may have changed before the message arrived, or while this
-    /// node caught up.
+    /// Clears the cached identity, so that its next use looks it up again. Call this after waiting
+    /// for a message or a read barrier, because the identity may have changed meanwhile.
     pub fn invalidate_identity(&self) {
         let mut identity = self.identity.lock();
         identity.resolved = None;
         identity.invalidations += 1;
     }
 
-    /// Whether the caller has no credentials, so that no change in the cluster can authorize it.
+    /// Returns whether the caller presented no usable credentials. Such a caller can be refused
+    /// without a read barrier, because no new identity could match it.
     pub fn is_anonymous(&self) -> bool {
         let Credentials { certificate, key, .. } = self.credentials();
         !self.is_preauthorized() && certificate.is_none() && key.is_none()
@@ -512,6 +548,7 @@ fn check_grants(
     if permission.is_met_by(&identity.grants, tenant) {
         return Ok(());
     }
+
     let method = path.rsplit('/').next().unwrap_or_default();
     let scope = tenant.map_or_else(String::new, |tenant| format!(" in the tenant {tenant}"));
     Err(denied(&format!(
@@ -534,6 +571,7 @@ mod tests {
     fn only_bearer_headers_with_api_keys_are_parsed() {
         assert_eq!(parse_bearer(b"Bearer jkey_abc"), Some(&b"jkey_abc"[..]));
         assert_eq!(parse_bearer(b"bearer  jkey_abc \r"), Some(&b"jkey_abc"[..]));
+
         for invalid in ["", "Bearer", "Bearer ", "Bearer jrt_abc", "Basic jkey_abc", "jkey_abc"] {
             assert_eq!(parse_bearer(invalid.as_bytes()), None, "{invalid}");
         }

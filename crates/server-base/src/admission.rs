@@ -7,9 +7,10 @@
 //!  Redis ──────────┘   Action ────┘   4. the audit log can take the action
 //! ```
 //!
-//! Permission comes first: callers without it learn nothing else, and use up nobody's limits. Only
-//! a [`Permit`] proposes commands, and it writes their line of the audit log. So a new protocol
-//! can't forget a rule, and a new rule reaches every protocol.
+//! The permission is checked first, so an unauthorized caller learns nothing about the node and
+//! doesn't count towards any rate limit. Commands can only be proposed through a [`Permit`], which
+//! also writes them to the audit log. A new protocol therefore can't skip a check, and a new check
+//! applies to every protocol.
 
 mod action;
 mod permit;
@@ -31,7 +32,7 @@ use crate::access::{Access, Caller};
 use crate::calls::failures;
 use crate::limits::{CallerShare, Limits};
 
-/// A caller with its share of the limits. It is looked up once for a call, or for a stream.
+/// A caller together with the state of its rate limits, which is looked up once per call or stream.
 #[derive(Default)]
 pub struct Requester {
     pub(crate) caller: Arc<Caller>,
@@ -47,8 +48,9 @@ impl Requester {
 
 /// Why an action was not admitted.
 pub enum Denial {
-    /// The caller is unknown, or lacks a permission, as far as this node knows. That is neither
-    /// conclusive nor logged yet: see [`Admission::admit_after_catch_up`].
+    /// According to this node's state, the caller is unknown or lacks a permission. That state may
+    /// be stale, so the refusal is not final and has not been logged. Use
+    /// [`Admission::admit_after_catch_up`] for a final decision.
     Forbidden(Failure),
     /// A limit is reached. The response should be delayed until this time, to slow down retries.
     Limited(Failure, Instant),
@@ -95,6 +97,7 @@ impl Admission {
     ) -> Result<Permit, Box<Denial>> {
         let caller = &*requester.caller;
         self.check_permission(caller, tenant, action).map_err(Denial::Forbidden)?;
+
         let limit_guard = match action.limit_policy {
             LimitPolicy::Never => None,
             counting => {
@@ -105,12 +108,14 @@ impl Admission {
                 entered.map_err(|refusal| Denial::Limited(refusal.failure, refusal.respond_at))?
             }
         };
+
         if !action.is_served_while_draining {
             self.check_not_draining().map_err(Denial::Unavailable)?;
         }
         if !action.is_about_nodes() {
             self.check_cluster().map_err(Denial::Unavailable)?;
         }
+
         let audit = &self.access.audit;
         let entry = match action.audited_as.filter(|_| audit.is_enabled()) {
             Some(name) => {
@@ -120,11 +125,13 @@ impl Admission {
             }
             None => None,
         };
+
         Ok(Permit::new(requester.caller_id(), limit_guard, entry))
     }
 
-    /// Like [`Admission::admit`], but conclusive: it looks up the caller's identity again, lets
-    /// this node catch up before it refuses the caller, and logs that refusal.
+    /// Makes a final decision on an action. Unlike [`Admission::admit`], it looks up the caller's
+    /// identity again, waits for this node to catch up before it refuses the caller, and writes
+    /// that refusal to the audit log.
     pub async fn admit_after_catch_up(
         &self,
         caller: &Arc<Caller>,
@@ -151,12 +158,13 @@ impl Admission {
         if !self.access.is_enabled() {
             return Ok(());
         }
+
         let tenant = tenant.map(check::tenant).transpose()?;
         self.access.check(action.method, caller, tenant.as_ref())
     }
 
-    /// Fails if this cluster formed beside an older one, because a logout here would have no
-    /// effect.
+    /// Fails if this node's cluster is an accidental duplicate, formed while an older cluster
+    /// exists. The logins are stored in the older cluster, so a logout here would have no effect.
     pub fn check_cluster(&self) -> Result<(), Failure> {
         self.node.duplicate_cluster_reason().map_or(Ok(()), |message| {
             Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, message))

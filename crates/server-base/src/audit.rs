@@ -1,5 +1,5 @@
-//! The audit log: who did what. It consists of JSON lines in files of their own. Lines that were
-//! changed or removed are detected.
+//! The audit log, which records who did what. It consists of JSON lines in dedicated files. A chain
+//! of MACs makes it possible to detect lines that were changed or removed.
 //!
 //! ```text
 //!  operator_calls ─┐
@@ -7,11 +7,12 @@
 //!  permits ────────┘             └─ once a second: its last line ─▶ cluster
 //! ```
 //!
-//! These are always logged: calls of operators, whatever their outcome; callers without
-//! authentication or permission; and operations that end or suspend logins. Rotations and checks
-//! are only counted, as metrics.
+//! The log always records operators' calls, whatever their outcome; calls that fail authentication
+//! or lack a permission; and operations that revoke or suspend logins. Rotations and token checks
+//! are only counted in metrics.
 //!
-//! No line contains a token, a digest or a key: fields of bytes are left out of requests.
+//! No line contains a token, a digest or a key, because requests are logged without their `bytes`
+//! fields.
 
 pub mod files;
 mod line;
@@ -48,7 +49,8 @@ use self::writer::{AuditWriter, Job, WriterEvent};
 use crate::metrics::AuditCounters;
 use crate::traces::context::Trace;
 
-/// How often the node sends the log's last line to the cluster.
+/// The interval at which the node stores the sequence number and MAC of its last audit line in the
+/// cluster.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The audit log of this node, which may be off.
@@ -86,7 +88,8 @@ impl Audit {
         Self::new(None, clock, false)
     }
 
-    /// Opens the audit log at `file`. Its key is stored in the data directory.
+    /// Opens the audit log at `file`, and starts its writer thread. The log's MAC key is stored in
+    /// `data_dir`.
     pub fn open(
         file: &Path,
         data_disk: &dyn Disk,
@@ -98,6 +101,7 @@ impl Audit {
     ) -> std::io::Result<Arc<Self>> {
         let key = data_dir.join("AUDIT");
         let log = AuditFiles::open(Arc::new(RealDisk), file, data_disk, &key, limits)?;
+
         let writer_clock = Arc::clone(&clock);
         let format_event = move |writer_event| {
             let no_actor = Actor::default();
@@ -114,9 +118,11 @@ impl Audit {
             };
             line::format_line(&event, writer_clock.wall(), None)
         };
+
         let audit =
             Self::new(Some(AuditWriter::start(log, counters, format_event)?), clock, is_required);
-        // This also shows at once whether the log can be written.
+
+        // Log the node's start. This first write also reveals at once if the log is not writable.
         audit.record(&AuditEvent::new(&Actor::default(), "StartNode", Outcome::Success));
         Ok(audit)
     }
@@ -149,9 +155,9 @@ impl Audit {
         if is_failing { Err(unwritable_failure()) } else { Ok(()) }
     }
 
-    /// Writes a line, and returns whether it is on disk. Before the node belongs to a cluster,
-    /// lines wait in memory and this returns at once: the call that forms the cluster can't wait
-    /// for them.
+    /// Writes a line, and returns whether it has reached the disk. Until the node belongs to a
+    /// cluster, lines are buffered in memory and this function returns `true` at once. Otherwise
+    /// the call that forms the cluster would wait forever for its own line.
     async fn write(&self, event: &AuditEvent<'_>) -> bool {
         match &self.writer {
             Some(writer) if self.node.get().is_some() => {
@@ -197,10 +203,13 @@ impl Audit {
         }
     }
 
-    /// Sends the log's last line to the cluster once a second, for as long as the node runs.
+    /// Stores the sequence number and MAC of the log's last line in the cluster once a second, for
+    /// as long as the node runs.
     pub async fn run_reporter(self: Arc<Self>, node: Node) {
         // No other code sets the cell.
         let _ = self.node.set(node.id());
+
+        // Start the writer, and pass it the last line that the cluster has recorded for this log.
         if let Some(writer) = &self.writer {
             let cluster_head = node.view(|rows, _| chain(rows, writer.chain()));
             let cluster_head =
@@ -211,10 +220,13 @@ impl Audit {
                 .map(|cluster_head| (cluster_head.sequence, cluster_head.code));
             writer.send(Job::Begin(cluster_head));
         }
+
         let mut reported = 0;
         while let Some(writer) = &self.writer {
             sleep(REPORT_INTERVAL).await;
-            // Retries a failing log, so that no caller is refused after the disk has been repaired.
+
+            // Called for its side effect: if the log is failing, the writer tries again. Callers
+            // are thus no longer refused once the disk has been repaired.
             writer.is_failing();
             self.flush_aggregated();
             reported = self.report_last_line(&node, reported).await;
@@ -229,21 +241,24 @@ impl Audit {
         self.report_last_line(node, 0).await;
     }
 
-    /// Sends the last line to the cluster unless its number is `reported`. Returns the last number
-    /// sent.
+    /// Stores the last line's sequence number and MAC in the cluster, unless that line has already
+    /// been reported. Returns the highest sequence number that has been reported successfully.
     async fn report_last_line(&self, node: &Node, reported: u64) -> u64 {
         let Some(head) = self.writer.as_ref().and_then(AuditWriter::head) else { return reported };
         if head.sequence == reported {
             return reported;
         }
+
         let sequence = head.sequence;
         let code = head.code;
         let report = NoteAudit { node: node.id(), key: head.key, sequence, code };
         let operation = Operation::NoteAudit(report);
         let command = Command { tenant: None, request: None, operation };
+
         match node.propose(command, Instant::now() + REPORT_INTERVAL).await {
             Ok(reply) if reply.outcome.is_ok() => sequence,
-            // Sent again a second later. The cluster may still have members of older releases.
+            // The report is retried in the next interval. It can fail while some members of the
+            // cluster still run an older release.
             Ok(reply) => {
                 debug!(outcome = ?reply.outcome, "the last audit line is not recorded in the \
                                                   cluster yet");

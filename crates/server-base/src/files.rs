@@ -1,4 +1,4 @@
-//! Files that people write for a node, such as settings and keys.
+//! Reads the files that operators provide to a node, such as settings and keys.
 
 pub mod reread;
 pub mod text;

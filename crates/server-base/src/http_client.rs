@@ -1,7 +1,8 @@
 //! Sends messages to receivers of events and to the collector of traces.
 //!
-//! Receivers choose their own addresses. So only hosts that this node's settings allow are called,
-//! and redirects are never followed. [`Transport`] carries these calls and those of backups.
+//! Receivers choose their own URLs, which could point at internal services. The client therefore
+//! calls only the hosts that this node's settings allow, and never follows redirects. The
+//! underlying [`Transport`] is also used for backups.
 
 mod connector;
 mod proxies;
@@ -45,7 +46,7 @@ struct AllowedHost {
 /// The allowed ports.
 #[derive(Clone, Copy)]
 enum Ports {
-    /// The default of the scheme: 443 or 80.
+    /// Only the scheme's default port: 443 for HTTPS, and 80 for HTTP.
     SchemeDefault,
     One(u16),
     All,
@@ -55,13 +56,14 @@ impl AllowedHost {
     /// Parses `rp.example`, `*.inside.example`, `rp.example:8443` or `[::1]:*`.
     fn parse(text: &str) -> Option<Self> {
         let text = text.trim().to_ascii_lowercase();
-        // Colons within brackets belong to the address.
+        // Find the colon before the port. Colons within brackets belong to an IPv6 address.
         let colon = text.rfind(':').filter(|index| !text[*index..].contains(']'));
         let (host, ports) = match colon.map(|index| (&text[..index], &text[index + 1..])) {
             None => (&*text, Ports::SchemeDefault),
             Some((host, "*")) => (host, Ports::All),
             Some((host, port)) => (host, Ports::One(port.parse().ok()?)),
         };
+
         let name = host.strip_prefix("*.").unwrap_or(host);
         let uri: Uri = format!("https://{name}").parse().ok()?;
         let is_host = uri.host() == Some(name) && !name.contains('*');
@@ -76,6 +78,7 @@ impl AllowedHost {
             Ports::One(allowed) => port == allowed,
             Ports::All => true,
         };
+
         is_port_allowed
             && match self.host.strip_prefix('*') {
                 Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
@@ -99,13 +102,14 @@ pub struct HttpResponse {
     pub status: StatusCode,
     /// The beginning of an error response, as text on one line.
     pub body_excerpt: String,
-    /// `Retry-After` of an error response.
+    /// The delay that the response's `Retry-After` header requests.
     pub retry_delay: Option<Duration>,
 }
 
 impl HttpResponse {
-    /// Sends a request, and reads an excerpt of the body if the status is an error or
-    /// `reads_success_body` is set. Errors name the origin, and contain no secrets.
+    /// Sends a request, and returns its response. Keeps an excerpt of the body if the status is an
+    /// error or `reads_success_body` is set. Error messages contain the URL's origin, but no
+    /// secrets.
     pub(crate) async fn fetch(
         transport: &Transport,
         request: Request<Body>,
@@ -114,19 +118,23 @@ impl HttpResponse {
     ) -> Result<Self, String> {
         let action = format!("{} to {}", request.method(), origin(request.uri()));
         let secrets = collect_secrets(&request);
+
         let response = timeout(request_timeout, async {
             let (head, body) = transport.send(request).await?.into_parts();
             let reads_body = reads_success_body || !head.status.is_success();
             let text = if reads_body {
                 read_excerpt(body).await
             } else {
+                // Drain the body, so that the connection can return to the pool.
                 drop(timeout(DRAIN_TIMEOUT, read_excerpt(body)).await);
                 String::new()
             };
+
             let body_excerpt = redact_text(&text, &secrets);
             let retry_delay = retry_after(&head.headers);
             io::Result::Ok(Self { status: head.status, body_excerpt, retry_delay })
         });
+
         let timeout_error =
             |_| format!("{action} got no answer within {} s", request_timeout.as_secs_f32());
         response.await.map_err(timeout_error)?.map_err(|error| format!("{action} failed: {error}"))
@@ -143,6 +151,8 @@ fn retry_after(headers: &HeaderMap) -> Option<Duration> {
         }
         Err(_) => {}
     }
+
+    // The value is a date. Compare it with the server's `Date`, because the clocks may differ.
     let unix_ms = |name| {
         let date = DateTime::parse_from_rfc2822(text(name)?).ok()?;
         u64::try_from(date.timestamp_millis()).ok()
@@ -173,6 +183,7 @@ impl HttpClient {
         let Some((uri, host)) = uri.as_ref().and_then(|uri| Some((uri, uri.host()?))) else {
             return Some("is not the address of a host: write https://…".to_owned());
         };
+
         let lowercase_host = host.to_ascii_lowercase();
         (!self.hosts.iter().any(|allowed| allowed.allows(uri, &lowercase_host))).then(|| {
             let port = uri.port_u16().map_or_else(String::new, |port| format!(":{port}"));
@@ -188,6 +199,7 @@ impl HttpClient {
         if let Some(reason) = self.refusal_reason(url) {
             return Err(reason);
         }
+
         let mut request = Request::post(url)
             .header(CONTENT_TYPE, message.content_type)
             .header(ACCEPT, "application/json");
@@ -197,6 +209,7 @@ impl HttpClient {
             value.set_sensitive(true);
             request = request.header(AUTHORIZATION, value);
         }
+
         let request =
             request.body(message.body.clone().into()).map_err(|error| error.to_string())?;
         HttpResponse::fetch(&self.transport, request, RESPONSE_TIMEOUT, false).await
@@ -227,6 +240,7 @@ mod tests {
             (refusal, timeout_error),
             (&endless, "500"),
         ];
+
         for (partial_response, outcome) in cases {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://{}/", listener.local_addr().unwrap());
@@ -237,6 +251,8 @@ mod tests {
                 let response = http_client.post(&url, &message).await;
                 response.map_or_else(|reason| reason, |response| response.status.to_string())
             });
+
+            // Act as a receiver that never completes its response.
             let (mut receiver, _) = listener.accept().await.unwrap();
             receiver.read_u8().await.unwrap();
             receiver.write_all(partial_response.as_bytes()).await.unwrap();
@@ -245,8 +261,10 @@ mod tests {
                 tokio::time::advance(RESPONSE_TIMEOUT).await;
                 tokio::time::resume();
             }
+
             let result = call.await.unwrap();
             assert!(result.contains(outcome), "{result}");
+
             let mut rest = Vec::new();
             let closed = timeout(Duration::from_secs(30), receiver.read_to_end(&mut rest)).await;
             assert!(closed.is_ok(), "the connection is closed");
@@ -262,12 +280,14 @@ mod tests {
             // A second connection would be refused.
             drop(listener);
             while let Ok(byte) = connection.read_u8().await {
+                // "!" is the request's body, so the request is complete.
                 if byte == b'!' {
                     let response = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
                     connection.write_all(response).await.unwrap();
                 }
             }
         });
+
         let http_client = HttpClient::new(&["127.0.0.1:*".to_owned()], Path::new(""));
         let message = Message { content_type: "text/plain", body: "!".into(), authorization: None };
         for _ in 0..30 {
@@ -282,6 +302,7 @@ mod tests {
             let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
             retry_after(&HeaderMap::from_iter(headers)).map(|after| after.as_secs())
         };
+
         assert_eq!(seconds("7"), Some(7));
         assert_eq!(seconds("99999999999999999999999"), Some(u64::MAX));
         assert_eq!(seconds("Sun, 06 Nov 1994 08:49:37 GMT"), Some(37));
@@ -303,6 +324,7 @@ mod tests {
                 && is_allowed("http://127.0.0.2:99/")
                 && is_allowed("http://[::2]:9")
         );
+
         for invalid in [
             "https://evil.example/",
             "https://rp.example.evil.example/",
@@ -319,9 +341,11 @@ mod tests {
         ] {
             assert!(!is_allowed(invalid), "{invalid}");
         }
+
         assert!(
             HttpClient::new(&[], Path::new("")).refusal_reason("https://rp.example/").is_some()
         );
+
         assert!(hosts.iter().all(|host| host_pattern_error(host).is_none()));
         for invalid in
             ["https://rp.example", "rp.example/events", "a b", "", "*", "rp.example:x", "::1"]

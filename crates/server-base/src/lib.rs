@@ -7,9 +7,9 @@
 //!      └─ with operations of the API ─▶ operations::dispatcher
 //! ```
 //!
-//! A protocol gets [`services::Services`], and the dispatcher if it executes API operations. This
-//! crate serves no request itself, and knows no setting's name. The modules are layered: each uses
-//! only those above it in this file.
+//! Each protocol is given [`services::Services`], and the dispatcher if it executes API operations.
+//! This crate serves no request itself, and doesn't read the node's settings. Its modules are
+//! layered: a module uses only the modules that are declared above it in this file.
 
 // Call handling, file reading and outgoing HTTP.
 pub mod calls;

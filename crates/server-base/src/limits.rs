@@ -6,11 +6,13 @@
 //!  operation ─▶ its tenant   ─▶ its share ─┴─▶ counted until it is answered, or refused
 //! ```
 //!
-//! Each node counts for itself, and only identities and tenants that have limits. From four fifths
-//! of a limit on, the node's log and metrics report it. Revocations are accepted up to twice each
-//! limit, so that callers that must slow down can still log users out. Refusals are sent after
-//! [`REFUSAL_DELAY`], at most a thousand a second for each share. So callers that retry at once
-//! cost others little.
+//! A *share* holds the limits and current usage of one identity or tenant. Each node counts usage
+//! independently, and only for identities and tenants that have limits. Usage above 80 % of a limit
+//! is reported in the node's log and metrics.
+//!
+//! Revocations are accepted up to twice each limit, so that a throttled caller can still log users
+//! out. A refusal is delayed by at least [`REFUSAL_DELAY`], and each share gets at most a thousand
+//! refusals per second. A caller that retries immediately therefore causes little load.
 //!
 //! Even without limits, callers are [scheduled fairly](jeton_raft::ReplySink::caller).
 
@@ -32,31 +34,31 @@ use crate::resources::accounts::{Resource, UsageGuard, evict_if_full};
 pub use share::{Limit, LimitTarget};
 use share::{ReachedLimit, Share};
 
-/// Shortest time before a refusal is sent.
+/// The minimum delay before a rate-limited caller receives its refusal.
 pub(crate) const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 
 /// A caller's id for fair scheduling, and its share of the limits.
 #[derive(Default)]
 pub struct CallerShare {
-    /// Identical on all of the caller's connections. The node itself has the id 0.
+    /// The caller's id, which is the same on all of its connections. The node itself has the id 0.
     pub(crate) id: u64,
     share: Option<Arc<Share>>,
 }
 
-/// A refusal, and the time until which it is delayed.
+/// The failure for an operation that exceeds a limit, and the time at which to send it.
 #[derive(Debug)]
 pub(crate) struct LimitRefusal {
     pub(crate) failure: Failure,
     pub(crate) respond_at: Instant,
 }
 
-/// An operation that counts as in flight until this is dropped.
+/// Counts an operation as in flight for its caller and its tenant, until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct InFlightGuard {
     _guards: [Option<UsageGuard>; 2],
 }
 
-/// The shares of all identities, or of all tenants.
+/// The limits and current usage of either all identities or all tenants, by name.
 struct ShareTable {
     scope: &'static str,
     overrides: HashMap<String, Limit>,
@@ -64,19 +66,20 @@ struct ShareTable {
     by_name: Mutex<HashMap<String, Arc<Share>>>,
 }
 
-/// The limits that apply now.
+/// The currently configured limits, with the usage that is counted against them.
 struct ActiveLimits {
     entries: Vec<Limit>,
     identities: ShareTable,
     tenants: ShareTable,
 }
 
-/// The limits in force, and what each identity and tenant uses of them.
+/// Enforces the limits of identities and tenants on this node.
 pub struct Limits {
     active: ArcSwap<ActiveLimits>,
     id_hasher: RandomState,
-    /// Counts of refusals, and of operations near a limit, by limit.
+    /// Counts the refused operations for each limit.
     refused: Arc<Tally>,
+    /// Counts the operations that were accepted above 80 % of a limit.
     near_limit: Arc<Tally>,
 }
 
@@ -92,6 +95,7 @@ impl ShareTable {
         if let Some(share) = by_name.get(name) {
             return Some(Arc::clone(share));
         }
+
         let now = Instant::now();
         evict_if_full(&mut by_name, |share| Arc::strong_count(share) > 1 || share.is_in_use(now));
         let share = Arc::new(Share::new(self.scope, name, limit.clone()));
@@ -114,12 +118,14 @@ impl ActiveLimits {
                 None => shares.default_limit = Some(limit.clone()),
             }
         }
+
         Self { entries: entries.to_vec(), identities, tenants }
     }
 }
 
 impl Limits {
-    /// Creates the limits. Refusals and near misses are counted in these tallies.
+    /// Creates the limits from their settings. Refused operations are counted in `refused`, and
+    /// operations that are accepted above 80 % of a limit in `near_limit`.
     pub fn new(entries: &[Limit], refused: Arc<Tally>, near_limit: Arc<Tally>) -> Self {
         let active = ArcSwap::from_pointee(ActiveLimits::new(entries));
         Self { active, id_hasher: RandomState::new(), refused, near_limit }
@@ -127,7 +133,8 @@ impl Limits {
 
     /// Replaces the limits for new calls. Open streams keep the old ones.
     pub fn set(&self, entries: &[Limit]) {
-        // Unchanged limits keep their counts.
+        // Replacing the limits resets their usage counts, so do it only if the settings have
+        // changed.
         if self.active.load().entries != entries {
             self.active.store(Arc::new(ActiveLimits::new(entries)));
         }
@@ -135,6 +142,7 @@ impl Limits {
 
     /// Returns the id and share of the caller with this name.
     pub(crate) fn caller_share(&self, name: &str) -> CallerShare {
+        // Setting the lowest bit avoids the id 0, which belongs to the node itself.
         let id = self.id_hasher.hash_one(name) | 1;
         CallerShare { id, share: self.active.load().identities.get(name) }
     }
@@ -148,12 +156,13 @@ impl Limits {
         tenant: &str,
         is_revocation: bool,
     ) -> Result<Option<Arc<InFlightGuard>>, Box<LimitRefusal>> {
-        // A name that is too long is refused later, and must not be stored here.
+        // Don't store an overlong tenant name in the table. Validation refuses the request later.
         let tenant = Some(tenant).filter(|tenant| tenant.len() <= ID_BYTES_MAX);
         let tenant = tenant.and_then(|tenant| self.active.load().tenants.get(tenant));
         if caller_share.share.is_none() && tenant.is_none() {
             return Ok(None);
         }
+
         let now = Instant::now();
         let multiplier = if is_revocation { 2 } else { 1 };
         if let Some(share) =
@@ -161,6 +170,7 @@ impl Limits {
         {
             return Err(self.refuse(share, ReachedLimit::Connections, now));
         }
+
         let mut guards = [None, None];
         for (share, slot) in [&caller_share.share, &tenant].into_iter().zip(&mut guards) {
             let Some(share) = share else { continue };
@@ -169,10 +179,12 @@ impl Limits {
                 .map_err(|reached| self.refuse(share, reached, now))?;
             if let Some(reached) = near_limit {
                 self.near_limit.add(&format!("{}_{}", share.scope, reached.label()));
+                // `false` logs that the limit is near, and not that an operation was refused.
                 share.log(reached, false, now);
             }
             *slot = guard;
         }
+
         Ok(Some(Arc::new(InFlightGuard { _guards: guards })))
     }
 
@@ -186,13 +198,15 @@ impl Limits {
     }
 }
 
-/// Counts the connection against the identity's limit, once. Returns `false` beyond that limit.
+/// Counts a connection towards the identity's connection limit, unless it is already counted.
+/// Returns `false` if the connection would exceed the limit.
 fn try_use_connection(share: &Share, connection: &Mutex<Vec<UsageGuard>>) -> bool {
     let Some(max) = share.limit.connections else { return true };
     let mut guards = connection.lock();
     if guards.iter().any(|guard| guard.belongs_to(&share.account)) {
         return true;
     }
+
     let new_guard = share.account.try_acquire_one(Resource::Connections, max as usize);
     let is_allowed = new_guard.is_some();
     guards.extend(new_guard);
@@ -206,6 +220,7 @@ mod tests {
 
     const EVERY_IDENTITY: LimitTarget = LimitTarget::Identity(None);
 
+    /// Builds a limit in which 0 means unlimited.
     fn limit(target: LimitTarget, per_second: u32, in_flight: u32, connections: u32) -> Limit {
         let set = |limit: u32| Some(limit).filter(|limit| *limit > 0);
         let per_second = set(per_second);
@@ -228,18 +243,21 @@ mod tests {
         let web = limits.caller_share("web");
         let other = limits.caller_share("other");
         let enter = |caller_share| limits.try_acquire(caller_share, &connection, "acme", false);
+
         let admitted = (0..20).take_while(|_| enter(&web).is_ok()).count();
-        assert_eq!(admitted, 10, "a second's worth at once");
+        assert_eq!(admitted, 10, "a burst may use one second's allowance");
         let refusal = refusal_message(enter(&web));
         assert!(
             refusal.contains("\"web\" has reached its limit of 10 operations a second"),
             "{refusal}"
         );
-        assert!(enter(&other).is_ok(), "each has its own");
+        assert!(enter(&other).is_ok(), "each identity is limited separately");
+
         tokio::time::advance(Duration::from_millis(100)).await;
-        assert!(enter(&web).is_ok() && enter(&web).is_err(), "one in a tenth of a second");
+        assert!(enter(&web).is_ok() && enter(&web).is_err(), "100 ms refill one operation");
+
         let other_connection = limits.caller_share("web");
-        assert!(enter(&other_connection).is_err(), "it is the same one on every connection");
+        assert!(enter(&other_connection).is_err(), "all connections of an identity share its limit");
     }
 
     #[tokio::test(start_paused = true)]
@@ -252,17 +270,21 @@ mod tests {
         let other = limits.caller_share("other");
         let enter =
             |caller_share, tenant| limits.try_acquire(caller_share, &connection, tenant, false);
-        let first = enter(&web, "a").expect("room");
-        let _second = enter(&web, "a").expect("room");
+
+        let first = enter(&web, "a").expect("within the limits");
+        let _second = enter(&web, "a").expect("within the limits");
         assert!(refusal_message(enter(&web, "b")).contains("\"web\" has reached its limit of 2"));
-        let _third = enter(&other, "a").expect("room");
+
+        let _third = enter(&other, "a").expect("within the limits");
         assert!(
             refusal_message(enter(&other, "a")).contains("tenant \"a\" has reached its limit of 3")
         );
         assert!(enter(&other, "b").expect("no limit").is_none());
+
         drop(first);
-        let again = enter(&web, "a").expect("room again");
-        assert!(enter(&web, "b").is_err(), "what the tenant's limit refuses takes none of its own");
+        let again = enter(&web, "a").expect("an operation has finished");
+        assert!(enter(&web, "b").is_err(), "the identity is at its limit again");
+
         drop(again);
         assert!(enter(&web, "b").is_ok());
     }
@@ -273,16 +295,18 @@ mod tests {
             let limits = limits(&[limit(EVERY_IDENTITY, per_second, in_flight, 0)]);
             let connection = Mutex::default();
             let web = limits.caller_share("web");
+
             let mut guards = Vec::new();
             while let Ok(guard) = limits.try_acquire(&web, &connection, "a", false) {
                 guards.push(guard);
             }
             assert_eq!(guards.len(), 10);
+
             let mut revoked = Vec::new();
             while let Ok(guard) = limits.try_acquire(&web, &connection, "a", true) {
                 revoked.push(guard);
             }
-            assert!(revoked.len() >= 10, "{} more", revoked.len());
+            assert!(revoked.len() >= 10, "only {} revocations were accepted", revoked.len());
         }
     }
 
@@ -293,12 +317,15 @@ mod tests {
             let limits = limits(&[limit(tenant, per_second, in_flight, 0)]);
             let connection = Mutex::default();
             let web = limits.caller_share("web");
+
             let guards: Vec<_> =
                 (0..8).map(|_| limits.try_acquire(&web, &connection, "a", false)).collect();
             assert_eq!((limits.near_limit.total(), limits.refused.total()), (0, 0));
+
             let more: Vec<_> =
                 (0..2).map(|_| limits.try_acquire(&web, &connection, "a", false)).collect();
             assert_eq!((limits.near_limit.total(), limits.refused.total()), (2, 0));
+
             assert!(limits.try_acquire(&web, &connection, "a", false).is_err());
             assert_eq!(limits.refused.total(), 1);
             drop((guards, more));
@@ -313,7 +340,7 @@ mod tests {
         for number in 0..3 * TRACKED_CALLERS_MAX {
             limits
                 .try_acquire(&web, &connection, &number.to_string(), false)
-                .expect("its first one");
+                .expect("a tenant's first operation is accepted");
             assert!(limits.active.load().tenants.by_name.lock().len() <= TRACKED_CALLERS_MAX);
         }
     }
@@ -324,13 +351,14 @@ mod tests {
         let connection = Mutex::default();
         let web = limits.caller_share("web");
         let now = Instant::now();
-        limits.try_acquire(&web, &connection, "a", false).expect("the first one");
+        limits.try_acquire(&web, &connection, "a", false).expect("the first operation is accepted");
+
         let refusal_time =
             |_| limits.try_acquire(&web, &connection, "a", false).expect_err("too many").respond_at;
         let delays: Vec<_> = (0..9_000).map(refusal_time).map(|time| time - now).collect();
         assert_eq!(delays[0], REFUSAL_DELAY);
         assert_eq!(delays[500], REFUSAL_DELAY + Duration::from_millis(500));
-        assert_eq!(delays[8_999], Duration::from_secs(5), "but not for ever");
+        assert_eq!(delays[8_999], Duration::from_secs(5), "the delay is capped");
     }
 
     #[tokio::test]
@@ -341,16 +369,19 @@ mod tests {
         let enter = |name: &str, connection: &Mutex<_>| {
             limits.try_acquire(&limits.caller_share(name), connection, "a", false)
         };
+
         for _ in 0..3 {
-            assert!(enter("web", &first).is_ok(), "one is one");
+            assert!(enter("web", &first).is_ok(), "a connection is counted only once");
         }
+
         let web = limits.caller_share("web");
         assert!(
             refusal_message(limits.try_acquire(&web, &second, "a", false))
                 .contains("1 connections")
         );
         assert!(enter("other", &second).is_ok());
+
         drop(first);
-        assert!(limits.try_acquire(&web, &second, "a", false).is_ok(), "the other one was closed");
+        assert!(limits.try_acquire(&web, &second, "a", false).is_ok(), "the first connection was closed");
     }
 }

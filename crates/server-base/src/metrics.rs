@@ -6,8 +6,8 @@
 //!  node    ──▶ status     ─┘
 //! ```
 //!
-//! Operations only add to atomic cells. Everything that the node knows anyway is read when the page
-//! is requested.
+//! An operation only increments atomic counters. Values that the node already tracks, such as its
+//! Raft status, are read when the page is requested.
 
 mod latencies;
 pub mod list;
@@ -82,12 +82,14 @@ pub struct AuditCounters {
     pub(crate) lost: AtomicU64,
 }
 
-/// The certificate of a port, and whether its files contain a newer one that can't be used.
+/// A port's name, the certificate that it serves, and whether that certificate is stale because the
+/// newer one in its files can't be used.
 pub type ServedCertificate = (&'static str, Certificate, bool);
 
-/// The node's missing protections and served certificates.
+/// The node's security status: which protections, such as TLS, are off, and which certificates it
+/// serves.
 pub struct Protection {
-    /// Missing protections: a name for programs, and a description for people.
+    /// The protections that are off, each with its metric label and a description for operators.
     pub missing: Vec<(&'static str, &'static str)>,
     /// Returns the certificates that are served now.
     pub served_certificates: Box<dyn Fn() -> Vec<ServedCertificate> + Send + Sync>,
@@ -100,37 +102,39 @@ pub struct Metrics {
     pub started: UnixMs,
     pub operations: OperationCounters,
     pub latencies: Arc<Latencies>,
-    /// The time of the newest state that a backup from this node contains, in Unix milliseconds; 0:
-    /// there was no backup.
+    /// The Unix time in milliseconds up to which this node's latest backup contains all data, or 0
+    /// if there has been no backup.
     pub backup_ms: AtomicU64,
-    /// When this node last restored a backup as a trial, in Unix milliseconds; 0: never.
+    /// The Unix time in milliseconds of this node's last trial restore of a backup, or 0 if none.
     pub backup_trial_ms: AtomicU64,
     /// Current problems with this node's scheduled backups.
     pub backup_troubles: Mutex<Vec<Trouble>>,
-    /// The limit of client connections, and what their callers use. Set when the port is served.
+    /// The client port's connection limit, which also tracks resource usage. Set when the port
+    /// opens.
     pub limit: OnceLock<Arc<ConnectionLimit>>,
     /// The node's missing protections and certificates. Set at startup.
     pub protection: OnceLock<Protection>,
     pub http: HttpResponses,
     pub audit: Arc<AuditCounters>,
     pub events: Arc<Tally>,
-    /// Operations that limits refused, and operations near a limit.
+    /// Counts the operations that were refused because of an identity's or tenant's limits.
     pub limited: Arc<Tally>,
+    /// Counts the operations that were accepted above 80 % of a limit.
     pub near_limit: Arc<Tally>,
     pub over_limit: Arc<OverLimitCounters>,
     pub watching: Arc<WatchMetrics>,
-    /// Results of calls to receivers.
+    /// Counts the pushes of events to Shared Signals receivers, by result.
     pub signals: Tally,
     /// Events that receivers refused, by reason.
     pub signals_refused: Tally,
     pub redis: RedisCommands,
     pub traffic: traffic::Traffic,
     pub logins: Arc<LoginCounts>,
-    /// Events that are missing in the history of logins.
+    /// The number of events that could not be recorded in the history of logins.
     pub login_events_lost: Arc<AtomicU64>,
     /// Spans that did not reach the collector of traces.
     pub spans_lost: Arc<AtomicU64>,
-    /// Whether a Redis client has sent a password although nothing checks it.
+    /// Whether a Redis client has sent a password while access control is off.
     pub has_unchecked_password: AtomicBool,
     /// Whether a Redis client fell back to the default tenant because its user name is not a
     /// tenant.
@@ -152,8 +156,9 @@ impl Metrics {
             .collect()
     }
 
-    /// Warns once that a Redis client's user name is not a tenant. The name isn't logged, because
-    /// it is the password if the URL lacks its colon.
+    /// Warns once that a Redis client's user name is not a tenant. The name is not logged, because
+    /// it may be a password: a URL that lacks the colon in `redis://:password@host` sends it as the
+    /// user name.
     pub fn report_unknown_redis_user(&self, from: Option<std::net::SocketAddr>) {
         if !self.has_unknown_redis_user.swap(true, Ordering::Relaxed) {
             let (what, message) = UNKNOWN_REDIS_USER;
@@ -176,11 +181,13 @@ impl Metrics {
             &list::UNPROTECTED,
             self.missing_protections().iter().map(|(what, _)| (what, 1)),
         );
+
         let served = (protection.served_certificates)();
         let expiries = served.iter().map(|(port, certificate, _)| (port, certificate.not_after));
         page.labeled(&list::CERTIFICATE_END, expiries);
         let stale = served.iter().map(|(port, _, stale)| (port, u8::from(*stale)));
         page.labeled(&list::CERTIFICATE_STALE, stale);
+
         page.header(&list::CERTIFICATE);
         for (port, certificate, _) in &served {
             page.sample(&list::CERTIFICATE, &[port, &certificate.fingerprint], 1);
@@ -194,32 +201,38 @@ impl Metrics {
         page.scalar(&list::START_TIME, self.started.0 as f64 / 1_000.0);
         page.scalar(&list::READY, u8::from(status.ready()));
         status::problems(&mut page, &status.problems);
+
         self.operations.render(&mut page);
         self.latencies.render(&mut page);
         let limit = self.limit.get();
         let usage = |resource| limit.map_or(0, |limit| limit.node.usage(resource));
         page.scalar(&list::OUTSTANDING, usage(Resource::Operations));
         self.http.render(&mut page);
+
         self.limited.render(&mut page, &list::LIMITED);
         self.near_limit.render(&mut page, &list::NEAR_LIMIT);
         self.over_limit.render(&mut page, include_names);
         self.signals.render(&mut page, &list::SIGNALS);
         self.signals_refused.render(&mut page, &list::SIGNALS_REFUSED);
         self.redis.render(&mut page);
+
         let lines = [("written", &self.audit.written), ("lost", &self.audit.lost)];
         let lines = lines.map(|(result, count)| (result, count.load(Ordering::Relaxed)));
         page.labeled(&list::AUDIT_LINES, lines);
         let lost = self.login_events_lost.load(Ordering::Relaxed);
         page.scalar(&list::LOGIN_EVENTS_LOST, lost);
         page.scalar(&list::SPANS_LOST, self.spans_lost.load(Ordering::Relaxed));
+
         page.scalar(&list::CONNECTIONS, usage(Resource::Connections));
         page.scalar(&list::CONNECTIONS_OVER_LIMIT, limit.map_or(0, |limit| limit.excess()));
         page.scalar(&list::CONNECTIONS_ACCEPTED, limit.map_or(0, |limit| limit.accepted()));
+
         self.render_protection(&mut page);
         self.watching.render(&mut page);
         self.events.render(&mut page, &list::EVENTS);
         logins::render(&mut page, self.logins.newest().as_deref(), include_names);
         status::render(&mut page, status);
+
         let time = |ms: &AtomicU64| Some(ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0);
         let seconds = |ms: u64| ms as f64 / 1_000.0;
         page.optional(&list::BACKUP_TIME, time(&self.backup_ms).map(seconds));

@@ -21,7 +21,7 @@ use crate::services::feed::{Feed, Feeds};
 
 /// The parts of a started node that all protocols share. It has no state of its own.
 pub struct Services {
-    /// For reads. Commands are proposed by the permits of `admission`.
+    /// The Raft node, for reads only. To propose a command, get a permit from `admission`.
     pub node: Node,
     pub admission: Admission,
     pub access: Arc<Access>,
@@ -29,13 +29,13 @@ pub struct Services {
     /// The total resource usage of all callers.
     pub account: Arc<Account>,
     pub read_pacer: Arc<ReadPacer>,
-    /// The feeds that are watched on this node.
+    /// The revocation feeds that callers are watching on this node.
     pub feeds: Arc<Feeds>,
     /// The history of logins, if this node keeps one.
     pub history: Option<Arc<History>>,
     /// Threads for CPU-bound work: signatures and status lists.
     pub threads: Threads,
-    /// Turns true when streams must end.
+    /// Becomes `true` at shutdown, when open streams must end.
     pub closing: watch::Receiver<bool>,
 }
 
@@ -45,7 +45,7 @@ impl Services {
         self.account.acquire(Resource::Operations, operations)
     }
 
-    /// Number of operations of all connections that wait for a response.
+    /// Returns the number of operations, on all connections, that wait for their response.
     pub fn outstanding(&self) -> usize {
         self.account.usage(Resource::Operations)
     }
@@ -61,12 +61,14 @@ impl Services {
         feed.map_err(|error| state_unreadable(&error))
     }
 
-    /// Returns the node's status, plus the problems that only the server knows.
+    /// Returns the Raft node's status, with added problems if the server is draining or is over its
+    /// connection limit.
     pub fn status(&self) -> Status {
         let mut status = self.node.status();
         if self.admission.is_draining() && !status.problems.contains(&Problem::Stopping) {
             status.problems.insert(0, Problem::Stopping);
         }
+
         let exceeded = self.metrics.limit.get().and_then(|limit| limit.exceeded());
         let exhausted = |connections_max| Problem::ConnectionsExhausted { connections_max };
         status.problems.extend(exceeded.map(exhausted));

@@ -5,9 +5,9 @@
 //!  JSON ──parse──▶ bytes ──prost──▶ message        message ──prost──▶ bytes ──print──▶ JSON
 //! ```
 //!
-//! There is no intermediate value with dynamic types: creating one costs more than everything else
-//! that a node does for a call. Tests compare both directions with `prost-reflect`, which works
-//! that way.
+//! The conversion builds no dynamically typed intermediate value, because creating such a value
+//! costs more than everything else that a node does for a call. The tests compare both directions
+//! with `prost-reflect`, which does build one.
 
 mod field_names;
 mod parse;
@@ -28,13 +28,13 @@ const API_PREFIX: &str = "jeton.";
 /// Maximum number of fields in a message: the width of the parser's bit set of seen fields.
 const FIELDS_MAX: usize = 128;
 
-/// All messages of the API.
+/// The schemas of all messages of the API, built on first use.
 static TABLES: LazyLock<Tables> = LazyLock::new(|| Tables::new(&API));
 
 struct Tables {
     schemas: Vec<MessageSchema>,
     by_name: HashMap<String, usize>,
-    /// JSON names of the fields that are named differently in the `.proto` files.
+    /// Maps a field's name in the `.proto` files to its JSON name, if the two names differ.
     json_names: HashMap<String, String>,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct MessageSchema {
 
 struct Field {
     number: u32,
-    /// The JSON name, in quotes and with its colon.
+    /// The field's JSON key, ready for printing with quotes and colon, such as `"familyId":`.
     label: String,
     repeated: bool,
     /// Whether the field may be absent. Other fields are printed even if they are 0 or empty.
@@ -75,7 +75,7 @@ enum Kind {
 }
 
 struct Enum {
-    /// The JSON names by number, in quotes.
+    /// Maps each variant's number to its name, already enclosed in quotes for printing as JSON.
     names: HashMap<i32, String>,
     numbers: HashMap<String, i32>,
 }
@@ -86,7 +86,7 @@ struct Enum {
 /// If the API has no such message.
 pub(super) fn schema(name: &str) -> &'static MessageSchema {
     let index = TABLES.by_name.get(name);
-    &TABLES.schemas[*index.expect("the name is one of a descriptor")]
+    &TABLES.schemas[*index.expect("the API has a message with this name")]
 }
 
 impl Tables {
@@ -99,13 +99,16 @@ impl Tables {
             .zip(0..)
             .map(|(message, index)| (message.full_name().to_owned(), index))
             .collect();
+
         let schemas =
             messages.iter().map(|message| MessageSchema::new(message, &by_name)).collect();
+
         let fields = messages.iter().flat_map(MessageDescriptor::fields);
         let json_names = fields
             .filter(|field| field.name() != field.json_name())
             .map(|field| (field.name().to_owned(), field.json_name().to_owned()))
             .collect();
+
         Self { schemas, by_name, json_names }
     }
 }
@@ -115,6 +118,7 @@ impl MessageSchema {
         let mut fields: Vec<_> = message.fields().collect();
         fields.sort_by_key(FieldDescriptor::number);
         assert!(fields.len() <= FIELDS_MAX, "{} has too many fields", message.full_name());
+
         let by_name = fields.iter().zip(0..).flat_map(|(field, index)| {
             [(field.json_name().to_owned(), index), (field.name().to_owned(), index)]
         });
@@ -125,12 +129,13 @@ impl MessageSchema {
         }
     }
 
-    /// Returns the index of the field with this number. Newer versions may send unknown numbers.
+    /// Returns the index of the field with this protobuf field number, or `None` if there is no
+    /// such field. That happens when a newer release sends a field that it has added.
     fn field_index(&self, number: u32) -> Option<usize> {
         self.fields.binary_search_by_key(&number, |field| field.number).ok()
     }
 
-    /// The message's full name.
+    /// Returns the message's full name, such as `jeton.v1.Operation`.
     pub(super) fn name(&self) -> &str {
         &self.name
     }
@@ -147,6 +152,7 @@ impl Field {
         use prost_reflect::Kind as ProtoKind;
         let oneof = field.containing_oneof();
         let oneofs = field.parent_message().oneofs().collect::<Vec<_>>();
+
         let kind = match field.kind() {
             ProtoKind::Message(entry) if entry.is_map_entry() => {
                 let value = entry.map_entry_value_field().kind();
@@ -162,8 +168,9 @@ impl Field {
             ProtoKind::Sint64 => Kind::Sint64,
             ProtoKind::String => Kind::Text,
             ProtoKind::Bytes => Kind::Bytes,
-            other => panic!("{}: {other:?} is not known here", field.full_name()),
+            other => panic!("{}: {other:?} is not supported in JSON", field.full_name()),
         };
+
         Self {
             number: field.number(),
             label: format!("\"{}\":", field.json_name()),

@@ -1,5 +1,6 @@
-//! Looks up identities by certificate or key, in a copy of the cluster's identities. The copy is
-//! renewed when a counter in the state has changed, so a lookup costs one read of a row in memory.
+//! Looks up identities by certificate or API key, in a cached index of the cluster's identities.
+//! The state counts changes to identities, and the index is rebuilt when that counter has changed.
+//! A lookup therefore reads only one row, from memory.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -23,7 +24,7 @@ pub(crate) struct Credentials<'c> {
     pub(crate) has_unencrypted_key: bool,
 }
 
-/// The identity that the leader returned for a caller; `None`: the leader doesn't know it.
+/// The identity that the leader returned for a caller, or `None` if the credentials match none.
 pub(super) type LeaderResponse = Option<CallerIdentity>;
 
 /// The name and grants of an authenticated caller.
@@ -69,9 +70,11 @@ impl Directory {
         self.node.get()
     }
 
+    /// Returns the index of identities, after rebuilding it if any identity has changed.
     fn current_index(&self) -> Result<Arc<IdentityIndex>, Failure> {
         let Some(node) = self.node.get() else { return Ok(self.index.load_full()) };
         let index = self.index.load_full();
+
         let fresh = node.view(|rows, _| {
             let changes = identity::change_count(rows)?;
             if changes == index.changes {
@@ -82,6 +85,7 @@ impl Directory {
         let Some((changes, identities)) = fresh.map_err(|error| state_unreadable(&error))? else {
             return Ok(index);
         };
+
         let mut index = IdentityIndex { changes, ..IdentityIndex::default() };
         for (name, row) in identities {
             let name = Arc::from(name.as_str());
@@ -94,6 +98,7 @@ impl Directory {
                 index.by_key.insert(key.hash, (identity.clone(), key.ends_at));
             }
         }
+
         let index = Arc::new(index);
         self.index.store(Arc::clone(&index));
         Ok(index)
@@ -119,17 +124,19 @@ impl Directory {
         let index = self.current_index()?;
         let now = self.clock.wall();
         let certificate = self.valid_certificate(credentials);
+
         let mut names = certificate.iter().flat_map(|certificate| certificate.names.all());
         let identity = match from_leader {
             Some(from_leader) => from_leader.as_ref(),
             None => names.find_map(|name| index.by_certificate.get(name)),
         };
+
         let operators = self.operators.load();
         let operator = certificate
             .and_then(|certificate| operators.iter().find(|name| certificate.names.has(name)));
         match (identity, operator) {
-            // Settings take precedence over the cluster's state. Otherwise one change there could
-            // lock out all operators.
+            // An operator named in the settings has the operator role, whatever the cluster's state
+            // contains. Otherwise one change to the state could lock out all operators.
             (identity, Some(operator)) => {
                 let name = identity
                     .map_or_else(|| Arc::from(&**operator), |certificate| certificate.name.clone());
@@ -141,6 +148,8 @@ impl Directory {
             (Some(identity), None) => return Ok(identity.clone()),
             (None, None) => {}
         }
+
+        // No certificate matched, so try the API key, unless the leader has already checked it.
         let key = credentials.key.filter(|_| from_leader.is_none());
         let by_key = key.and_then(|key| index.by_key.get(&key));
         if let Some((identity, ends_at)) = by_key
@@ -148,6 +157,7 @@ impl Directory {
         {
             return Ok(identity.clone());
         }
+
         Err(unauthenticated_failure(credentials, certificate, by_key.is_some()))
     }
 }
@@ -177,5 +187,6 @@ fn unauthenticated_failure(
     } else {
         "this cluster has access control: send a client certificate or an API key".to_owned()
     };
+
     Failure::new(Code::Unauthenticated, reason::UNAUTHENTICATED, message).not_executed()
 }

@@ -22,7 +22,8 @@ use crate::calls::relay;
 /// Timeout for the leader's response, after which this node falls back to its own rows.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Requests a caller's identity from the leader. Returns `None` without a usable response.
+/// Requests a caller's identity from the leader. Returns `None` if there is no usable response, and
+/// `Some(None)` if the leader doesn't know the credentials.
 pub(super) async fn request_identity(
     node: &Node,
     credentials: &Credentials<'_>,
@@ -35,12 +36,13 @@ pub(super) async fn request_identity(
         keys: credentials.key.map(key).into_iter().collect(),
         ..Default::default()
     };
+
     // Ignore the call's deadline: the caller could choose a short one to abort the lookup.
     let deadline = Instant::now() + LOOKUP_TIMEOUT;
     match relay::call_leader(node, WhoAmIRequest::PATH, &request.encode_to_vec(), deadline).await? {
         Ok(caller) => {
             let caller: WhoAmIResponse = decode_message(caller).ok()?;
-            // Without a name, access control is off at the leader.
+            // An empty name means that access control is off at the leader.
             let name = Some(caller.name).filter(|name| !name.is_empty())?;
             let grants = identity::grants(&caller.grants).ok()?;
             Some(Some(CallerIdentity { name: name.into(), grants: grants.into() }))
@@ -56,23 +58,26 @@ pub async fn handle_identity_request(
     deadline: Instant,
 ) -> Result<Bytes, Failure> {
     let request: Identity = decode_message(request)?;
-    // URIs contain colons, DNS names don't.
+
+    // Rebuild the certificate from its list of names. URIs contain a colon, and DNS names don't.
     let (uris, dns) = request.certificates.into_iter().partition(|name| name.contains(':'));
     let certificate = Certificate {
         names: Names { uris, dns, ips: Vec::new() },
         not_before: 0,
-        // The other node has checked the expiry.
+        // The requesting node has already checked that the certificate has not expired.
         not_after: u64::MAX,
         allows_server_auth: false,
         fingerprint: String::new(),
         ids: Vec::new(),
     };
+
     let hash = request.keys.first().and_then(|key| key.sha256[..].try_into().ok());
     let credentials = Credentials {
         certificate: Some(&certificate),
         key: hash.map(KeyHash),
         has_unencrypted_key: false,
     };
+
     Ok(who_am_i_response(access.find(&credentials, deadline).await?).encode_to_vec().into())
 }
 

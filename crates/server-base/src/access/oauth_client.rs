@@ -6,14 +6,14 @@ use jeton_wire::Failure;
 
 use super::denied;
 
-/// What an OAuth client may do. Clients have no roles.
+/// A permission of an OAuth client. OAuth clients have these rights instead of roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientRight {
     Revoke,
     /// Revoke the tokens of other clients, too.
     RevokeAny,
     Introspect,
-    /// Read and poll its streams of Shared Signals.
+    /// Read and poll the client's own Shared Signals streams.
     ReadStreams,
     /// Create, change and delete the client's streams.
     ManageStreams,
@@ -22,7 +22,7 @@ pub enum ClientRight {
 /// An authenticated OAuth client and its rights.
 #[derive(Clone)]
 pub struct AuthenticatedClient {
-    /// `tenant/client`, as limits and the audit log name it.
+    /// The client's name for rate limits and the audit log, in the form `tenant/client`.
     pub name: Arc<str>,
     pub rights: Vec<ClientRight>,
 }

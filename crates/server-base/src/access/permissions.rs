@@ -12,28 +12,28 @@ use jeton_core::ids::TenantId;
 pub(super) enum Permission {
     /// No identity is required.
     Public,
-    /// Any known identity.
+    /// The caller needs a known identity, but no particular role.
     Authenticated,
-    /// One of these roles, in the request's tenant.
+    /// The caller needs one of these roles in the request's tenant.
     InTenant(&'static [Role]),
-    /// One of these roles, for the whole cluster.
+    /// The caller needs one of these roles for the whole cluster.
     ClusterWide(&'static [Role]),
 }
 
 use Permission::{Authenticated, ClusterWide, InTenant, Public};
 use Role::{Auditor, AuthServer, Backup, Operator, ResourceServer, Support};
 
-/// All methods for a tenant's tokens, sessions, records and locks.
+/// Permission to use all methods for a tenant's tokens, sessions, records and locks.
 const AUTH: Permission = InTenant(&[AuthServer]);
-/// Listings and counts, which omit the secrets that callers store.
+/// Permission to list and count. The responses omit the secrets that callers have stored.
 const LIST: Permission = InTenant(&[AuthServer, Auditor]);
-/// Finds users and their logins.
+/// Permission to search for users and their logins.
 const FIND_LOGINS: Permission = InTenant(&[AuthServer, Auditor, Support]);
-/// Ends logins of a user.
+/// Permission to revoke a user's logins.
 const END_LOGINS: Permission = InTenant(&[AuthServer, Support]);
-/// Checks whether access tokens may be used.
+/// Permission to check whether access tokens may be used.
 pub(super) const CHECK_ACCESS: Permission = InTenant(&[AuthServer, ResourceServer]);
-/// Reads the settings of a tenant.
+/// Permission to read a tenant's settings.
 const READ_SETTINGS: Permission = InTenant(&[AuthServer, Auditor, Operator]);
 const OPERATE: Permission = ClusterWide(&[Operator]);
 
@@ -60,7 +60,7 @@ const METHODS: &[(&str, Permission)] = &[
     ("/jeton.v1.RevocationService/Suspend", AUTH),
     ("/jeton.v1.RevocationService/Resume", AUTH),
     ("/jeton.v1.RevocationService/RequireReauthentication", AUTH),
-    // Its request names positions, and no tenant.
+    // This request contains positions but no tenant, so the role in any tenant is enough.
     ("/jeton.v1.RevocationService/WaitForAll", AUTH),
     ("/jeton.v1.RevocationService/GetRevocation", FIND_LOGINS),
     ("/jeton.v1.RevocationService/CheckAccess", CHECK_ACCESS),
@@ -91,7 +91,7 @@ const METHODS: &[(&str, Permission)] = &[
     ("/jeton.v1.SubjectService/EraseSubject", AUTH),
     ("/jeton.v1.SubjectService/GetLoginHistory", FIND_LOGINS),
     ("/jeton.v1.TransactionService/Transact", AUTH),
-    // Each of its operations is checked separately.
+    // Each operation in the pipeline is checked separately.
     ("/jeton.v1.PipelineService/Pipeline", Authenticated),
     ("/jeton.v1.WatchService/Watch", CHECK_ACCESS),
     ("/jeton.v1.WatchService/SnapshotRevocations", CHECK_ACCESS),
@@ -141,7 +141,8 @@ const METHODS: &[(&str, Permission)] = &[
     // Load balancers and orchestrators present no credentials.
     ("/grpc.health.v1.Health/Check", Public),
     ("/grpc.health.v1.Health/Watch", Public),
-    // Served over HTTP only. OAuth's paths and probes are answered before this check.
+    // This path is served over HTTP only. The OAuth endpoints and the health probes need no entry,
+    // because they are handled before permissions are checked.
     ("/metrics", Authenticated),
     // Streams of Shared Signals.
     ("/ssf", CHECK_ACCESS),
@@ -165,6 +166,7 @@ impl Permission {
             (Some(granted), Some(requested)) => granted == requested,
             _ => true,
         };
+
         match self {
             Public | Authenticated => true,
             InTenant(roles) => {
@@ -205,6 +207,7 @@ mod tests {
                 methods.map(move |method| format!("/{name}/{method}")).collect::<Vec<_>>()
             })
             .collect();
+
         let health = ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
         methods.extend(
             health
@@ -214,6 +217,7 @@ mod tests {
                 .map(str::to_owned),
         );
         methods.sort();
+
         let mut paths: Vec<&str> = METHODS.iter().map(|(path, _)| *path).collect();
         paths.sort_unstable();
         assert_eq!(paths, methods);
@@ -226,6 +230,7 @@ mod tests {
                 [$(Kind::$name),*]
             };
         }
+
         for part in jeton_wire::operations!(parts) {
             let (Some(InTenant(part)), Some(InTenant(transaction_roles))) =
                 (for_method(part.path()), for_method(Kind::Transact.path()))

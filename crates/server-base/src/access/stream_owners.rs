@@ -1,8 +1,9 @@
 //! Whether the owner of a stream of Shared Signals may still receive its events.
 //!
-//! A push has no caller whose permission could be checked, so the stream's owner is checked in the
-//! state instead. That holds from the position of a removal on, also if the node that handled the
-//! removal crashed before it had disabled the streams, and for streams that older releases left.
+//! When the cluster pushes an event, there is no caller whose permission could be checked, so the
+//! stream's owner is looked up in the state instead. Delivery thus stops at the position where the
+//! owner was removed. This works even if the node that handled the removal crashed before it
+//! disabled the owner's streams, and for streams that older releases left enabled.
 
 use jeton_core::identity;
 use jeton_core::ids::{IdentityName, StreamId, TenantId};
@@ -11,8 +12,9 @@ use jeton_core::tables::{ReadTables, TablesError};
 
 use super::permissions::CHECK_ACCESS;
 
-/// Whether a stream must deliver nothing, because it depends on an owner that is removed or
-/// suspended, or has lost the permission to create it.
+/// Returns whether the stream must stop delivering events because of its owner: the owner was
+/// removed or suspended, or no longer has the permission to create the stream. Returns `false` for
+/// a stream that doesn't depend on its owner.
 pub fn has_owner_lost_access(
     rows: &dyn ReadTables,
     tenant: &TenantId,
@@ -22,9 +24,12 @@ pub fn has_owner_lost_access(
     if !stream.depends_on_owner(id) {
         return Ok(false);
     }
+
     if let Some(client) = stream.owner.strip_prefix(Stream::CLIENT_OWNER_PREFIX) {
         return stream::is_client_suspended(rows, tenant, client);
     }
+
+    // The owner is an identity. An invalid name can't belong to one, so it has no access.
     let Ok(name) = IdentityName::new(&stream.owner) else { return Ok(true) };
     let owner = identity::get(rows, &name)?;
     Ok(!owner.is_some_and(|owner| CHECK_ACCESS.is_met_by(&owner.identity.grants, Some(tenant))))

@@ -21,17 +21,18 @@ const SERVED_WHILE_DRAINING: [&str; 6] = [
 /// How an action counts towards the limits of its caller and its tenant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LimitPolicy {
-    /// Not counted: operators' calls, streams, and calls whose operations count individually.
+    /// The action is exempt from the limits. This applies to operators' calls, to streams, and to
+    /// calls whose operations are counted individually.
     Never,
     Always,
-    /// Counted, but accepted up to twice each limit.
+    /// The action counts towards the limits, but is refused only at twice their configured values.
     AsRevocation,
 }
 
 /// Describes a request for admission: its permission, limits and auditing.
 #[derive(Debug, Clone, Copy)]
 pub struct Action {
-    /// The key into the permission table.
+    /// The method's path, under which the permission table lists it.
     pub(super) method: &'static str,
     pub(super) required_client_right: Option<ClientRight>,
     pub(super) limit_policy: LimitPolicy,
@@ -49,7 +50,8 @@ impl Action {
         Self { method, required_client_right, limit_policy, audited_as, is_served_while_draining }
     }
 
-    /// Creates the action for an operation. It is audited if it ends logins or lifts a suspension.
+    /// Creates the action for an operation. The action is audited if the operation revokes or
+    /// suspends logins, or lifts a suspension.
     pub(crate) fn operation(request: &Request, caller: &Caller) -> Self {
         let kind = Kind::from_request(request);
         let is_revocation = matches!(
@@ -66,6 +68,7 @@ impl Action {
             agrees_with_core(request, is_revocation),
             "core classifies {kind:?} differently"
         );
+
         let is_audited = match request {
             Request::Resume(_) => true,
             Request::Transact(transaction) => {
@@ -75,6 +78,7 @@ impl Action {
             Request::DeleteRecord(_) => caller.is_revocation,
             _ => is_revocation,
         };
+
         Self {
             method: match request {
                 Request::RevokeWhere(revocation) if revocation.subject.is_empty() => {
@@ -114,12 +118,14 @@ impl Action {
     }
 }
 
-/// Whether this module and [`CoreOperation::is_revocation`] agree on a request and its parts.
-/// Admission precedes decoding, so it needs its own list. Debug builds check each request.
+/// Returns whether this module and [`CoreOperation::is_revocation`] agree on whether a request, or
+/// each part of a transaction, is a revocation. Admission runs before the request is decoded, so it
+/// has its own list of revocations. Debug builds compare the two for every request.
 fn agrees_with_core(request: &Request, is_revocation: bool) -> bool {
     let Ok(CheckedRequest::Write(write)) = operation::decode(Some(request.clone())) else {
         return true;
     };
+
     match (request, &write.command.operation) {
         (Request::Transact(sent), CoreOperation::Transact(decoded)) => {
             let parts = decoded.then.iter().chain(&decoded.otherwise);
@@ -130,7 +136,7 @@ fn agrees_with_core(request: &Request, is_revocation: bool) -> bool {
     }
 }
 
-/// Whether a part of a transaction ends a login.
+/// Returns whether an operation within a transaction revokes a family or a session.
 pub(super) fn ends_login(part: &TransactOperation) -> bool {
     use transact_operation::Operation;
     matches!(part.operation, Some(Operation::RevokeFamily(_) | Operation::EndSession(_)))

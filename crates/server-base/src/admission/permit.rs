@@ -17,13 +17,14 @@ use crate::calls::failures::{self, not_found_failure};
 use crate::limits::InFlightGuard;
 use crate::traces::context::Trace;
 
-/// Actions that are as frequent as logouts. Under load their audit lines are aggregated, so that a
-/// caller can't crowd out other lines.
+/// Audited actions that ordinary logouts cause, and that can therefore be very frequent. Under load
+/// their audit lines are aggregated, so that a caller can't crowd out other lines.
 const HIGH_VOLUME_ACTIONS: [&str; 6] =
     ["RevokeFamily", "RevokeToken", "RevokeAccessToken", "EndSession", "DeleteRecord", "Transact"];
 
-/// An action that was admitted. It counts as in flight until the last clone is dropped. If it
-/// belongs in the audit log, each command that it proposes gets a line.
+/// Proof that an action was admitted. The action counts as in flight until the last clone of its
+/// permit is dropped. If the action is audited, every command that is proposed through the permit
+/// is written to the audit log.
 #[derive(Clone)]
 pub struct Permit {
     /// The caller's id for fair scheduling.
@@ -61,12 +62,15 @@ impl Permit {
     /// Sets the audit line's request and trace from an operation.
     pub(crate) fn describe_operation(&self, request: &Request, traceparent: &str) {
         let Some(entry) = &self.entry else { return };
+
         let mut request = request.clone();
+        // Log only the parts of a transaction that revoke a login.
         if let Request::Transact(transaction) = &mut request {
             transaction.compare.clear();
             transaction.then.retain(ends_login);
             transaction.otherwise.retain(ends_login);
         }
+
         let mut details = entry.details.lock();
         details.request = audit::operation_to_json(request);
         details.trace = Trace::parse(traceparent);
@@ -78,6 +82,7 @@ impl Permit {
         if let Some(entry) = &self.entry {
             entry.details.lock().result = Some(ProposalResult::Unknown);
         }
+
         let Submission { command, received_at, deadline, tag, sink } = submission;
         node.submit(command, received_at, deadline, tag, sink);
     }
@@ -91,17 +96,21 @@ impl Permit {
     /// Writes the outcome of a submitted command to the audit log.
     pub(crate) fn record_reply(&self, result: &Result<Reply, ProposeError>) {
         let Some(entry) = &self.entry else { return };
+
         let mut details = entry.details.lock();
         details.position = result.as_ref().ok().map(|reply| reply.position.0);
         details.result = match result.as_ref().map(|reply| &reply.outcome) {
-            // Nothing was revoked. Anyone who knows a public client's id could cause such lines.
+            // Write no line if nothing was revoked. Otherwise anyone who knows a public client's id
+            // could flood the audit log.
             Ok(Ok(Done::NothingToRevoke)) => None,
             Ok(Ok(Done::KeysRan(ran))) if ran.answers.is_none() => None,
             Ok(Ok(_)) => Some(ProposalResult::Done),
             Ok(Err(refused)) => Some(ProposalResult::Failed(refusal::failure(refused.clone()))),
             Err(error) => Some(ProposalResult::Failed(failures::from_propose_error(error, None))),
         };
-        // Callers retry after these errors, so only the last attempt is logged.
+
+        // The command may be retried after these two errors, so the line is not written yet. Only
+        // the last attempt is logged.
         if !matches!(
             result,
             Err(ProposeError::NotProposed { .. } | ProposeError::BeyondLevel { .. })
@@ -136,7 +145,8 @@ impl Permit {
         result.map_err(|error| failures::from_propose_error(&error, failures::leader_address(node)))
     }
 
-    /// Checks and proposes a command. A refusal becomes a failure.
+    /// Validates and proposes a command, and returns its result. A refusal by the state machine is
+    /// returned as a [`Failure`].
     pub async fn execute(
         &self,
         node: &Node,
@@ -145,14 +155,14 @@ impl Permit {
     ) -> Result<Done, Failure> {
         command.operation.check()?;
         self.propose(node, command, deadline).await?.outcome.map_err(|refused| match refused {
-            // The default message is about tokens.
+            // The default message for `NotFound` refers to tokens, which would be misleading here.
             Refusal::NotFound => not_found_failure("this name does not exist: nothing was changed"),
             refused => refusal::failure(refused),
         })
     }
 
-    /// Checks and proposes an operation that has no tenant or request id. A refusal becomes a
-    /// failure.
+    /// Validates and proposes an operation that has no tenant or request id, and returns its
+    /// result. A refusal by the state machine is returned as a [`Failure`].
     pub async fn execute_operation(
         &self,
         node: &Node,
@@ -174,7 +184,7 @@ impl Permit {
             | Done::OauthClientSet { version }
             | Done::IssuerSet { version }
             | Done::StreamSet { version } => Ok(version),
-            _ => Err(reply::internal_error("a change was answered as something else")),
+            _ => Err(reply::internal_error("an update got an unexpected kind of reply")),
         }
     }
 }
@@ -204,7 +214,8 @@ struct AuditDetails {
     request: Option<Value>,
     trace: Option<Trace>,
     position: Option<u64>,
-    /// `None`: nothing was proposed, there was nothing to do, or the line is written already.
+    /// The outcome that still has to be logged. It is `None` if no command was proposed, if the
+    /// command had no effect, or if the line has already been written.
     result: Option<ProposalResult>,
 }
 
@@ -233,6 +244,7 @@ impl AuditEntry {
             Some(ProposalResult::Failed(failure)) => audit::failure_outcome(failure),
             Some(ProposalResult::Unknown) => Outcome::Unknown,
         };
+
         let actor = Actor { trace: trace.or(self.actor.trace), ..self.actor.clone() };
         let tenant = self.tenant.as_deref();
         let request = request.as_ref();
@@ -243,6 +255,7 @@ impl AuditEntry {
             position,
             ..AuditEvent::new(&actor, self.action, outcome)
         };
+
         if HIGH_VOLUME_ACTIONS.contains(&self.action) {
             self.audit.record_logout(&event)
         } else {

@@ -5,25 +5,28 @@
 //!  └──────────────── bytes covered by the MAC ──────────────────────────────┘
 //! ```
 //!
-//! A full file is renamed to the next free number, `audit.jsonl.000001`, and a new one is begun.
-//! The key is stored in the data directory. The cluster gets a copy, and keeps it when the node is
-//! gone.
+//! A full file is rotated: it is renamed with the next free number, as in `audit.jsonl.000001`, and
+//! a new file is started. The MAC key is stored in the data directory. The cluster stores a copy of
+//! the key, so that the log can be verified after the node is gone.
 //!
-//! Each batch of lines is written to the end of the file that has the log's name at that time: an
-//! operator or a program may have replaced or shortened it. A crash leaves behind
+//! The file is reopened by its path for each batch of lines, because an operator or another program
+//! may have replaced or truncated it. The log recovers from a crash as follows:
 //!
-//! - after a new key was written, before its first line: an unused key. The next start creates
-//!   another one;
-//! - while lines were written: some of them. If the last one is incomplete, it is cut off, since it
-//!   was never acknowledged. Anything else that is not a line stays, and `verify` reports it;
-//! - after a full file was renamed: no file with the log's own name. Numbers continue after the
-//!   renamed file.
+//! - If the node crashed between writing a new key and writing the first line, the key is unused,
+//!   and the next start creates another key.
+//! - If it crashed while writing a batch, only some of the lines may be in the file. An incomplete
+//!   last line is truncated, because it was never acknowledged. Any other invalid content is left
+//!   in place, and `verify` reports it.
+//! - If it crashed right after a rotation, there is no current file. Sequence numbers continue
+//!   after the last line of the rotated file.
 //!
-//! If the number of files is limited, the oldest one beyond the limit is removed. A line reports
-//! that before: a crash in between leaves a file that is removed after the next batch of lines.
+//! If the number of rotated files is limited, the oldest files beyond the limit are removed. Each
+//! removal is first recorded in the log. If the node crashes between these two steps, the file is
+//! removed after the next batch of lines.
 //!
-//! Sequence numbers continue after the last authentic line, and after the last line that the
-//! cluster knows. So no number is reused, even if the file was truncated.
+//! Sequence numbers continue after the last line with a valid MAC, or after the last line that was
+//! reported to the cluster, whichever is later. Truncating the file therefore doesn't cause numbers
+//! to be reused.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -67,13 +70,15 @@ pub(super) struct AuditFiles {
     disk: Arc<dyn Disk>,
     pub(super) path: PathBuf,
     limits: FileLimits,
-    /// Whether the retention limit may be exceeded. Set at startup and after each rotation.
+    /// Whether there may be more rotated files than the limit allows. Set at startup and after each
+    /// rotation.
     needs_pruning: bool,
     /// Whether the last rotation failed, so that the warning is logged only once.
     has_rotation_failed: bool,
     /// The file offset after the last batch, if known.
     end_offset: Option<u64>,
-    /// The last line; its number is 0 before the first.
+    /// The sequence number and MAC of the last line. The sequence number is 0 while the log is
+    /// empty.
     head: ChainHead,
     chain: ChainId,
 }
@@ -88,7 +93,8 @@ struct LineTrailer {
 }
 
 impl AuditFiles {
-    /// Continues an existing log, or begins one. Its key may be on another disk, which encrypts it.
+    /// Opens the existing log at `path`, or starts a new log with a new MAC key. The key is
+    /// accessed through `key_disk`, which may encrypt it.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -99,6 +105,8 @@ impl AuditFiles {
         if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
             disk.create_dir_all(dir)?;
         }
+
+        // Search the files, newest first, for the last line that the stored key authenticates.
         let mut head = None;
         if let Some(key) = read_key(key_disk, key_file)? {
             for file in files(disk.as_ref(), path)?.into_iter().rev() {
@@ -108,15 +116,18 @@ impl AuditFiles {
                 }
             }
         }
+
         let head = match head {
             Some(head) => head,
             None => {
+                // There is no such line, so start a new chain with a new key.
                 let mut key = [0; 32];
                 getrandom::fill(&mut key).map_err(io::Error::other)?;
                 disk::replace(key_disk, key_file, hex::encode(&key).as_bytes())?;
                 ChainHead { key: KeyMaterial(key), sequence: 0, code: Mac([0; 16]) }
             }
         };
+
         let chain = ChainId::from_key(&head.key);
         let path = path.to_owned();
         let mut log = Self {
@@ -129,6 +140,7 @@ impl AuditFiles {
             head,
             chain,
         };
+
         // Fail at startup if the file can't be written.
         log.open_current()?;
         Ok(log)
@@ -139,8 +151,8 @@ impl AuditFiles {
         &self.head
     }
 
-    /// Compares the log with the last line that the cluster knows. If lines are missing at the end
-    /// of the file, numbers continue after that line.
+    /// Compares the log with the last line that was reported to the cluster. If the file ends
+    /// before that line, logs a warning and continues the chain after the reported line.
     pub(super) fn reconcile_with_cluster(&mut self, sequence: u64, code: Mac) {
         if sequence > self.head.sequence {
             warn!(
@@ -157,10 +169,12 @@ impl AuditFiles {
     pub(super) fn append(&mut self, lines: &[String]) -> io::Result<()> {
         let (mut file, mut offset) = self.open_current()?;
         if self.head.sequence == 0 && offset > 0 {
-            // The existing file belongs to another node's chain.
+            // This chain has no lines yet, so the existing content belongs to another node's chain.
             self.rotate()?;
             (file, offset) = self.open_current()?;
         }
+
+        // Complete each line with its sequence number, the previous line's MAC and its own MAC.
         let mut text = String::new();
         let mut head = self.head.clone();
         for line in lines {
@@ -177,18 +191,22 @@ impl AuditFiles {
             head.code = audit::line_mac(&head.key, &Sha256::digest(&line).into());
             text += &format!("{line},\"jeton.code\":\"{}\"}}\n", hex::encode(&head.code.0));
         }
+
         if self.limits.encrypt {
             text = sealed::seal(&text, &head.key)?;
         }
+
         self.end_offset = Some(offset);
         if let Err(error) = file.write_at(text.as_bytes(), offset).and_then(|()| file.sync()) {
             // Truncate the partial write. If that fails too, the next append truncates it.
             let _ = file.set_len(offset);
             return Err(error);
         }
+
         let end = offset + text.len() as u64;
         self.end_offset = Some(end);
         self.head = head;
+
         if end >= self.limits.file_bytes {
             // The lines are durable even if rotation fails. The next append retries the rotation.
             let rotation_error = self.rotate().err();
@@ -200,19 +218,24 @@ impl AuditFiles {
         Ok(())
     }
 
-    /// Returns the oldest file beyond the retention limit, and the last sequence number that its
-    /// removal loses. Only full files with lines of this log count, and only lines before the next
-    /// such file are lost. So files of other programs never cause the removal of lines.
+    /// Returns the oldest file beyond the retention limit, and the sequence number of the last line
+    /// that is lost by removing it.
+    ///
+    /// A file is returned only if it is full and contains authentic lines of this log. The sequence
+    /// number is always lower than that of the next full file's first line. A file that another
+    /// program has put here therefore can't cause newer lines to be reported as removed.
     pub(super) fn next_file_to_prune(&mut self) -> io::Result<Option<(PathBuf, u64)>> {
         if !self.needs_pruning || self.limits.files == 0 {
             return Ok(None);
         }
+
         let mut full = Vec::new();
         for (_, file) in rotated_files(self.disk.as_ref(), &self.path)? {
             if self.disk.open(&file)?.len()? >= self.limits.file_bytes {
                 full.push(file);
             }
         }
+
         let key = &self.head.key;
         while full.len() > self.limits.files {
             let oldest = full.remove(0);
@@ -222,11 +245,12 @@ impl AuditFiles {
                 return Ok(Some((oldest, last.sequence.min(before))));
             }
         }
+
         self.needs_pruning = false;
         Ok(None)
     }
 
-    /// Removes a file. If that fails, it is tried again when the next file is full.
+    /// Removes a rotated file. If that fails, pruning is suspended until the next rotation.
     pub(super) fn remove(&mut self, file: &Path) -> io::Result<()> {
         self.disk.remove(file).inspect_err(|_| self.needs_pruning = false)
     }
@@ -234,19 +258,25 @@ impl AuditFiles {
     /// Opens the current file, and returns it with the offset for the next line.
     fn open_current(&mut self) -> io::Result<(Arc<dyn DiskFile>, u64)> {
         let file = match self.disk.open(&self.path) {
-            // Readable for other users, since a log shipper may run as one.
+            // Make the file readable for other system users, because a log shipper may run as
+            // another user.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 self.disk.create_new_readable(&self.path)?
             }
             result => result?,
         };
+
         let len = file.len()?;
         if self.end_offset == Some(len) {
             return Ok((file, len));
         }
+
+        // The file is new to this process, or its length is unexpected. Fsync its directory entry,
+        // and truncate an incomplete last line.
         if let Some(dir) = self.path.parent() {
             self.disk.sync_dir(dir)?;
         }
+
         let bytes = file.read_all()?;
         let complete_len =
             bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end as u64 + 1);
@@ -255,6 +285,7 @@ impl AuditFiles {
         {
             warn!(file = %self.path.display(), "another program has changed the audit log");
         }
+
         if len > complete_len {
             file.set_len(complete_len)?;
         }
@@ -269,6 +300,7 @@ impl AuditFiles {
         if let Some(dir) = self.path.parent() {
             self.disk.sync_dir(dir)?;
         }
+
         self.end_offset = None;
         self.needs_pruning = true;
         Ok(())
@@ -291,6 +323,7 @@ fn verify_line(line: &[u8], key: &KeyMaterial) -> Option<ChainHead> {
     let decrypted = sealed::open(line, key);
     let line = std::str::from_utf8(decrypted.as_deref().unwrap_or(line)).ok()?;
     let signed_part = &line[..line.rfind(MAC_FIELD_PREFIX)?];
+
     let end: LineTrailer = serde_json::from_str(line).ok()?;
     let code = Mac(hex::decode_array(&end.code)?);
     let is_authentic = audit::line_mac(key, &Sha256::digest(signed_part).into()) == code;
@@ -320,12 +353,14 @@ pub fn files(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
 fn rotated_files(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+
     let number = |file: &String| {
         let number = file.strip_prefix(&name)?.strip_prefix('.')?;
         let is_rotated =
             number.len() >= NUMBER_DIGITS && number.bytes().all(|byte| byte.is_ascii_digit());
         is_rotated.then(|| number.parse().ok()).flatten()
     };
+
     let mut found: Vec<(u64, PathBuf)> = disk
         .list(dir)?
         .iter()
@@ -385,20 +420,23 @@ mod tests {
         let disk = MemDisk::new();
         let mut log = open(&disk, 600).unwrap();
         let key = log.head().key.clone();
+
         for round in 1..=9 {
             log.append(&[line(&format!("a{round}")), line(&format!("b{round}"))]).unwrap();
             if round % 4 == 0 {
                 log = open(&disk, 600).unwrap();
-                assert_eq!(log.head().key, key, "the same chain");
+                assert_eq!(log.head().key, key, "the chain continues after a restart");
             }
         }
+
         let found = lines(&disk, &key);
         assert_eq!(found.len(), 18);
         assert!(found.iter().zip(1..).all(|((sequence, _), nth)| *sequence == nth), "{found:?}");
-        assert!(files(&disk, Path::new(PATH)).unwrap().len() > 2, "full ones are put aside");
+        assert!(files(&disk, Path::new(PATH)).unwrap().len() > 2, "full files are rotated");
+
         disk.remove(Path::new(PATH)).unwrap();
         log.append(&[line("later")]).unwrap();
-        assert_eq!(log.head().sequence, 19, "a file that was taken away takes no numbers along");
+        assert_eq!(log.head().sequence, 19, "numbering continues after the file is deleted");
     }
 
     #[test]
@@ -411,12 +449,15 @@ mod tests {
             log.limits.encrypt = true;
             log.append(&[line(name), line(name)]).unwrap();
         }
+
         let key = log.head().key.clone();
         let content = disk.content(Path::new(PATH)).unwrap();
         let text = String::from_utf8(content).unwrap();
         assert!(text.contains("in clear") && !text.contains("alice") && !text.contains("bob"));
+
         let numbers = text.lines().map(|line| verify_line(line.as_bytes(), &key).unwrap().sequence);
         assert_eq!(numbers.collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
+
         let decrypted = sealed::open(text.lines().nth(1).unwrap().as_bytes(), &key).unwrap();
         assert!(String::from_utf8(decrypted).unwrap().contains("alice was here"));
         assert_eq!(
@@ -425,8 +466,8 @@ mod tests {
         );
     }
 
-    /// Power fails at each call of the disk: every acknowledged line is there, and the log
-    /// continues.
+    /// Simulates a power loss at each disk operation in turn. Every acknowledged line must survive,
+    /// and the log must accept new lines afterwards.
     #[test]
     fn acknowledged_lines_survive_power_loss() {
         for calls in 1.. {
@@ -442,23 +483,27 @@ mod tests {
                 Ok(())
             };
             let done = write().is_ok();
+
             disk.crash(match calls % 3 {
                 0 => Loss::Nothing,
                 1 => Loss::Unsynced,
                 _ => Loss::Some(calls),
             });
+
             let mut log = open(&disk, 1_500).unwrap();
             log.append(&[line("behind it")]).unwrap();
             let key = log.head().key.clone();
             let found = log.head().sequence;
+
             assert!(
                 found > acknowledged,
-                "{calls}: {acknowledged} were acknowledged, and {found} are there"
+                "{calls}: {acknowledged} lines were acknowledged, but only {found} exist"
             );
             let lines: Vec<u64> =
                 lines(&disk, &key).into_iter().map(|(sequence, _)| sequence).collect();
             assert!((1..=acknowledged).all(|line| lines.contains(&line)), "{calls}: {lines:?}");
             assert!(lines.is_sorted_by(|earlier, later| earlier < later), "{calls}: {lines:?}");
+
             if done {
                 break;
             }
@@ -474,21 +519,26 @@ mod tests {
             log.append(&[line("former"), line("cut off")]).unwrap();
             log.head().key.clone()
         };
+
+        // The former node crashes in the middle of a line, and its key is lost with its data
+        // directory.
         disk.damage(path, |bytes| bytes.truncate(bytes.len() - 5));
         disk.remove(Path::new(KEY)).unwrap();
         for _ in 0..2 {
-            // Nothing is renamed before there is a line to write.
+            // Opening the log doesn't rotate the former node's file. Only the first write does.
             open(&disk, u64::MAX).unwrap();
             assert_eq!(files(&disk, path).unwrap(), [path]);
             disk.remove(Path::new(KEY)).unwrap();
         }
+
         let mut log = open(&disk, u64::MAX).unwrap();
         log.append(&[line("own")]).unwrap();
         assert_eq!(lines(&disk, &former_key), [(1, "former".to_owned())]);
         assert_eq!(lines(&disk, &log.head().key), [(1, "own".to_owned())]);
+
         let paths = files(&disk, path).unwrap();
         let last = |file: &PathBuf| disk.open(file).unwrap().read_all().unwrap().last().copied();
-        assert_eq!(paths.iter().map(last).collect::<Vec<_>>(), [Some(b'\n'); 2], "two whole files");
+        assert_eq!(paths.iter().map(last).collect::<Vec<_>>(), [Some(b'\n'); 2], "no partial lines");
     }
 
     #[test]
@@ -498,18 +548,23 @@ mod tests {
         log.append(&[line("one"), line("two"), line("three")]).unwrap();
         let head = log.head().clone();
         let path = Path::new(PATH);
-        // Its end is cut off while the node is down, and later while it runs.
+
+        // Truncate the file while the node is down.
         disk.damage(path, |bytes| bytes.truncate(bytes.len() / 2));
         let mut log = open(&disk, u64::MAX).unwrap();
         assert_eq!(log.head().sequence, 1);
         log.reconcile_with_cluster(head.sequence, head.code);
         log.append(&[line("four")]).unwrap();
+
+        // Empty the file while the node runs.
         disk.damage(path, Vec::clear);
         log.append(&[line("five")]).unwrap();
+
+        // Corrupt the only line in the file.
         disk.damage(path, |bytes| bytes[3] = 0);
         log.append(&[line("six")]).unwrap();
         assert_eq!(lines(&disk, &head.key), [(6, "six".to_owned())]);
-        assert!(disk.content(path).unwrap().contains(&0), "nothing is removed");
+        assert!(disk.content(path).unwrap().contains(&0), "the corrupt line is kept");
         assert_eq!(open(&disk, u64::MAX).unwrap().head().sequence, 6);
     }
 
@@ -518,8 +573,10 @@ mod tests {
         let disk = MemDisk::new();
         let mut log = open(&disk, u64::MAX).unwrap();
         log.append(&[line("before")]).unwrap();
+
         disk.limit(Some(disk.used()));
         assert!(log.append(&[line("lost")]).is_err());
+
         disk.limit(None);
         log.append(&[line("after")]).unwrap();
         let names = lines(&disk, &log.head().key);
@@ -529,12 +586,14 @@ mod tests {
     #[test]
     fn oldest_file_is_pruned_beyond_retention_limit() {
         let disk = MemDisk::new();
+        // With a size limit of one byte, every append rotates the file.
         let mut log = open(&disk, 1).unwrap();
         log.limits.files = 2;
         for name in ["one", "two"] {
             log.append(&[line(name)]).unwrap();
             assert_eq!(log.next_file_to_prune().unwrap(), None);
         }
+
         log.append(&[line("three"), line("four")]).unwrap();
         // A copy of a later file, placed before the others, causes no other file to be removed.
         let copied = disk.content(&rotated_path(Path::new(PATH), 3)).unwrap();
@@ -542,6 +601,7 @@ mod tests {
         disk.create_new(&forged).unwrap().write_at(&copied, 0).unwrap();
         assert_eq!(log.next_file_to_prune().unwrap(), Some((forged.clone(), 0)));
         log.remove(&forged).unwrap();
+
         let (oldest, last) = log.next_file_to_prune().unwrap().unwrap();
         assert_eq!(last, 1);
         log.remove(&oldest).unwrap();

@@ -1,5 +1,5 @@
-//! The fields of a line. Their names are those of the Elastic Common Schema, which OpenTelemetry
-//! shares. Names that neither defines begin with `jeton.`.
+//! Formats audit events as JSON lines. The field names follow the Elastic Common Schema, which
+//! OpenTelemetry also uses. Fields that neither standard defines begin with `jeton.`.
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use jeton_core::ids::UnixMs;
@@ -7,9 +7,9 @@ use serde_json::{Map, Value};
 
 use super::Actor;
 
-/// Longest text of one field, in bytes.
+/// Maximum length of a text field in bytes. Longer texts are truncated.
 const TEXT_BYTES_MAX: usize = 1_024;
-/// Longest request that is logged, in bytes.
+/// Maximum size of a logged request's JSON. For a larger request, only its size is logged.
 const REQUEST_BYTES_MAX: usize = 8 * 1_024;
 
 /// Prefixes of refresh tokens, API keys and OAuth client secrets.
@@ -32,7 +32,7 @@ pub enum Outcome<'a> {
 #[derive(Debug, Clone)]
 pub struct AuditEvent<'a> {
     pub actor: &'a Actor,
-    /// The method.
+    /// The name of the method or command, such as `RevokeFamily`.
     pub action: &'a str,
     pub outcome: Outcome<'a>,
     pub tenant: Option<&'a str>,
@@ -42,7 +42,7 @@ pub struct AuditEvent<'a> {
     pub position: Option<u64>,
     /// The number of identical actions aggregated into this line.
     pub count: u64,
-    /// The action is about to begin: another line reports its outcome.
+    /// Whether this line is written before the action runs. A second line then reports the outcome.
     pub is_start: bool,
 }
 
@@ -72,6 +72,7 @@ pub(super) fn format_line(event: &AuditEvent<'_>, time: UnixMs, node: Option<u64
     if let Some(node) = node {
         put("service.node.name", node.to_string().into());
     }
+
     let outcome = match event.outcome {
         Outcome::Success => "success",
         Outcome::Unknown => "unknown",
@@ -82,12 +83,13 @@ pub(super) fn format_line(event: &AuditEvent<'_>, time: UnixMs, node: Option<u64
         }
     };
     put("event.outcome", outcome.into());
+
     if let Some(name) = &event.actor.name {
         put("user.name", (**name).into());
     }
     if let Some(from) = event.actor.from {
         put("source.ip", from.ip().to_canonical().to_string().into());
-        // Port 0: a proxy has reported only the address.
+        // The port is 0 if it is unknown, as when a proxy has reported only the IP address.
         if from.port() != 0 {
             put("source.port", from.port().into());
         }
@@ -95,11 +97,13 @@ pub(super) fn format_line(event: &AuditEvent<'_>, time: UnixMs, node: Option<u64
     if let Some(trace) = event.actor.trace {
         put("trace.id", trace.to_string().into());
     }
+
     if let Some(tenant) = event.tenant {
         put("jeton.tenant", truncate_field(tenant).into());
     }
     if let Some(position) = event.position {
-        // A string, as everywhere in JSON: a double can't hold all its digits.
+        // Positions are strings in all of Jeton's JSON, because a double can't represent every
+        // `u64`.
         put("jeton.position", position.to_string().into());
     }
     if event.is_start {
@@ -108,6 +112,7 @@ pub(super) fn format_line(event: &AuditEvent<'_>, time: UnixMs, node: Option<u64
     if event.count > 1 {
         put("jeton.count", event.count.into());
     }
+
     if let Some(request) = event.request {
         let bytes = request.to_string().len();
         let logged = if bytes <= REQUEST_BYTES_MAX {
@@ -117,7 +122,9 @@ pub(super) fn format_line(event: &AuditEvent<'_>, time: UnixMs, node: Option<u64
         };
         put("jeton.request", logged);
     }
+
     let mut line = redact_secrets(Value::Object(fields).to_string());
+    // Remove the closing brace, so that the writer can append more fields.
     line.pop();
     line
 }
@@ -126,7 +133,8 @@ pub(super) fn truncate_field(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
 }
 
-/// Removes tokens, API keys and OAuth secrets that a caller has put into another field by mistake.
+/// Redacts refresh tokens, API keys and client secrets in `text`. A caller may have put one into a
+/// logged field by mistake.
 pub(super) fn redact_secrets(mut text: String) -> String {
     for prefix in SECRET_PREFIXES {
         let mut offset = 0;
@@ -177,6 +185,7 @@ mod tests {
         let event =
             AuditEvent::new(&actor, "redis", Outcome::Failure { reason: "", message: &message });
         let event = AuditEvent { tenant: Some(&tenant), request: Some(&request), ..event };
+
         let parsed: Value =
             serde_json::from_str(&(format_line(&event, UnixMs(1), None) + "}")).expect("JSON");
         assert_eq!(parsed["jeton.tenant"], "jkey_…");
@@ -192,6 +201,7 @@ mod tests {
         let outcome = Outcome::Failure { reason: "NOT_FOUND", message: "a\u{1b}[31m\nb" };
         let event =
             AuditEvent { request: Some(&request), ..AuditEvent::new(&actor, "SetTenant", outcome) };
+
         let line = format_line(&event, UnixMs(1), Some(3)) + "}";
         assert!(!line.contains(['\n', '\u{1b}']), "{line}");
         let parsed: Value = serde_json::from_str(&line).expect("JSON");
@@ -199,6 +209,7 @@ mod tests {
         assert_eq!(parsed["source.ip"], "10.0.0.9");
         assert_eq!(parsed["event.outcome"], "failure");
         assert_eq!(parsed["jeton.request"], request);
+
         let long = json!({ "reason": "é".repeat(10_000) });
         let line =
             super::format_line(&AuditEvent { request: Some(&long), ..event }, UnixMs(1), None);

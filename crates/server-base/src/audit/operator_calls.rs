@@ -16,8 +16,9 @@ use crate::calls::ResponseFuture;
 /// Prefixes of the paths that are logged: operators' methods, and those that read or erase all
 /// personal data of a subject.
 const AUDITED_PREFIXES: [&str; 2] = ["/jeton.admin.v1.", "/jeton.v1.SubjectService/"];
-/// Methods that are exempt from auditing. Any known caller may call the first four, and clients do
-/// so constantly. Auditing the last would extend the log that it has just checked.
+/// Methods that are exempt from auditing. The first four are open to every authenticated caller,
+/// and clients call them constantly. Auditing `CheckAuditLines` would extend the log that it has
+/// just verified.
 const UNAUDITED_PATHS: [&str; 5] = [
     "/jeton.admin.v1.BrowseService/GetViewer",
     "/jeton.admin.v1.BrowseService/GetOverview",
@@ -25,12 +26,12 @@ const UNAUDITED_PATHS: [&str; 5] = [
     "/jeton.admin.v1.AccessService/WhoAmI",
     "/jeton.admin.v1.AuditService/CheckAuditLines",
 ];
-/// Largest request of an operator, in bytes.
+/// Maximum size of an audited call's request, in bytes.
 const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 /// Size of the compression flag and length that precede a gRPC message.
 const GRPC_HEADER_BYTES: usize = 5;
 
-/// Whether calls of this path get a line each.
+/// Returns whether every call to the method at `path` is written to the audit log.
 pub(crate) fn is_audited(path: &str) -> bool {
     AUDITED_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
         && !UNAUDITED_PATHS.contains(&path)
@@ -47,7 +48,7 @@ impl Audit {
         let task = tokio::spawn(Arc::clone(self).handle_and_log(actor, request, handler));
         Box::pin(async move {
             Ok(task.await.unwrap_or_else(|_| {
-                Status::internal("the call ended without an answer").into_http()
+                Status::internal("the call ended without a response").into_http()
             }))
         })
     }
@@ -60,6 +61,8 @@ impl Audit {
     ) -> http::Response<Body> {
         let path = request.uri().path().to_owned();
         let action = path.rsplit('/').next().unwrap_or_default();
+
+        // Buffer the body, because both the audit line and the handler need it.
         let (parts, body) = request.into_parts();
         let read = axum::body::to_bytes(axum::body::Body::new(body), REQUEST_BYTES_MAX).await;
         let Ok(bytes) = read else {
@@ -69,6 +72,7 @@ impl Audit {
             self.write(&AuditEvent::new(&actor, action, failure_outcome(&failure))).await;
             return Status::from(failure.not_executed()).into_http();
         };
+
         let json = bytes
             .get(GRPC_HEADER_BYTES..)
             .and_then(|message| request_json::call_to_json(&path, message));
@@ -77,15 +81,20 @@ impl Audit {
         let request = json.as_ref().filter(|value| !is_empty(value));
         let event =
             |outcome| AuditEvent { tenant, request, ..AuditEvent::new(&actor, action, outcome) };
+
+        // If auditing is required, the call may run only after a line about it is on disk.
         if self.is_required {
             let start_event = AuditEvent { is_start: true, ..event(Outcome::Unknown) };
             if !self.write(&start_event).await {
                 return Status::from(unwritable_failure()).into_http();
             }
         }
+
         let body = Body::new(axum::body::Body::from(bytes));
         let Ok(response) = handler(http::Request::from_parts(parts, body)).await;
-        // A caller without authentication or permission already has a line.
+
+        // Log the outcome. Authentication and permission failures were already logged by access
+        // control.
         let failure =
             Status::from_header_map(response.headers()).map(|status| Failure::from(&status));
         let failure = failure.filter(|failure| failure.code != Code::Ok);

@@ -8,8 +8,8 @@ use super::line::{AuditEvent, Outcome, truncate_field};
 
 /// Maximum number of individual lines per second.
 const LINES_PER_SEC_MAX: u32 = 1_000;
-/// Maximum number of distinct aggregation keys. Further events keep only their caller's name and
-/// their outcome.
+/// Maximum number of distinct aggregation keys per second. Beyond this number, events are grouped
+/// only by their caller's name and their outcome.
 const AGGREGATION_KEYS_MAX: usize = 1_000;
 
 /// The fields by which events are aggregated.
@@ -23,7 +23,7 @@ struct AggregationKey {
     is_success: bool,
 }
 
-/// The events of the current second.
+/// Counts the audit lines of the current second, and aggregates the events beyond the quota.
 #[derive(Default)]
 pub(super) struct LineQuota {
     written: u32,
@@ -31,28 +31,32 @@ pub(super) struct LineQuota {
 }
 
 impl LineQuota {
-    /// Returns `true` if the event is within the quota. Otherwise aggregates the event.
+    /// Returns `true` if the event may be written as its own line. If the quota is used up, adds
+    /// the event to an aggregate and returns `false`.
     pub(super) fn try_acquire(&mut self, event: &AuditEvent<'_>) -> bool {
         if self.written < LINES_PER_SEC_MAX {
             self.written += 1;
             return true;
         }
+
         let reason = match event.outcome {
             Outcome::Failure { reason, .. } => Some(reason.to_owned()),
             Outcome::Success | Outcome::Unknown => None,
         };
-        // Port 0 is not logged: all connections from one address count together.
+        // Set the port to 0, which is not logged, to aggregate all connections from one IP address.
         let from = event.actor.from.map(|from| (from.ip(), 0).into());
         let actor = Actor { name: event.actor.name.clone(), from, trace: None };
         let tenant = event.tenant.map(|tenant| truncate_field(tenant).to_owned());
         let action = truncate_field(event.action).to_owned();
         let is_success = matches!(event.outcome, Outcome::Success);
         let mut key = AggregationKey { actor, tenant, action, reason, is_success };
+
         if self.aggregated.len() >= AGGREGATION_KEYS_MAX && !self.aggregated.contains_key(&key) {
             key.actor.from = None;
             key.tenant = None;
             key.action = String::new();
         }
+
         *self.aggregated.entry(key).or_default() += 1;
         false
     }

@@ -1,5 +1,5 @@
-//! Converts requests to JSON for the log. Fields of bytes are left out, since they contain secrets,
-//! digests and payloads.
+//! Converts requests to JSON for the audit log. Fields of the type `bytes` are omitted, because
+//! they contain secrets, digests and payloads.
 
 use jeton_core::text::hex;
 use jeton_wire::pb::v1;
@@ -12,10 +12,10 @@ use crate::http_client::redact_url;
 
 /// The only bytes fields that are logged. They identify retries and logins, and are not secret.
 const LOGGED_ID_FIELDS: [&str; 2] = ["request_id", "family_id"];
-/// The field with the text of a whole token, which some callers send.
+/// The string field in which some callers send a complete refresh token. It is never logged.
 const TOKEN_TEXT_FIELD: &str = "jeton.v1.PresentedToken.text";
 
-/// The addresses of receivers, which may contain secrets.
+/// The fields with receivers' URLs. Only a URL's origin is logged, as the rest may contain secrets.
 const URL_FIELDS: [&str; 2] = ["push_url", "logout_url"];
 
 /// Converts the request of the method at `path` to JSON. Returns `None` if the method is unknown or
@@ -38,7 +38,8 @@ pub fn message_to_json(name: &str, bytes: &[u8]) -> Option<Json> {
 pub fn operation_to_json(request: v1::operation::Request) -> Option<Json> {
     let bytes =
         pipeline::encode_operation(&v1::Operation { request: Some(request), ..Default::default() });
-    // The message has no other field.
+
+    // Unwrap the request, which is the only field that is set in the `Operation`.
     message_to_json("jeton.v1.Operation", &bytes)?
         .as_object_mut()?
         .values_mut()
@@ -119,14 +120,16 @@ mod tests {
             ..Default::default()
         };
         let request = admin::SetIdentityRequest { identity: Some(identity) }.encode_to_vec();
+
         let logged =
-            call_to_json("/jeton.admin.v1.AccessService/SetIdentity", &request).expect("shown");
+            call_to_json("/jeton.admin.v1.AccessService/SetIdentity", &request).expect("a valid request");
         let expected = json!({ "identity": {
             "name": "web",
             "keys": [{ "number": 2 }],
             "grants": [{ "role": "ROLE_AUDITOR", "tenant": "acme" }],
         }});
         assert_eq!(logged, expected);
+
         assert_eq!(call_to_json("/jeton.admin.v1.AccessService/SetIdentity", &[0xff]), None);
         assert_eq!(call_to_json("/nothing", &[]), None);
     }

@@ -1,4 +1,5 @@
-//! Encrypted lines of the audit log. Each is a JSON line, so log collectors can still carry it:
+//! Encrypts the lines of the audit log. An encrypted line is still JSON, so log collectors accept
+//! it:
 //!
 //! ```text
 //!  {"jeton.sealed":"…"}     base64 of nonce 12 ‖ ciphertext ‖ tag 16, AES-256-GCM
@@ -19,7 +20,7 @@ const LINE_SUFFIX: &str = "\"}";
 
 fn cipher(key: &KeyMaterial) -> LessSafeKey {
     let secret = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key.0), b"jeton/audit/lines/1");
-    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, secret.as_ref()).expect("it has 32 bytes"))
+    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, secret.as_ref()).expect("an HMAC-SHA256 tag has the length of an AES-256 key"))
 }
 
 /// Encrypts each line.
@@ -29,6 +30,7 @@ pub(super) fn seal(lines: &str, key: &KeyMaterial) -> io::Result<String> {
     for line in lines.lines() {
         let mut nonce = [0; NONCE_LEN];
         getrandom::fill(&mut nonce).map_err(io::Error::other)?;
+
         let mut buffer = line.as_bytes().to_vec();
         cipher
             .seal_in_place_append_tag(
@@ -37,6 +39,7 @@ pub(super) fn seal(lines: &str, key: &KeyMaterial) -> io::Result<String> {
                 &mut buffer,
             )
             .map_err(io::Error::other)?;
+
         sealed += LINE_PREFIX;
         STANDARD.encode_string([&nonce[..], &buffer].concat(), &mut sealed);
         sealed += LINE_SUFFIX;

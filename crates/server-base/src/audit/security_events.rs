@@ -11,14 +11,14 @@ use tracing::{error, info, warn};
 
 use crate::metrics::Tally;
 
-/// Logs and counts events.
+/// Writes security events to the node's log, and counts them by kind for the metrics.
 #[derive(Debug, Default)]
 pub struct EventLog(pub Arc<Tally>);
 
-/// Target of the lines, for log filters.
+/// The `tracing` target of security events, by which log filters can select them.
 pub const TARGET: &str = "jeton::events";
 
-/// Writes the line, and returns the event's name.
+/// Logs an event with the common fields and the given extra ones, and evaluates to `$kind`.
 macro_rules! line {
     ($level:ident, $event:expr, $kind:literal $(, $name:ident = $value:expr)* $(,)?) => {{
         let event: &Event = $event;
@@ -40,6 +40,7 @@ impl EventLog {
     /// Logs the event, and counts it by its name.
     pub(crate) fn write(&self, event: &Event) {
         let kind = match &event.kind {
+            // An event of an erasure is logged without details, which would be personal data.
             EventKind::Cutoff { .. } if event.erases => line!(info, event, "cutoff", erases = true),
             EventKind::Resumed { .. } if event.erases => {
                 line!(info, event, "resumed", erases = true)
@@ -148,6 +149,7 @@ impl EventLog {
             // An event that this function doesn't know.
             other => line!(info, event, "other", what = format!("{other:?}")),
         };
+
         self.0.add(kind);
     }
 }
@@ -163,6 +165,7 @@ pub(crate) fn log_replay_from_elsewhere(tenant: &TenantId, reply: &Reply) {
     if !origin_match.is_mismatch() {
         return;
     }
+
     let family = rotated.family.to_string();
     warn!(
         target: TARGET,
@@ -194,7 +197,7 @@ mod tests {
 
     impl Write for CapturedLines {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-            self.0.lock().expect("no panic before").write(bytes)
+            self.0.lock().expect("the lock is not poisoned").write(bytes)
         }
 
         fn flush(&mut self) -> std::io::Result<()> {
@@ -211,14 +214,15 @@ mod tests {
             .flatten_event(true)
             .with_writer(move || writer.clone())
             .finish();
+
         tracing::subscriber::with_default(subscriber, || EventLog::default().write(event));
-        String::from_utf8(lines.0.lock().expect("no panic").clone()).expect("UTF-8")
+        String::from_utf8(lines.0.lock().expect("the lock is not poisoned").clone()).expect("UTF-8")
     }
 
     #[test]
     fn erased_subject_is_not_logged() {
         let cutoff = EventKind::Cutoff {
-            subject: Some(SubjectId::new("alice").expect("a good id")),
+            subject: Some(SubjectId::new("alice").expect("a valid id")),
             client: None,
             device: None,
             session: None,
@@ -227,12 +231,13 @@ mod tests {
         let mut event = Event {
             position: Position(99),
             at: UnixMs(5),
-            tenant: TenantId::new("acme").expect("a good id"),
+            tenant: TenantId::new("acme").expect("a valid id"),
             family: None,
             kind: cutoff,
             erases: false,
         };
         assert!(capture_log_line(&event).contains("alice"));
+
         event.erases = true;
         let text = capture_log_line(&event);
         assert!(text.contains("\"event\":\"cutoff\"") && !text.contains("alice"), "{text}");
@@ -251,11 +256,12 @@ mod tests {
         let event = Event {
             position: Position(99),
             at: UnixMs(5),
-            tenant: TenantId::new("acme").expect("a good id"),
+            tenant: TenantId::new("acme").expect("a valid id"),
             family: Some(FamilyId([0xab; 16])),
             kind: EventKind::Reuse(reuse),
             erases: false,
         };
+
         let text = capture_log_line(&event);
         assert_eq!(text.lines().count(), 1, "{text}");
         for part in [
@@ -271,6 +277,6 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} is not in {text}");
         }
-        assert!(!text.contains("same_device"), "what is unknown is left out: {text}");
+        assert!(!text.contains("same_device"), "fields without a value are omitted: {text}");
     }
 }

@@ -25,11 +25,12 @@ const BATCH_LINES_MAX: usize = 256;
 /// How long a caller waits for its line to be written.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Jobs of the thread.
+/// A request to the audit log's writer thread.
 pub(super) enum Job {
     /// Writes a line, and notifies the sender of the result.
     Line(String, Option<oneshot::Sender<bool>>),
-    /// Reports the last line that the cluster knows. No line is written before this job.
+    /// Starts writing, and passes the sequence number and MAC of the last line that was reported to
+    /// the cluster. Earlier jobs are buffered until this one arrives.
     Begin(Option<(u64, Mac)>),
     /// Notifies the sender when all earlier lines are written or lost.
     Flush(oneshot::Sender<bool>),
@@ -37,11 +38,11 @@ pub(super) enum Job {
     Retry,
 }
 
-/// Lines that the log writes about itself.
+/// An event about the audit log itself, for which the writer thread adds a line.
 pub(super) enum WriterEvent {
     /// The number of lines before this one that could not be written.
     Gap(u64),
-    /// The lines up to this number were removed, since they are old.
+    /// The lines up to this sequence number were removed because of the retention limit.
     Removed(u64),
 }
 
@@ -70,6 +71,7 @@ impl AuditWriter {
     ) -> std::io::Result<Self> {
         let file = log.path.clone();
         let (jobs, inbox) = sync_channel(QUEUED_LINES_MAX);
+
         let head = log.head().clone();
         let failing = AtomicBool::new(false);
         let chain = ChainId::from_key(&head.key);
@@ -81,6 +83,7 @@ impl AuditWriter {
             chain,
             format_event: Box::new(format_event),
         });
+
         let thread_state = Arc::clone(&shared);
         background::thread("jeton-audit", move || run(log, &inbox, &thread_state))?;
         Ok(Self { file, jobs, shared })
@@ -112,7 +115,7 @@ impl AuditWriter {
             error!("the audit log can't keep up: its last lines may be missing");
         } else if self.shared.failing.load(Ordering::Relaxed) {
             let lost = self.shared.counters.lost.load(Ordering::Relaxed);
-            error!(lost, "the audit log still fails, so it won't say that lines are missing");
+            error!(lost, "the audit log still fails, so it can't record that lines are missing");
         }
     }
 
@@ -126,11 +129,12 @@ impl AuditWriter {
         }
     }
 
-    /// Whether the last lines could not be written. If so, the thread tries again.
+    /// Returns whether the most recent lines could not be written. If so, also makes the thread
+    /// retry.
     pub(super) fn is_failing(&self) -> bool {
         let failing = self.shared.failing.load(Ordering::Relaxed);
         if failing {
-            // If the queue is full, the thread tries anyway.
+            // A full queue is harmless here, because the queued jobs make the thread write again.
             let _ = self.jobs.try_send(Job::Retry);
         }
         failing
@@ -142,8 +146,9 @@ impl AuditWriter {
     }
 }
 
-/// Writes lines until all senders are gone.
+/// Runs the writer thread until all senders of jobs are dropped.
 fn run(mut log: AuditFiles, inbox: &Receiver<Job>, shared: &WriterState) {
+    // Buffer jobs until `Job::Begin` determines at which sequence number the chain continues.
     let mut early_jobs = Vec::new();
     loop {
         match inbox.recv() {
@@ -164,6 +169,8 @@ fn run(mut log: AuditFiles, inbox: &Receiver<Job>, shared: &WriterState) {
             Err(_) => return,
         }
     }
+
+    // Write in batches, beginning with the buffered jobs.
     let mut early_jobs = early_jobs.into_iter();
     while let Some(first) = early_jobs.next().or_else(|| inbox.recv().ok()) {
         let mut jobs = vec![first];
@@ -175,7 +182,7 @@ fn run(mut log: AuditFiles, inbox: &Receiver<Job>, shared: &WriterState) {
     }
 }
 
-/// Removes old files. A line reports each removal before it happens.
+/// Removes the files beyond the retention limit. Each removal is first recorded in the log.
 fn prune_files(log: &mut AuditFiles, shared: &WriterState) -> std::io::Result<()> {
     while let Some((file, last)) = log.next_file_to_prune()? {
         if last > 0 {
@@ -201,6 +208,7 @@ fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
             Job::Begin(_) | Job::Retry => {}
         }
     }
+
     let line_count = lines.len() as u64;
     let lost = shared.counters.lost.load(Ordering::Relaxed);
     let failing = shared.failing.load(Ordering::Relaxed);
@@ -211,6 +219,7 @@ fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
     if lines.is_empty() {
         return;
     }
+
     let written = log.append(&lines);
     match &written {
         Ok(()) => {
@@ -229,6 +238,7 @@ fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
             }
         }
     }
+
     for done in waiters {
         // The caller may have timed out.
         let _ = done.send(written.is_ok());
@@ -254,13 +264,14 @@ mod tests {
         let key = Path::new("/data/AUDIT");
         let limits = FileLimits { file_bytes: u64::MAX, files: 0, encrypt: false };
         let log = AuditFiles::open(Arc::new(disk.clone()), path, &disk, key, limits).unwrap();
+
         let head = log.head().clone();
         let failing = AtomicBool::new(false);
         let counters = Arc::default();
         let chain = ChainId::from_key(&head.key);
         let formatter = |event| match event {
             WriterEvent::Gap(lost) => format!("{{\"lost\":{lost}"),
-            WriterEvent::Removed(_) => panic!("no file is old"),
+            WriterEvent::Removed(_) => panic!("no file should be pruned"),
         };
         let shared = WriterState {
             counters,
@@ -270,12 +281,15 @@ mod tests {
             format_event: Box::new(formatter),
         };
 
+        // Send three lines more than the writer buffers before `Job::Begin`.
         let (jobs, inbox) = sync_channel(QUEUED_LINES_MAX + 4);
         for _ in 0..QUEUED_LINES_MAX + 3 {
             jobs.send(Job::Line("{\"event.action\":\"a\"".to_owned(), None)).unwrap();
         }
         jobs.send(Job::Begin(None)).unwrap();
         drop(jobs);
+
+        // Run the writer, and count the errors that it logs.
         let errors = Arc::new(AtomicUsize::new(0));
         let counter = Arc::clone(&errors);
         let writer = move || {

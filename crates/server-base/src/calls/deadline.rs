@@ -14,10 +14,11 @@ use tonic::metadata::MetadataMap;
 use crate::calls::failures::{from_propose_error, leader_address, unexecuted};
 
 const TIMEOUT_HEADER: &str = "grpc-timeout";
-/// A shorter timeout counts as expired on arrival, since it leaves no time to do anything.
+/// The shortest usable timeout. A call with a shorter one is treated as expired on arrival.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
-/// Upper bound of the tenth of a timeout that is reserved for sending the response. The margin also
-/// keeps the transport's timer, whose error has no details, from firing first.
+/// A tenth of a call's timeout, but at most this duration, is reserved for sending the response.
+/// The margin also lets the node report the timeout before the gRPC transport does, whose error has
+/// no details.
 const RESPONSE_MARGIN_MAX: Duration = Duration::from_millis(50);
 
 /// Returns the deadline of a unary call that arrived at `received`.
@@ -30,11 +31,13 @@ pub fn from_metadata(metadata: &MetadataMap, received: Instant) -> Result<Instan
                      grpc-timeout); 1 to 5 seconds are usual";
         return Err(unexecuted(Code::InvalidArgument, reason::DEADLINE_MISSING, message));
     };
+
     let timeout = header.to_str().ok().and_then(parse).ok_or_else(|| {
         let message = "the header grpc-timeout is malformed: send 1 to 8 digits and one of the \
                      letters H, M, S, m, u, n";
         unexecuted(Code::InvalidArgument, reason::INVALID_REQUEST, message)
     })?;
+
     if timeout < TIMEOUT_MIN {
         return Err(expired());
     }
@@ -55,8 +58,9 @@ pub fn subtract_response_margin(timeout: Duration) -> Duration {
     timeout - (timeout / 10).min(RESPONSE_MARGIN_MAX)
 }
 
-/// Whether the deadline has passed, by the headers alone. This can't wait for the body: the
-/// transport's own timer would end the call before, without details.
+/// Returns whether a call has expired on arrival, judging only by its headers. The check must not
+/// wait for the body, because the transport's timer would then fail the call first, without
+/// details.
 pub fn has_expired(headers: &HeaderMap) -> bool {
     header_timeout(headers).is_some_and(|timeout| timeout < TIMEOUT_MIN)
 }
@@ -86,6 +90,7 @@ fn parse(header: &str) -> Option<Duration> {
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
+
     let value: u64 = digits.parse().ok()?;
     Some(match unit {
         'H' => Duration::from_secs(value * 3_600),
@@ -129,16 +134,19 @@ mod tests {
         let fails = |header| from_metadata(&metadata(header), now).expect_err("refused");
         let missing = fails(None);
         assert_eq!((missing.code, &*missing.reason), (Code::InvalidArgument, "DEADLINE_MISSING"));
+
         for header in ["", "S", "5", "5s", "-5S", "123456789S", "5.0S", "+5S"] {
             let bad = fails(Some(header));
             assert_eq!(bad.code, Code::InvalidArgument, "{header}");
             assert!(bad.message.contains("grpc-timeout"), "{header}");
         }
+
         for header in ["0m", "1n", "999u", "999999n"] {
             let passed = fails(Some(header));
             assert_eq!((passed.code, passed.not_executed), (Code::DeadlineExceeded, true));
             assert!(has_expired(metadata(Some(header)).as_ref()), "{header}");
         }
+
         for header in [None, Some("1m"), Some("1000u"), Some("5"), Some("")] {
             assert!(!has_expired(metadata(header).as_ref()), "{header:?}");
         }

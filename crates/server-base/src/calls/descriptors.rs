@@ -1,10 +1,10 @@
-//! The API's own description: services, methods and messages with their comments.
+//! The protobuf descriptors of the API's services, methods and messages, with their comments.
 
 use std::sync::LazyLock;
 
 use jeton_wire::DESCRIPTORS;
 use prost_reflect::DescriptorPool;
 
-/// Decoded once, since that is slow.
+/// The API's protobuf descriptors. They are decoded only once, because decoding is slow.
 pub static API: LazyLock<DescriptorPool> =
-    LazyLock::new(|| DescriptorPool::decode(DESCRIPTORS).expect("the build wrote these"));
+    LazyLock::new(|| DescriptorPool::decode(DESCRIPTORS).expect("generated descriptors are valid"));

@@ -18,8 +18,8 @@
 //! | does not lead | `UNAVAILABLE` | `NOT_LEADER` | yes |
 //! | does not serve | `UNAVAILABLE` | `STORAGE_FAILED` | reads: yes, commands: no |
 //!
-//! If another node may be able to answer, the failure contains the leader's client address, unless
-//! this node leads or doesn't know the leader: `ErrorInfo.metadata["leader"]`.
+//! If another node may be able to serve the request, `ErrorInfo.metadata["leader"]` contains the
+//! leader's client address. It is omitted if this node is the leader, or doesn't know the leader.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -71,7 +71,8 @@ pub fn from_propose_error(error: &ProposeError, leader: Option<String>) -> Failu
             let message = format!("{message}: send a smaller payload");
             unexecuted(Code::InvalidArgument, reason::TOO_LARGE, message)
         }
-        // This node may not have caught up: the leader knows the cluster's level.
+        // This follower may not yet have applied a rise of the cluster's level, so refer the caller
+        // to the leader.
         ProposeError::BeyondLevel { .. } if leader.is_some() => {
             let failure = unexecuted(Code::Unavailable, reason::NOT_PROPOSED, message);
             failure.retry_after(NO_LEADER_BACKOFF).leader(leader)
@@ -89,7 +90,8 @@ pub fn from_propose_error(error: &ProposeError, leader: Option<String>) -> Failu
             let message = format!("{message}; ask another node");
             Failure::new(Code::Unavailable, reason::STORAGE_FAILED, message).leader(leader)
         }
-        // This includes kinds of errors that this function doesn't know.
+        // For any other error, including future variants, the command may or may not have been
+        // applied.
         _ => Failure::new(Code::Unavailable, reason::OUTCOME_UNKNOWN, message).leader(leader),
     }
 }
@@ -167,7 +169,8 @@ pub fn slow_consumer(unread_kind: &str) -> Failure {
     unexecuted(Code::ResourceExhausted, reason::SLOW_CONSUMER, message)
 }
 
-/// Returns the failure for a read that timed out behind its tenant's costly reads.
+/// Returns the failure for a read that timed out while it was queued behind other expensive reads
+/// of the same tenant.
 pub fn reads_too_costly() -> Failure {
     let message = "too many costly reads of this tenant are waiting; this one was not executed: \
                  send fewer at once, or read less with each";
@@ -182,7 +185,8 @@ pub fn shutting_down() -> Failure {
     failure.retry_after(Duration::from_millis(100))
 }
 
-/// Logs a storage error, and returns a generic failure for the caller. The node stops by itself.
+/// Logs a storage error, and returns a generic failure for the client. This function doesn't need
+/// to stop the node, which shuts down by itself after a storage error.
 pub fn state_unreadable(error: &TablesError) -> Failure {
     error!(%error, "the state could not be read");
     let message = "this node could not read its state; ask another node, and look at its log";

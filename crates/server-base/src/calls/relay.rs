@@ -5,8 +5,9 @@
 //!   0, length of the path, path, message   ──►   0, message; or 1, `Failure`
 //! ```
 //!
-//! Operations are sent without this header: no message begins with a zero. If the leader runs an
-//! earlier release without relaying, this node serves the call itself.
+//! Relayed operations are sent without this header. The two forms can't be confused, because no
+//! protobuf message begins with a zero byte. If the leader runs an older release that doesn't
+//! support relaying, this node serves the call itself.
 
 use bytes::Bytes;
 use jeton_raft::Node;
@@ -59,7 +60,8 @@ pub(crate) async fn call_leader(
     Some(decode_response(response))
 }
 
-/// Sends one of [`SUBQUERIES`] to all other members. A member without a response yields `None`.
+/// Sends one of [`SUBQUERIES`] to all other members. Returns each member's id and its response,
+/// which is `None` if the member failed or didn't respond.
 pub async fn call_other_members<Q: UnaryRequest>(
     node: &Node,
     message: &Q,
@@ -77,6 +79,7 @@ fn encode_request(path: &str, message: &[u8]) -> Option<Bytes> {
 }
 
 fn decode_response(mut response: Bytes) -> Result<Bytes, Failure> {
+    // The first byte is 0 for a response message, and 1 for a failure.
     let message = response.split_off(1);
     match response[0] {
         0 => Ok(message),
@@ -110,18 +113,21 @@ mod tests {
     #[test]
     fn only_listed_methods_can_be_relayed() {
         let call = |path: &str| {
-            let header = [0, u8::try_from(path.len()).expect("short")];
+            let header = [0, u8::try_from(path.len()).expect("the length fits in a byte")];
             Bytes::from([&header[..], path.as_bytes(), b"message"].concat())
         };
+
         for method in RELAYED_READS.into_iter().chain(SUBQUERIES) {
             assert_eq!(
                 decode_request(&call(method)),
                 Some((method, Bytes::from_static(b"message")))
             );
         }
+
         for other in ["/jeton.admin.v1.AccessService/SetIdentity", "/", ""] {
             assert_eq!(decode_request(&call(other)), None, "{other}");
         }
+
         assert!(
             decode_request(&Bytes::new()).is_none()
                 && decode_request(&Bytes::from_static(&[0, 9])).is_none()
@@ -131,6 +137,7 @@ mod tests {
     #[test]
     fn first_response_byte_distinguishes_success_from_failure() {
         assert_eq!(&encode_response(Ok(Bytes::from_static(b"done")))[..], b"\0done");
+
         let refused = encode_response(Err(failures::timed_out()));
         let failure = decode_message::<v1::Failure>(refused.slice(1..)).expect("a failure");
         assert_eq!((refused[0], failure.reason.is_empty()), (1, false));

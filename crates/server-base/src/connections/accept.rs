@@ -24,13 +24,14 @@ use crate::connections::proxies::{self, TrustedProxies};
 use crate::resources::accounts::{Resource, UsageGuard};
 use crate::resources::unread_responses::{READ_STALL_TIMEOUT, ReaderState, STALL_CHECK_INTERVAL};
 
-/// Connections that the system queues before they are accepted. Beyond them it drops a caller's
-/// first packet, which is resent after a second.
+/// The listen backlog: how many connections the kernel queues until they are accepted. When the
+/// queue is full, the kernel drops new SYN packets, which clients resend after a second.
 const BACKLOG: u32 = 4_096;
 /// Backoff after a failed accept (mostly for lack of descriptors), so that the loop doesn't spin.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Binds a socket without listening. Until the node serves, callers are refused instead of waiting.
+/// Binds a socket, but doesn't listen yet. Until the node is able to serve, connection attempts are
+/// thus refused at once instead of waiting in the backlog.
 pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
@@ -40,12 +41,12 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Begins to listen.
+/// Starts listening on a socket that [`bind`] has returned.
 pub fn listen(socket: TcpSocket) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// A port for clients.
+/// A listening client port, with its connection limit and its TLS and proxy settings.
 pub struct ClientPort {
     pub listener: TcpListener,
     pub limit: Arc<ConnectionLimit>,
@@ -74,7 +75,7 @@ pub fn accept_simulated(
 
 /// Returns an endless stream of accepted connections.
 pub fn accept(port: ClientPort) -> impl Stream<Item = io::Result<Connection>> {
-    // Proxies' connections whose header has not arrived yet.
+    // Connections from trusted proxies that are still waiting for their PROXY protocol header.
     let headers = FuturesUnordered::new();
     futures::stream::unfold((port, headers), |(port, mut headers)| async move {
         let connection = port.next(&mut headers).await;
@@ -82,7 +83,8 @@ pub fn accept(port: ClientPort) -> impl Stream<Item = io::Result<Connection>> {
     })
 }
 
-/// An accepted connection. `caller` is its real origin if a proxy has reported one.
+/// A newly accepted connection. `from` is the TCP peer, and `caller` is the original client's
+/// address if a proxy has reported it.
 struct NewConnection {
     stream: TcpStream,
     from: SocketAddr,
@@ -99,6 +101,7 @@ impl ClientPort {
                 Some(accepted) = headers.next() => accepted,
                 accepted = self.accept() => accepted,
             };
+
             match accepted {
                 Some(accepted)
                     if accepted.caller.is_none() && self.proxies.contains(accepted.from.ip()) =>
@@ -117,6 +120,7 @@ impl ClientPort {
         let accepted = self.listener.accept().await;
         let accepted =
             accepted.and_then(|(stream, from)| stream.set_nodelay(true).map(|()| (stream, from)));
+
         match accepted {
             Ok((stream, from)) => {
                 let probation = self.limit.open.admit(Some(network(from.ip())), socket);
@@ -124,6 +128,7 @@ impl ClientPort {
             }
             Err(error) => {
                 warn!(%error, "a connection could not be accepted");
+                // The usual cause is a lack of file descriptors, so try to free one.
                 self.limit.open.evict_oldest();
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 None
@@ -137,14 +142,17 @@ impl ClientPort {
             Some(tls) => tls.accept(stream),
             None => IncomingConnection::plain(stream),
         };
+
         let mut remote = Remote::new(stream.handshake(), Some(from));
         remote.is_trusted_proxy = self.proxies.contains(from.ip());
         if let Some(caller) = caller.filter(|caller| *caller != from) {
             remote = remote.with_caller_address(Some(caller));
-            // The caller may report other addresses only if it is a trusted proxy, too.
+            // Trust the caller's HTTP forwarding headers only if the caller is itself a trusted
+            // proxy.
             remote.is_trusted_proxy = self.proxies.contains(caller.ip());
             probation.set_address(network(caller.ip()));
         }
+
         Connection::new(stream, remote, probation, &self.limit)
     }
 }
@@ -156,6 +164,7 @@ async fn read_proxy_header(mut accepted: NewConnection) -> Option<NewConnection>
         header = proxies::take_header(&mut accepted.stream) => header,
         () = accepted.probation.closed() => Err(io::ErrorKind::TimedOut.into()),
     };
+
     match header {
         Ok(caller) => Some(NewConnection { caller: caller.or(Some(accepted.from)), ..accepted }),
         Err(error) => {
@@ -166,17 +175,18 @@ async fn read_proxy_header(mut accepted: NewConnection) -> Option<NewConnection>
     }
 }
 
-/// A client connection. Dropping it releases its permit.
+/// A client connection. Dropping it frees its slot under the connection limit.
 pub struct Connection {
     stream: IncomingConnection,
     /// Bytes consumed by protocol detection, which the next reads return again.
     replay_buffer: Bytes,
     slot: Arc<ConnectionSlot>,
-    /// Releases the permit. Declared after `stream`, whose drop must end the probation first.
+    /// Releases the connection's permit on drop. This field must come after `stream`: dropping the
+    /// stream releases the [`Probation`], after which a late request can't take a new permit.
     _release_guard: ReleaseOnDrop,
-    /// Timer for the next check that the caller reads its responses.
+    /// Timer for the next check of whether the caller is still reading its responses.
     unread_check_timer: Option<Pin<Box<Sleep>>>,
-    /// Runs while a write is blocked.
+    /// Measures how long writes have been blocked. It is `None` while writes make progress.
     stall_timer: Option<Pin<Box<Sleep>>>,
     /// Counts the connection as open in the metrics.
     _open: UsageGuard,
@@ -190,7 +200,7 @@ impl Drop for ReleaseOnDrop {
     }
 }
 
-/// Whether a timer has run out. The first call starts it.
+/// Returns whether `timer` has elapsed. If it is `None`, first starts it with `duration`.
 fn poll_timer(
     timer: &mut Option<Pin<Box<Sleep>>>,
     duration: Duration,
@@ -206,10 +216,12 @@ impl Connection {
         loop {
             match self.slot.unread.reader_state() {
                 ReaderState::Stalled => return true,
-                // Keep a running timer for the next response.
+                // No response is unread. Leave the timer running, so that the next response can
+                // reuse it.
                 ReaderState::Idle => return false,
                 ReaderState::Reading => {}
             }
+
             if !poll_timer(&mut self.unread_check_timer, STALL_CHECK_INTERVAL, cx) {
                 return false;
             }
@@ -241,6 +253,7 @@ impl Connection {
         let slot = limit.admit(remote, probation);
         let _release_guard = ReleaseOnDrop(Arc::clone(&slot));
         let _open = limit.node.acquire(Resource::Connections, 1);
+
         Self {
             stream,
             replay_buffer: Bytes::new(),
@@ -281,6 +294,7 @@ impl AsyncRead for Connection {
             buf.put_slice(&self.replay_buffer.split_to(len));
             return Poll::Ready(Ok(()));
         }
+
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
         if read.is_pending() && self.is_reader_stalled(cx) {
             info!("a connection was closed because the client does not read its answers");
@@ -335,27 +349,30 @@ mod tests {
 
     async fn listen_on_loopback() -> (TcpListener, SocketAddr) {
         let socket = bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a port");
-        let listener = listen(socket).expect("it listens");
-        let address = listener.local_addr().expect("its address");
+        let listener = listen(socket).expect("listening succeeds");
+        let address = listener.local_addr().expect("the listener has an address");
         (listener, address)
     }
 
-    /// A proxy that sends nothing delays no other connection.
+    /// Also checks that a proxy connection that sends nothing doesn't delay other connections.
     #[tokio::test]
     async fn optional_proxy_header_sets_the_caller_address() {
         let (listener, address) = listen_on_loopback().await;
         let limit = Arc::new(ConnectionLimit::with_capacity(9));
         let mut incoming = std::pin::pin!(accept(port(listener, limit, &["127.0.0.1"])));
         let _silent = TcpStream::connect(address).await.expect("connected");
+
         let mut proxy = TcpStream::connect(address).await.expect("connected");
         proxy.write_all(b"PROXY TCP4 203.0.113.9 10.0.0.1 4711 7401\r\nx").await.expect("sent");
-        let mut forwarded = incoming.next().await.expect("endless").expect("accepted");
+        let mut forwarded = incoming.next().await.expect("the stream never ends").expect("accepted");
         assert_eq!(&*forwarded.slot.remote.address, "203.0.113.9");
         assert!(forwarded.slot.remote.is_loopback);
         assert_eq!(forwarded.read_u8().await.expect("received"), b'x');
+
+        // Without a header, the proxy itself is the caller, and no byte is consumed.
         proxy = TcpStream::connect(address).await.expect("connected");
         proxy.write_all(b"GET /").await.expect("sent");
-        let mut direct = incoming.next().await.expect("endless").expect("accepted");
+        let mut direct = incoming.next().await.expect("the stream never ends").expect("accepted");
         assert_eq!(&*direct.slot.remote.address, "127.0.0.1");
         assert_eq!(direct.read_u8().await.expect("received"), b'G');
     }

@@ -1,10 +1,10 @@
 //! Limits how many connections clients may use at once.
 //!
-//! Every connection is accepted, and is on [`Probation`] at first. When its caller authenticates,
-//! the connection takes one of `connections_max` permits, and holds it until it closes.
-//! Unauthenticated connections take no permit: they use spare capacity, and are closed when a
-//! caller or a newer connection needs it. Without access control, any complete request identifies
-//! its caller.
+//! Every connection is accepted, and is on [`Probation`] until its caller authenticates. The
+//! connection then takes one of `connections_max` permits, and holds it until it closes.
+//! Unauthenticated connections take no permit. They use spare capacity, and are closed when an
+//! authenticated caller or a newer connection needs that capacity. If access control is off, any
+//! complete request counts as authentication.
 //!
 //! While all permits are taken, other connections serve only the requests of operators,
 //! orchestrators and load balancers. Otherwise a node full of healthy, idle clients would look
@@ -23,8 +23,8 @@ use tonic::codegen::http::Extensions;
 use crate::resources::accounts::{Account, UsageGuard};
 use crate::resources::unread_responses::UnreadResponses;
 
-/// Path prefixes that are exempt from the limit: probes, metrics, and the status and repair of the
-/// cluster.
+/// Path prefixes that are served even beyond the connection limit: health probes, metrics, and the
+/// methods that inspect and repair the cluster.
 const EXEMPT_PATHS: [&str; 6] = [
     "/livez",
     "/readyz",
@@ -34,7 +34,7 @@ const EXEMPT_PATHS: [&str; 6] = [
     "/admin/v1/ClusterService/",
 ];
 
-/// The limit of a client port.
+/// Limits the number of connections on a client port.
 pub struct ConnectionLimit {
     connections_max: usize,
     permits: Arc<Semaphore>,
@@ -46,13 +46,14 @@ pub struct ConnectionLimit {
     pub node: Arc<Account>,
 }
 
-/// The sizes of a [`ConnectionLimit`].
+/// The settings of a [`ConnectionLimit`].
 pub struct ConnectionSizes {
     pub connections_max: usize,
-    /// Extra connections allowed beyond `connections_max`. The same number may be closing. After
-    /// that, a new connection is accepted only when another has closed.
+    /// How many connections may be open in addition to `connections_max`. As many again may be in
+    /// the process of closing. Beyond that, a new connection is accepted only after another has
+    /// closed.
     pub excess_max: usize,
-    /// The limit for requests on all connections on probation together, in bytes.
+    /// The limit for the requests on all unauthenticated connections together, in bytes.
     pub unidentified_bytes_max: usize,
     /// The limit for unread responses on all connections together, in bytes.
     pub unread_bytes_max: usize,
@@ -72,7 +73,7 @@ pub struct Remote {
     pub(crate) address: Arc<str>,
     /// Counts this connection against the limit of each identity that uses it.
     pub(crate) identity_guards: IdentityGuards,
-    /// `None` for the node's own calls.
+    /// The connection's claim to a permit, or `None` for the node's internal calls.
     claim: Option<Arc<PermitClaim>>,
 }
 
@@ -97,8 +98,9 @@ impl Remote {
         }
     }
 
-    /// Returns a copy for one request that a proxy forwards for `caller`. Many callers share the
-    /// proxy's connections, so a connection counts against each only during its call.
+    /// Returns a copy for one request that a proxy has forwarded on behalf of `caller`. Many
+    /// callers share a proxy's connection, so it counts towards a caller's connection limit only
+    /// for the duration of that caller's request.
     pub fn forwarded_for(&self, caller: IpAddr) -> Self {
         Self {
             identity_guards: IdentityGuards::default(),
@@ -126,7 +128,7 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// A connection's state under the limit, attached to each of its requests.
+/// The state that [`ConnectionLimit`] keeps for one connection. Each request carries a reference.
 pub struct ConnectionSlot {
     claim: Arc<PermitClaim>,
     /// The responses that the caller has not read yet.
@@ -145,11 +147,13 @@ struct PermitClaim {
 }
 
 impl PermitClaim {
-    /// Keeps a permit, unless the connection has one or is closed.
+    /// Stores `permit` and ends the connection's probation. Drops `permit` instead if the
+    /// connection already has one, or is closed.
     fn store_permit(&self, permit: Option<OwnedSemaphorePermit>) {
         let mut current = self.permit.lock();
         if permit.is_some() && !self.probation.has_passed() {
             self.probation.pass(self.connections_max);
+            // `pass` has no effect on a closed connection, which must not keep the permit.
             *current = permit.filter(|_| self.probation.has_passed());
         }
     }
@@ -164,17 +168,17 @@ impl ConnectionLimit {
         Self { connections_max, permits, open, unread_bytes_max, node: Arc::default() }
     }
 
-    /// Number of connections that were ever accepted.
+    /// Returns the total number of connections accepted since the node started.
     pub(crate) fn accepted(&self) -> u64 {
         self.open.accepted()
     }
 
-    /// How many connections are beyond the limit.
+    /// Returns by how many the open connections exceed `connections_max`.
     pub(crate) fn excess(&self) -> usize {
         self.open.open_count().saturating_sub(self.connections_max)
     }
 
-    /// Returns the limit if it is exceeded.
+    /// Returns `Some(connections_max)` if more connections than that are open.
     pub(crate) fn exceeded(&self) -> Option<usize> {
         (self.excess() > 0).then_some(self.connections_max)
     }
@@ -188,6 +192,7 @@ impl ConnectionLimit {
             is_identified: AtomicBool::new(false),
             permit: Mutex::default(),
         });
+
         Arc::new(ConnectionSlot {
             remote: Arc::new(Remote { claim: Some(Arc::clone(&claim)), ..remote }),
             unread: UnreadResponses::new(Account::for_caller(&self.node), self.unread_bytes_max),
@@ -196,7 +201,8 @@ impl ConnectionLimit {
     }
 }
 
-/// Returns the unread responses of a request's connection. Internal requests have no limit.
+/// Returns the tracker of unread responses for a request's connection. An internal request has no
+/// connection, and gets a tracker without a limit.
 pub fn unread(request: &Extensions) -> Arc<UnreadResponses> {
     let slot = request.get::<Arc<ConnectionSlot>>();
     slot.map_or_else(UnreadResponses::unbounded, |slot| Arc::clone(&slot.unread))
@@ -210,6 +216,7 @@ impl ConnectionSlot {
     /// Whether this connection has a permit, or would get one if its caller identified itself now.
     pub fn is_within_limit(&self) -> bool {
         if self.claim.is_identified.load(Ordering::Relaxed) {
+            // Try again to take a permit, in case one has become free.
             self.remote.mark_identified();
             return self.probation().has_passed();
         }
@@ -229,13 +236,15 @@ impl ConnectionSlot {
         if !self.claim.is_identified.load(Ordering::Relaxed) {
             return permit.is_some();
         }
-        // Another request of this connection may have waited, too: one permit is enough.
+
+        // If another request has meanwhile got a permit for this connection, this permit is
+        // dropped.
         self.claim.store_permit(permit);
         self.probation().has_passed()
     }
 
-    /// Frees the permits of a closed connection, even if something still refers to it. Its
-    /// probation must have been released, or a late request could take a permit again.
+    /// Frees the permits of a closed connection, even if requests still refer to its slot. Release
+    /// the connection's [`Probation`] first, or a late request could take a new permit.
     pub(crate) fn release(&self) {
         self.claim.permit.lock().take();
         self.remote.identity_guards.lock().clear();
@@ -292,6 +301,7 @@ mod tests {
         let limit = ConnectionLimit::with_capacity(1);
         let first = identified_slot(&limit);
         let second = identified_slot(&limit);
+
         assert!(first.allows(CALL_PATH));
         for path in EXEMPT_PATHS {
             assert!(second.allows(path), "{path}");
@@ -300,15 +310,18 @@ mod tests {
         assert_eq!(limit.exceeded(), Some(1));
         assert!(
             !second.wait_for_permit(in_one_second()).await,
-            "nobody waits longer than its time"
+            "the wait ends at the deadline"
         );
+
+        // A waiting call gets the permit when the first connection closes.
         let mut waiting = std::pin::pin!(second.wait_for_permit(in_one_second()));
         assert!(poll!(&mut waiting).is_pending());
         close(&first);
         assert!(waiting.await);
         assert!(second.allows(CALL_PATH));
+
         close(&second);
-        assert!(identified_slot(&limit).is_within_limit(), "what is closed makes room");
+        assert!(identified_slot(&limit).is_within_limit(), "closing a connection frees its permit");
     }
 
     #[tokio::test(start_paused = true)]
@@ -318,9 +331,13 @@ mod tests {
         let closed = anonymous_slot(&limit);
         let start = Instant::now();
         assert!(first.allows(CALL_PATH) && first.wait_for_permit(in_one_second()).await);
+
+        // A connection that is identified after it has closed must not take the only permit.
         close(&closed);
         closed.remote.mark_identified();
         assert!(identified_slot(&limit).allows(CALL_PATH));
+
+        // The identified caller has evicted the anonymous connection.
         first.probation().closed().await;
         assert!(start.elapsed() < Duration::from_secs(1) && limit.exceeded().is_none());
     }

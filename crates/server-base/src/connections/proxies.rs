@@ -1,11 +1,14 @@
-//! Load balancers in front of this node. They report their callers' addresses, and are trusted if
-//! `trusted_proxies` contains them.
+//! Determines a caller's address when a load balancer is in front of this node. The address that a
+//! load balancer reports is used only if `trusted_proxies` contains the load balancer.
 //!
-//! A balancer that forwards bytes sends the address at the beginning of the connection (PROXY
-//! protocol, versions 1 and 2). One that forwards HTTP sends it in each request, in `Forwarded`
-//! (RFC 7239) or `X-Forwarded-For`. Callers can write such headers, too, and a balancer appends its
-//! own entry. So the last address that is not a proxy's counts. A balancer that supports only one
-//! of the two headers forwards the other one unchanged. So if they disagree, neither is used.
+//! A TCP load balancer sends the address at the beginning of the connection (PROXY protocol,
+//! versions 1 and 2). An HTTP load balancer sends it with each request, in `Forwarded` (RFC 7239)
+//! or `X-Forwarded-For`.
+//!
+//! Callers can forge these headers, and each load balancer appends its own entry. The caller is
+//! therefore the last address in the list that is not a trusted proxy. A load balancer that
+//! supports only one of the two headers passes the other one on unchanged, so both are ignored if
+//! they disagree.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -17,20 +20,21 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tonic::codegen::http::HeaderMap;
 
-/// Longest header at the beginning of a connection. Version 2 may contain more about TLS.
+/// Maximum size of a PROXY protocol header. A version 2 header may include details about TLS.
 const HEADER_BYTES_MAX: usize = 4_096;
-/// Longest line of version 1.
+/// Maximum length of a PROXY protocol version 1 header, which is one line of text.
 const LINE_BYTES_MAX: usize = 107;
 /// Initial delay before peeking at an incomplete header again. It doubles up to the maximum.
 const PEEK_BACKOFF_MIN: Duration = Duration::from_millis(2);
 const PEEK_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// The trusted proxies.
+/// The address ranges of the proxies that are trusted to report their callers' addresses.
 #[derive(Debug, Clone, Default)]
 pub struct TrustedProxies(Vec<IpRange>);
 
 impl TrustedProxies {
-    /// Parses the configured ranges. Invalid ones were already reported.
+    /// Parses the configured address ranges. Skips invalid ranges, which the validation of the
+    /// settings has already reported.
     pub fn new(ranges: &[String]) -> Self {
         Self(ranges.iter().filter_map(|range| range.trim().parse().ok()).collect())
     }
@@ -49,6 +53,8 @@ impl TrustedProxies {
             let hops =
                 lines.flat_map(|line| line.to_str().map(parse).unwrap_or_else(|_| vec![None]));
             let mut hops: Vec<Option<IpAddr>> = hops.collect();
+
+            // Skip the trusted proxies at the end of the list, but always keep the first entry.
             while hops.len() > 1
                 && hops.last().is_some_and(|hop| hop.is_some_and(|hop| self.contains(hop)))
             {
@@ -56,6 +62,7 @@ impl TrustedProxies {
             }
             hops.pop()
         };
+
         match (
             last_untrusted("forwarded", parse_forwarded),
             last_untrusted("x-forwarded-for", parse_x_forwarded_for),
@@ -132,10 +139,13 @@ fn parse_header(buffer: &[u8]) -> Header {
     if !matches_prefix(b"PROXY ") && !matches_prefix(v2::PROTOCOL_PREFIX) {
         return Header::None;
     }
-    // The parser rejects some lines that are only incomplete.
+
+    // The `ppp` parser reports some incomplete version 1 lines as invalid, so wait for the line's
+    // end.
     if matches_prefix(b"PROXY ") && buffer.len() < LINE_BYTES_MAX && !buffer.contains(&b'\n') {
         return Header::Partial;
     }
+
     match HeaderResult::parse(buffer) {
         HeaderResult::V1(Ok(header)) => {
             let from = match header.addresses {
@@ -189,13 +199,15 @@ mod tests {
         assert_eq!(
             caller_from("x-forwarded-for", "10.0.0.9, 10.0.0.2"),
             "10.0.0.9",
-            "one of ours calls"
+            "if all addresses are trusted, the first is the caller"
         );
         assert_eq!(
             caller_from("forwarded", r#"for=1.1.1.1, For="[2001:db8::1]:80";by=x"#),
             "2001:db8::1"
         );
-        // A hidden caller is not replaced by an earlier address.
+
+        // If the last entry is obfuscated or invalid, earlier entries are not used: they may be
+        // forged.
         assert_eq!(caller_from("forwarded", "for=1.1.1.1, for=_hidden"), "");
         assert_eq!(caller_from("x-forwarded-for", "1.1.1.1, no-address"), "");
     }
@@ -216,9 +228,11 @@ mod tests {
         let from = Some(caller);
         assert_eq!(parse_header(v1_header), Header::Some { len: v1_header.len() - 5, from });
         assert_eq!(parse_header(b"PROXY UNKNOWN\r\n"), Header::Some { len: 15, from: None });
+
         for len in 1..v1_header.len() - 5 {
             assert_eq!(parse_header(&v1_header[..len]), Header::Partial, "{len} bytes");
         }
+
         let v2_header = v2::Builder::with_addresses(
             v2::Version::Two | v2::Command::Proxy,
             v2::Protocol::Stream,
@@ -227,6 +241,7 @@ mod tests {
         let v2_header = v2_header.build().unwrap();
         assert_eq!(parse_header(&v2_header), Header::Some { len: v2_header.len(), from });
         assert_eq!(parse_header(&v2_header[..9]), Header::Partial);
+
         assert_eq!(parse_header(b"PROXY TCP4 nobody at all\r\n"), Header::Malformed);
         for other in [b"PRI * HTTP/2.0\r\n".as_slice(), b"GET / HTTP/1.1\r\n", b"\x16\x03\x01"] {
             assert_eq!(parse_header(other), Header::None);

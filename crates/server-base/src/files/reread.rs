@@ -1,4 +1,5 @@
-//! Rereads files that others replace while the node runs, such as certificates and keys.
+//! Periodically reloads files that may be replaced while the node runs, such as certificates and
+//! keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +7,7 @@ use std::time::Duration;
 use jeton_tls::waiting::run_detached;
 use tracing::error;
 
-/// How often the files are checked.
+/// The interval at which certificate and key files are reloaded.
 const REREAD_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Calls `reread` periodically until `target` is dropped. Each call runs on another thread, since

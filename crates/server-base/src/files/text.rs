@@ -1,6 +1,6 @@
-//! Reads text files as people save them: with a byte-order mark, or as UTF-16, as some editors and
-//! shells of Windows do. Anything else that is not UTF-8 is an error with its line: a code page
-//! can't be detected from the bytes.
+//! Reads text files in UTF-8 or UTF-16, with or without a byte-order mark, as some Windows editors
+//! and shells save them. Any other encoding is refused with the number of the first invalid line,
+//! because a code page can't be detected from the bytes.
 
 use std::borrow::Cow;
 use std::io::{self, Read as _};
@@ -8,7 +8,7 @@ use std::path::Path;
 
 use jeton_tls::waiting::Wait;
 
-/// The largest file that an operator writes. A device or a pipe may have no end.
+/// Maximum size of a file that is read. The path may name a device or a pipe that never ends.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// An error in decoding a text file.
@@ -18,15 +18,15 @@ pub enum TextError {
     /// Invalid UTF-8, without the byte-order mark of another encoding.
     #[error("line {line} is not UTF-8: save the file as UTF-8")]
     Utf8 {
-        /// The line, from 1.
+        /// The number of the first invalid line, counted from 1.
         line: usize,
     },
-    /// UTF-16 that is damaged.
+    /// The file is UTF-16, but is invalid or truncated.
     #[error("it is UTF-16, and broken or cut off: save the file as UTF-8")]
     Utf16,
 }
 
-/// Reads a file that an operator wrote.
+/// Reads a whole file. Fails if it can't be read, or is larger than 16 MiB.
 pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     let _wait = Wait::for_file(path);
     let mut bytes = Vec::new();
@@ -46,7 +46,7 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
         [0xef, 0xbb, 0xbf, text @ ..] => decode_utf8(text),
         [0xff, 0xfe, text @ ..] => decode_utf16(text, u16::from_le_bytes),
         [0xfe, 0xff, text @ ..] => decode_utf16(text, u16::from_be_bytes),
-        // Text contains no zero bytes, so this is UTF-16 without a mark.
+        // UTF-8 text contains no zero bytes, so this must be UTF-16 without a byte-order mark.
         [1..=255, 0, ..] if bytes.len().is_multiple_of(2) => {
             decode_utf16(bytes, u16::from_le_bytes)
         }
@@ -102,6 +102,6 @@ mod tests {
     fn invalid_encodings_are_refused() {
         assert_eq!(decode(b"a\nb\ncaf\xe9\n"), Err(TextError::Utf8 { line: 3 }));
         assert_eq!(decode(b"\xff\xfea"), Err(TextError::Utf16));
-        assert_eq!(decode(b"\xff\xfe\x00\xd8"), Err(TextError::Utf16), "half a character");
+        assert_eq!(decode(b"\xff\xfe\x00\xd8"), Err(TextError::Utf16), "an unpaired surrogate");
     }
 }

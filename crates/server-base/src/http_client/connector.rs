@@ -65,15 +65,19 @@ impl HttpConnector {
         if !is_https(uri) {
             return dial.call(proxy.uri().clone()).await;
         }
+
+        // HTTPS needs a CONNECT tunnel, inside which the TLS handshake with the server takes place.
         let mut tunnel = Tunnel::new(proxy.uri().clone(), dial);
         if let Some(credentials) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(credentials.clone());
         }
+
         let tunnel = tunnel.call(uri.clone());
         let tunnel = async {
             let stream = tunnel.await.map_err(|error| io::Error::other(error_chain(&error)))?;
             Ok(stream.into_inner())
         };
+
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         self.tls.secure(host, tunnel).await.map(TokioIo::new)
     }
@@ -102,7 +106,7 @@ pub(super) struct HttpConnection {
     stream: TokioIo<OutgoingConnection>,
     /// Whether a proxy forwards the requests, which must then contain absolute URLs.
     is_forwarded: bool,
-    /// Runs while a write is blocked.
+    /// Measures how long writes have been blocked. It is `None` while writes make progress.
     stall_timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -117,6 +121,7 @@ impl HttpConnection {
             self.stall_timer = None;
             return result;
         }
+
         let timer = self.stall_timer.get_or_insert_with(|| Box::pin(sleep(WRITE_STALL_TIMEOUT)));
         ready!(timer.as_mut().poll(cx));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the server stopped reading")))

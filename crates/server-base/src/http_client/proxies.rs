@@ -1,5 +1,6 @@
-//! Chooses the proxy for an outgoing call, by `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and
-//! `NO_PROXY`. A call never bypasses a proxy just because its variable is malformed.
+//! Chooses the proxy for an outgoing request from `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and
+//! `NO_PROXY`. If the applicable variable is malformed, the request fails instead of bypassing the
+//! proxy.
 
 use std::io;
 use std::net::IpAddr;
@@ -18,22 +19,27 @@ pub(super) fn proxy_for(
         let values = [name, &name.to_ascii_lowercase()].map(&env_var).into_iter().flatten();
         values.map(|value| (name, value.trim().to_owned())).find(|(_, value)| !value.is_empty())
     };
+
     let scheme_variable =
         if uri.scheme_str() == Some("https") { "HTTPS_PROXY" } else { "HTTP_PROXY" };
     let Some((name, proxy)) = read(scheme_variable).or_else(|| read("ALL_PROXY")) else {
         return Ok(None);
     };
+
     let (_, no_proxy) = read("NO_PROXY").unwrap_or_default();
     let intercept_with =
         |proxy: &str| Matcher::builder().all(proxy).no(&no_proxy).build().intercept(uri);
+    // Match with a well-formed placeholder proxy, to learn whether `NO_PROXY` exempts the host.
     if no_proxy == "*" || intercept_with("any.invalid").is_none() || is_link_local(uri) {
         return Ok(None);
     }
+
     let proxy = intercept_with(&proxy)
         .filter(|_| !has_unescaped_password(&proxy))
         .filter(|proxy| matches!(proxy.uri().scheme_str(), Some("http" | "https")));
     match proxy {
-        // For a proxy on another machine, this address would mean that machine.
+        // Send a loopback URI only through a local proxy. A remote proxy would connect to its own
+        // machine.
         proxy if is_loopback(uri) => Ok(proxy.filter(|proxy| is_loopback(proxy.uri()))),
         None => Err(io::Error::other(format!(
             "{name} names no HTTP proxy: write http://HOST:PORT, and \
@@ -51,8 +57,9 @@ pub(super) fn is_loopback(uri: &Uri) -> bool {
     uri.host() == Some("localhost") || host_ip(uri).is_some_and(|proxy| proxy.is_loopback())
 }
 
-/// Whether the host is link-local. Clouds serve credentials there, and a proxy would fetch those of
-/// its own machine.
+/// Returns whether the host is link-local. Cloud metadata services serve a machine's credentials at
+/// such addresses, so a request through a proxy would return the credentials of the proxy's
+/// machine.
 fn is_link_local(uri: &Uri) -> bool {
     uri.host() == Some("metadata.google.internal")
         || matches!(host_ip(uri), Some(IpAddr::V4(proxy)) if proxy.is_link_local())
@@ -82,6 +89,7 @@ mod tests {
                 let mut pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
                 pairs.find(|(key, _)| *key == name).map(|(_, value)| value.to_owned())
             };
+
             let found = match proxy_for(&url.parse().unwrap(), env_var) {
                 Ok(proxy) => proxy.map_or("direct".to_owned(), |proxy| proxy.uri().to_string()),
                 Err(error) => error.to_string(),

@@ -1,5 +1,5 @@
-//! Keeps the secrets of outgoing calls out of logs. A URL may have one in its user, path or query,
-//! and a server may repeat any part of a request in its error.
+//! Keeps the secrets of outgoing requests out of logs. A URL may contain a secret in its user
+//! information, path or query, and a server may quote any part of a request in its error response.
 
 use axum::http::header::AUTHORIZATION;
 use axum::http::{Request, Uri};
@@ -9,11 +9,13 @@ use percent_encoding::percent_decode_str;
 
 use super::proxies::proxy_for;
 
-/// A word of this length in an error is treated as a part of a token.
+/// A word of at least this length in an error text is assumed to be part of a token, and is
+/// redacted.
 const TOKEN_PART_BYTES: usize = 32;
-/// A word of this length is hidden if a secret contains it.
+/// A word of at least this length is redacted if it is a substring of a known secret.
 const SECRET_PART_BYTES: usize = 6;
-/// A text is withheld if it shares a run of this length with a secret, after normalization.
+/// A whole error text is withheld if it has a substring of this length in common with a secret,
+/// after [`normalize`] was applied to both.
 const NORMALIZED_MATCH_BYTES: usize = 12;
 
 /// Returns the scheme, host and port of a URI.
@@ -27,12 +29,13 @@ pub fn redact_url(url: &str) -> String {
     let Some(uri) = url.parse().ok().filter(is_well_formed) else {
         return if url.is_empty() { "" } else { "…" }.to_owned();
     };
+
     let has_more = uri.path_and_query().is_some_and(|rest| rest != "/");
     format!("{}{}", origin(&uri), if has_more { "/…" } else { "" })
 }
 
-/// Whether a URL may have a password with an unencoded `/`, `?` or `#`. Its beginning would be
-/// taken for the host and port.
+/// Returns whether a URL may contain a password with an unencoded `/`, `?` or `#`. A URL parser
+/// would mistake the user name and the start of such a password for the host and port.
 pub(super) fn has_unescaped_password(url: &str) -> bool {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     rest.split_once(['/', '?', '#'])
@@ -66,19 +69,26 @@ fn collect_secrets_with_env<B>(
 ) -> Vec<String> {
     let uri = request.uri();
     let proxy = proxy_for(uri, env_var).ok().flatten();
+
+    // Take the credentials from sensitive headers, without a scheme such as `Bearer`.
     let headers = request.headers().iter();
     let headers = headers.filter(|(name, value)| *name == AUTHORIZATION || value.is_sensitive());
     let values =
         headers.map(|(_, value)| value).chain(proxy.as_ref().and_then(|proxy| proxy.basic_auth()));
     let credentials = values.filter_map(|value| value.to_str().ok()?.rsplit(' ').next());
     let credentials: Vec<&str> = credentials.collect();
+
+    // A server may decode basic credentials, and quote the password.
     let decoded = credentials.iter().filter_map(|secret| {
         let basic = String::from_utf8(STANDARD.decode(secret).ok()?).ok()?;
         Some(basic.split_once(':')?.1.to_owned())
     });
+
+    // In a URL without a password, the user name may be the secret.
     let password =
         user_and_password(uri).map(|(user, secret)| if secret.is_empty() { user } else { secret });
     let rest = [Some(uri.path()).filter(|path| *path != "/"), uri.query(), password];
+
     let sent = credentials.iter().copied().chain(rest.into_iter().flatten());
     let forms = sent
         .flat_map(|secret| [secret.into(), percent_decode_str(secret).decode_utf8_lossy().into()]);
@@ -93,11 +103,12 @@ fn collect_secrets_with_env<B>(
 /// the text may be truncated anywhere.
 pub fn redact_text(text: &str, secrets: &[String]) -> String {
     let text = secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "…"));
+
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_');
     let mut redacted = String::new();
     for part in text.split_inclusive(is_separator) {
         let word = part.trim_end_matches(is_separator);
-        // A JSON object in base64 begins with `eyJ`.
+        // A base64-encoded JSON object, such as a part of a JWT, begins with `eyJ`.
         let is_hidden = word.len() >= TOKEN_PART_BYTES
             || word.contains("eyJ")
             || (word.len() >= SECRET_PART_BYTES
@@ -105,6 +116,8 @@ pub fn redact_text(text: &str, secrets: &[String]) -> String {
         redacted.push_str(if is_hidden { "…" } else { word });
         redacted.push_str(&part[word.len()..]);
     }
+
+    // If a secret still occurs, in an escaped form or another case, withhold the whole text.
     let rest = normalize(&redacted);
     let is_repeated = |secret: &String| {
         let secret = normalize(secret);
@@ -113,6 +126,7 @@ pub fn redact_text(text: &str, secrets: &[String]) -> String {
             .windows(secret.len().clamp(SECRET_PART_BYTES, NORMALIZED_MATCH_BYTES));
         parts.any(|part| rest.as_bytes().windows(part.len()).any(|window| window == part))
     };
+
     if secrets.iter().any(is_repeated) {
         "(the text repeats a secret)".to_owned()
     } else {
@@ -129,12 +143,14 @@ fn normalize(text: &str) -> String {
             rest.get(range)
                 .is_some_and(|hex: &str| hex.bytes().all(|byte| byte.is_ascii_hexdigit()))
         };
+        // Skip an escape such as `%2F`, `\u002F` or `&amp;` as a whole.
         let bytes = match first {
             '%' if is_hex(1..3) => 3,
             '\\' if rest[1..].starts_with('u') && is_hex(2..6) => 6,
             '&' => rest.bytes().take(8).position(|byte| byte == b';').unwrap_or(1),
             _ => first.len_utf8(),
         };
+
         normalized.extend(first.is_ascii_alphanumeric().then(|| first.to_ascii_lowercase()));
         rest = &rest[bytes..];
     }
@@ -150,9 +166,11 @@ mod tests {
         let url = "https://me:p%40ss@rp.example:8443/hook/T0KEN99?key=abc123";
         assert_eq!(redact_url(url), "https://rp.example:8443/…");
         assert_eq!(redact_url("me:pass@rp.example"), "…");
+
         let secrets = collect_secrets(&Request::post(url).body(()).unwrap());
         let echo = "no /hook/T0KEN99?key=abc123 for Basic bWU6cEBzcw== (p@ss), bad key abc123";
         assert_eq!(redact_text(echo, &secrets), "no …?… for Basic … (…), bad key …");
+
         assert_eq!(redact_url("https://me:pa/ss@rp.example"), "…");
         let request = Request::post("/").header(AUTHORIZATION, "Basic bWU6cEBzcw==").body(());
         assert_eq!(redact_text("bad me:p@ss", &collect_secrets(&request.unwrap())), "bad me:…");
@@ -172,6 +190,7 @@ mod tests {
         ] {
             assert_eq!(redact_text(echo, &secrets), "(the text repeats a secret)", "{echo}");
         }
+
         let harmless = r"SignatureDoesNotMatch: 100%é \ué &é";
         assert_eq!(redact_text(harmless, &secrets), harmless);
     }

@@ -23,7 +23,8 @@ use super::secrets::{basic_credentials, host_and_port, origin};
 
 /// The most bytes that [`read_excerpt`] returns.
 const EXCERPT_BYTES_MAX: usize = 2_048;
-/// Many servers close an idle connection after 5 s, and a request that is sent just then fails.
+/// How long an idle connection stays in the pool. Many servers close an idle connection after 5 s,
+/// and a request that is sent at that moment would fail.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A pooled HTTP client. Its clones share the pool.
@@ -53,10 +54,12 @@ impl Transport {
             let proxy = proxy_for(request.uri(), |name| std::env::var(name).ok())?;
             let forward_proxy = proxy.filter(|_| !is_https(request.uri()));
             set_headers(&mut request, forward_proxy.as_ref()).map_err(io::Error::other)?;
+
             let response = self.client.request(request).await.map_err(|error| {
-                // The outermost error only names the step that failed.
+                // Skip hyper's outermost error, which names the failed step but not the cause.
                 io::Error::other(error_chain(error.source().unwrap_or(&error)))
             })?;
+
             if let Some(proxy) = forward_proxy
                 && response.status() == StatusCode::PROXY_AUTHENTICATION_REQUIRED
             {
@@ -75,13 +78,16 @@ fn set_headers(
     request: &mut Request<Body>,
     forward_proxy: Option<&Intercept>,
 ) -> axum::http::Result<()> {
+    // Rebuild the URL without its user name and password.
     let uri = request.uri().clone();
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     *request.uri_mut() = format!("{}{}{query}", origin(&uri), uri.path()).parse()?;
+
     let headers = request.headers_mut();
     headers.entry(HOST).or_insert(host_and_port(&uri).parse()?);
     let agent = HeaderValue::from_static(concat!("jeton/", env!("CARGO_PKG_VERSION")));
     headers.entry(USER_AGENT).or_insert(agent);
+
     if let Some(credentials) = basic_credentials(&uri) {
         headers.entry(AUTHORIZATION).or_insert(format!("Basic {credentials}").parse()?);
     }

@@ -14,11 +14,11 @@ use super::REFUSAL_DELAY;
 use crate::calls::failures::unexecuted;
 use crate::resources::accounts::{Account, Resource, UsageGuard, next_refusal_time};
 
-/// After an idle period, this much time's worth of operations is accepted as a burst.
+/// The size of a burst: an idle caller may use its allowance for this duration all at once.
 const BURST_WINDOW: Duration = Duration::from_secs(1);
-/// Time between two refusals of one share.
+/// The interval between the delayed refusals for one identity or tenant.
 const REFUSAL_INTERVAL: Duration = Duration::from_millis(1);
-/// How often the log repeats the same warning for one share.
+/// The minimum interval between two identical warnings about one identity or tenant.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The target of a limit. `None` sets the default for all names without their own entry.
@@ -30,7 +30,7 @@ pub enum LimitTarget {
     Tenant(Option<String>),
 }
 
-/// The limits of one identity or tenant at one node. `None`: unlimited.
+/// The limits of one identity or tenant at one node. A limit that is `None` is not enforced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limit {
     /// The identity or tenant that the limits apply to.
@@ -53,18 +53,19 @@ pub(super) struct Share {
     rate_limiter: Mutex<RateLimiter>,
 }
 
-/// Two leaky buckets: one at the limit, and one at four fifths of it.
+/// A rate limiter with two leaky buckets. The hard bucket enforces the limit, and the soft bucket
+/// triggers a warning at 80 % of the limit.
 struct RateLimiter {
-    /// When the bucket will have drained.
+    /// When the hard bucket will be empty, if no more operations arrive.
     hard_empty_at: Instant,
     soft_empty_at: Instant,
-    /// When the last refusal is sent.
+    /// The time for which the latest refusal is scheduled.
     last_refusal_at: Instant,
     /// When the near-limit warning and the refusal warning were last logged.
     logged_at: [Option<Instant>; 2],
 }
 
-/// The limit that was reached.
+/// Identifies one of the three limits in a [`Limit`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReachedLimit {
     PerSecond,
@@ -92,8 +93,9 @@ impl ReachedLimit {
 }
 
 impl RateLimiter {
-    /// Counts one operation. Returns whether it is within the limit, and whether it is within four
-    /// fifths of it.
+    /// Adds one operation to both buckets. Returns whether the rate is within the limit, and
+    /// whether it is within 80 % of the limit. `multiplier` scales the limit, and is 2 for
+    /// revocations.
     fn take(&mut self, per_second: u32, now: Instant, multiplier: u32) -> (bool, bool) {
         let cost = Duration::from_secs(1) / per_second / multiplier;
         let fits = |empty_at: &mut Instant, cost: Duration| {
@@ -104,6 +106,9 @@ impl RateLimiter {
             }
             fits
         };
+
+        // An operation costs 5/4 as much in the soft bucket, which so overflows at 80 % of the
+        // rate.
         (fits(&mut self.hard_empty_at, cost), fits(&mut self.soft_empty_at, cost * 5 / 4))
     }
 }
@@ -120,8 +125,9 @@ impl Share {
         Self { scope, name: name.to_owned(), limit, account: Arc::default(), rate_limiter }
     }
 
-    /// Counts an operation, or returns the limit that it exceeds. Also returns a limit that is
-    /// nearly reached.
+    /// Counts an operation, or fails with the limit that it would exceed. On success, returns the
+    /// guard for the in-flight limit if one is set, and the limit of which more than 80 % is used,
+    /// if any.
     pub(super) fn try_acquire(
         &self,
         now: Instant,
@@ -129,6 +135,7 @@ impl Share {
     ) -> Result<(Option<UsageGuard>, Option<ReachedLimit>), ReachedLimit> {
         let mut in_flight_guard = None;
         let mut near = None;
+
         if let Some(max) = self.limit.in_flight {
             let effective_max = max.saturating_mul(multiplier) as usize;
             let guard = self
@@ -139,6 +146,7 @@ impl Share {
             near = (others * 5 >= max as usize * 4).then_some(ReachedLimit::InFlight);
             in_flight_guard = Some(guard);
         }
+
         if let Some(max) = self.limit.per_second {
             let (fits, is_below_soft_limit) = self.rate_limiter.lock().take(max, now, multiplier);
             if !fits {
@@ -146,10 +154,11 @@ impl Share {
             }
             near = near.or((!is_below_soft_limit).then_some(ReachedLimit::PerSecond));
         }
+
         Ok((in_flight_guard, near))
     }
 
-    /// Schedules a refusal after the previous ones, with a bounded delay, and returns its time.
+    /// Returns when to send the next refusal. Refusals are spaced out, up to a maximum delay.
     pub(super) fn schedule_refusal(&self, now: Instant) -> Instant {
         let refused = &mut self.rate_limiter.lock().last_refusal_at;
         *refused = next_refusal_time(*refused, REFUSAL_INTERVAL, REFUSAL_DELAY, now);
@@ -178,6 +187,7 @@ impl Share {
             return;
         }
         *logged_at = Some(now);
+
         let what = self.scope;
         let name = &self.name;
         let limit = self.describe(reached);

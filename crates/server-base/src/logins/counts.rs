@@ -1,8 +1,9 @@
 //! Maintains this node's counts of active logins in the background.
 //!
-//! A thread evaluates the rows that were written since its last scan
-//! ([`jeton_core::read::login_counter`]), then counts. The apply path only copies the keys of those
-//! rows. After a start, or after receiving a snapshot, the thread first evaluates all rows.
+//! A background thread evaluates the rows that were written since its last scan
+//! ([`jeton_core::read::login_counter`]), and then updates the counts. Applying a command only
+//! records the keys of the written rows. After the node has started or received a snapshot, the
+//! thread first evaluates all rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,11 +22,13 @@ use tokio::time::{Instant, sleep};
 
 /// Minimum interval between two counts.
 const COUNT_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// Rows evaluated per view of the state, which blocks the apply path.
+/// How many rows are evaluated in one view of the state. No command is applied while a view is
+/// open.
 const PAGE_ROWS: usize = 16;
-/// Larger sets of keys are processed outside the view, so that they don't block the apply path.
+/// If the keys of the written rows exceed this size, they are processed after the view of the state
+/// is closed, so that they don't delay the applying of commands.
 const INLINE_KEYS_BYTES_MAX: usize = 16 << 10;
-/// The delay after a step, as a multiple of the step's duration.
+/// The delay after each `count_step`, as a multiple of that step's duration.
 const STEP_DELAY_FACTOR: u32 = 4;
 /// Maximum interval between two counts.
 const COUNT_INTERVAL_MAX: Duration = Duration::from_secs(3);
@@ -33,7 +36,8 @@ const COUNT_INTERVAL_MAX: Duration = Duration::from_secs(3);
 const COUNT_INTERVAL_FACTOR: u32 = 50;
 /// If the counts are older than this, the delay after a step shrinks to the step's duration.
 const STALENESS_THRESHOLD: Duration = Duration::from_secs(3);
-/// With more pending rows than this, the thread stops yielding, because their keys take memory.
+/// If more rows than this await evaluation, counting runs at normal priority and without delays,
+/// because the keys of those rows occupy memory.
 const BACKLOG_MAX: usize = 50_000;
 
 /// The active logins of each tenant.
@@ -60,10 +64,14 @@ impl LoginCounts {
         let mut interval = COUNT_INTERVAL_MIN;
         loop {
             sleep(interval).await;
-            // This needs no other node.
+
+            // Get the current time. Any state has reached position 0, so this contacts no other
+            // node.
             let deadline = Instant::now() + COUNT_INTERVAL_MIN;
             let point = node.read_point(Consistency::AtLeast(Position(0)), deadline).await;
             let Ok(point) = point else { continue };
+
+            // Run steps on a background thread until all written rows are evaluated.
             loop {
                 let step_start = Instant::now();
                 let (sender, receiver) = oneshot::channel();
@@ -77,13 +85,15 @@ impl LoginCounts {
                     // The receiver is gone if the server is stopping.
                     let _ = sender.send((counter, counts));
                 });
+
                 let done = match started {
                     Ok(()) => receiver.await.ok(),
                     Err(_) => None,
                 };
-                // Without a counter, the next step starts a full scan.
+                // If the thread failed, the counter is lost, and the next step starts a full scan.
                 let (returned_counter, counts) = done.unwrap_or((None, Ok(None)));
                 counter = returned_counter;
+
                 match counts {
                     Ok(Some(counts)) => {
                         *newest.0.write() = Some(Arc::new(counts));
@@ -99,6 +109,7 @@ impl LoginCounts {
                         break;
                     }
                 }
+
                 let is_stale = counted_at.is_none_or(|at| at.elapsed() > STALENESS_THRESHOLD);
                 if !is_backlogged {
                     sleep(step_start.elapsed() * if is_stale { 1 } else { STEP_DELAY_FACTOR })
@@ -120,9 +131,11 @@ fn count_step(
         budget.spend(Work::ORDINARY);
         let (exact_at, deferred_keys) = node.view(|rows, meta| {
             let keys = rows.touched(LoginCounter::write_hint);
+            // If some written keys were not recorded, start again with a full scan.
             if !keys.complete {
                 *counter = None;
             }
+
             let current = match counter {
                 Some(current) => current,
                 None => {
@@ -131,6 +144,7 @@ fn count_step(
                     counter.insert(fresh)
                 }
             };
+
             if keys.bytes() > INLINE_KEYS_BYTES_MAX {
                 return Ok((None, Some(keys)));
             }
@@ -138,10 +152,12 @@ fn count_step(
             let is_exact = current.catch_up(&Metered::new(rows, &budget), now, PAGE_ROWS)?;
             Ok((is_exact.then_some(meta.position), None))
         })?;
+
         let Some(current) = counter else { continue };
         if let Some(position) = exact_at {
             return Ok(Some(current.count(now, position)));
         }
+
         deferred_keys
             .iter()
             .flat_map(|keys| keys.iter())

@@ -7,18 +7,21 @@
 //!                                           queries ───┘
 //! ```
 //!
-//! Entries are blocks of many events, encrypted: a block costs sled as much as an event. New events
-//! are written once a second, in their order. Once a minute they are written again, sorted into
-//! buckets by a hash of tenant and subject, and replace the former, so that a query reads
-//! little. The key for hashes and encryption is random, and stored in a file that is encrypted if
-//! the node has `encryption_keys`. No entry contains a token, a digest or a seal.
+//! Events are stored in encrypted blocks, because writing a whole block costs sled about as much as
+//! writing a single event. New events are written once a second, in order of arrival. Once a
+//! minute, these unsorted blocks are replaced by blocks that are sorted into buckets by a hash of
+//! tenant and subject, so that a query reads few blocks.
 //!
-//! A crash may leave events in both forms: they count once.
+//! The key for hashing and encryption is random. It is stored in a file, which is encrypted if the
+//! node has `encryption_keys`. No block contains a token, a digest or a seal.
 //!
-//! One pass over the files applies all pending erasures, and none may be lost. If too many are
-//! pending, or if the node has missed commands because it received a snapshot, the whole history is
-//! removed. Erased events leave the files when their days are compacted: see `compactor`. After a
-//! start, the erasures that the state still records are repeated.
+//! After a crash, an event may be in both an unsorted and a sorted block. Queries return it once.
+//!
+//! No erasure of a subject may be lost. All pending erasures are applied in one pass over the
+//! files. The whole history is removed if too many erasures are pending, or if the node has
+//! received a snapshot and may thus have missed some. Erased events physically disappear when the
+//! files of their day are compacted: see `compactor`. At startup, the node repeats all erasures
+//! that the state still records.
 
 mod block;
 mod compactor;
@@ -51,7 +54,7 @@ use thread::HistoryThread;
 const PENDING_EVENTS_MAX: usize = 32_768;
 /// Maximum number of queued erasures.
 const PENDING_ERASURES_MAX: usize = 1 << 20;
-/// Erasures that are read from the state at once. Applying commands waits meanwhile.
+/// How many erasures are read in one view of the state, during which no command is applied.
 const ERASURE_PAGE_SIZE: usize = 1_000;
 /// Capacity of the thread's job queue.
 const JOBS_MAX: usize = 1_024;
@@ -72,17 +75,17 @@ pub struct History {
 #[derive(Default)]
 struct WriterQueue {
     pending: Mutex<PendingChanges>,
-    /// Events that were not written.
+    /// The number of events that were dropped or could not be written.
     lost: Arc<AtomicU64>,
 }
 
 /// Changes that are queued for the history thread.
 #[derive(Default)]
 struct PendingChanges {
-    /// Whether the stored history must be removed first.
+    /// Whether the stored history must be removed before the other changes are applied.
     is_invalidated: bool,
     events: Vec<(TenantId, SubjectId, LoginEvent)>,
-    /// Subjects to erase, each up to a position.
+    /// The subjects to erase, each with the position up to which its events are removed.
     erasures: Vec<Erasure>,
 }
 
@@ -102,8 +105,8 @@ pub struct HistoryResult {
 }
 
 impl History {
-    /// Creates a history in `data_dir` with a retention of `days`. Events are queued until
-    /// [`Self::start`]. Dropped events are counted in `lost`.
+    /// Creates a history in `data_dir` that keeps events for `retention_days`. Events are only
+    /// queued until [`Self::start`] is called. Dropped events are counted in `lost`.
     pub fn new(
         data_dir: &Path,
         retention_days: u64,
@@ -131,21 +134,23 @@ impl History {
         }
     }
 
-    /// Starts the thread. The key is on `disk`.
+    /// Starts the history thread, which reads and stores its encryption key through `disk`.
     pub fn start(&self, disk: Arc<dyn Disk>, node: &Node) {
         let Some((unstarted_thread, inbox)) = self.unstarted_thread.lock().take() else { return };
         self.repeat_erasures(node);
+
         let space_shortfall = node.lacking_space();
         let started = background::thread("jeton-history", move || {
             background::lower_priority();
             unstarted_thread.run(&disk, &inbox, space_shortfall);
         });
         if let Err(error) = started {
-            warn!(%error, "there is no history of logins");
+            warn!(%error, "the history of logins can't be started");
         }
     }
 
-    /// Repeats the erasures that the state remembers: a crash may have interrupted them here.
+    /// Queues all erasures that the state records, because a crash may have kept this node from
+    /// applying them to its history.
     fn repeat_erasures(&self, node: &Node) {
         let mut last = None;
         loop {
@@ -154,6 +159,7 @@ impl History {
             });
             let Ok(page) = page else { return self.invalidate() };
             let Some(erasure) = page.last() else { return };
+
             last = Some(erasure.clone());
             self.shared.pending.lock().erasures.extend(page);
         }
@@ -174,11 +180,12 @@ impl History {
         if pending.erasures.len() < PENDING_ERASURES_MAX {
             pending.erasures.push(((tenant.clone(), subject.clone()), up_to));
         } else {
+            // An erasure must never be dropped, so remove the whole history instead.
             *pending = PendingChanges { is_invalidated: true, ..PendingChanges::default() };
         }
     }
 
-    /// Removes everything: this node has missed commands.
+    /// Schedules the removal of the whole history, because this node may have missed an erasure.
     pub(crate) fn invalidate(&self) {
         // Queued events may belong to subjects whose erasure was missed.
         *self.shared.pending.lock() =
@@ -201,7 +208,7 @@ impl History {
         match self.jobs.try_send(Job::Compact(sender)) {
             Ok(()) => done.await.unwrap_or_else(|_| Err(io::Error::other("the node stops"))),
             Err(TrySendError::Full(_)) => Err(io::Error::other("the history of logins is busy")),
-            // There is no history.
+            // The history thread is not running, so there is nothing to compact.
             Err(TrySendError::Disconnected(_)) => Ok(()),
         }
     }

@@ -22,7 +22,8 @@ impl Latencies {
         self.0[kind as usize].add(received.elapsed());
     }
 
-    /// Returns each histogram, and whether its operations may wait for other callers.
+    /// Returns the histogram of each kind of operation, and whether that kind can block on another
+    /// caller's lock.
     pub(super) fn histograms(&self) -> impl Iterator<Item = (&DurationHistogram, bool)> {
         Kind::ALL
             .iter()

@@ -1,8 +1,8 @@
 //! Every metric of a node, in one list: name, type, labels, unit and meaning.
 //!
-//! The reference in `docs/reference/metrics.md` is made from it, and a test keeps them equal. Names
-//! follow Prometheus' conventions: a prefix, base units, `_total` on counters. Labels have few
-//! values, known beforehand or bounded; never a subject.
+//! `docs/reference/metrics.md` is generated from this list, and a test checks that it is current.
+//! Names follow Prometheus' conventions: a prefix, base units, and `_total` on counters. Each label
+//! has a fixed or bounded set of values, and no label contains a subject.
 
 use jeton_raft::Status;
 
@@ -31,14 +31,14 @@ impl Type {
     }
 }
 
-/// A metric.
+/// The definition of a Prometheus metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Metric {
     /// The name that is scraped.
     pub name: &'static str,
     /// The Prometheus metric type.
     pub kind: Type,
-    /// Names of its labels.
+    /// The names of the metric's labels.
     pub labels: &'static [&'static str],
     /// The unit of the metric's values.
     pub unit: &'static str,
@@ -110,13 +110,13 @@ metrics! {
     /// Whether local checks are on: 1, or 0.
     Gauge LOCAL_CHECKS = "jeton_local_checks", [], "none",
         |status| u8::from(status.local_checks.setting.is_on);
-    /// Checks of tokens and sessions while local checks are on, by how this node has answered them:
-    /// `locally`, or after a `round`.
+    /// Checks of tokens and sessions while local checks are on, by how this node served them:
+    /// `locally`, or after a read-index `round`.
     Counter CHECKS = "jeton_checks_total", ["answered"], "checks";
     /// Waits of revocations for local checks, by their slowest member. Simultaneous revocations
     /// share a wait. Mostly the leader counts them.
     Counter END_WAITS = "jeton_revocation_waits_total", ["member"], "waits";
-    /// The time of these waits.
+    /// Total time that revocations have waited for local checks, by their slowest member.
     Counter END_WAIT_TIME = "jeton_revocation_wait_seconds_total", ["member"], "seconds";
     /// Responses of the HTTP interface, by the class of their status: `2xx` to `5xx`.
     Counter HTTP_RESPONSES = "jeton_http_responses_total", ["class"], "responses";
@@ -137,23 +137,23 @@ metrics! {
     Counter SIGNALS_REFUSED = "jeton_signals_refused_total", ["reason"], "events";
     /// Commands of the Redis protocol that this node has answered.
     Counter REDIS_COMMANDS = "jeton_redis_commands_total", ["command"], "commands";
-    /// Duration of these commands, from their arrival until their answer was ready.
+    /// Duration of Redis commands, from their arrival until their reply was ready.
     Histogram REDIS_TIME = "jeton_redis_command_seconds", [], "seconds";
-    /// Commands of Redis that clients wanted and Jeton doesn't have, by the client's library. The
-    /// node's log names them, too.
+    /// Unsupported Redis commands that clients have sent, by client library. The node's log reports
+    /// them, too.
     Counter REDIS_REFUSED = "jeton_redis_refused_total", ["command", "library"], "commands";
     /// Writes of Redis keys that may be sessions, and in whose value no user could be read. Such a
     /// key keeps its user; without one, no logout ends it. `jeton subject of-key` shows the reason.
     Counter REDIS_UNREADABLE = "jeton_redis_unreadable_sessions_total", ["tenant"], "writes";
-    /// Writes of Redis keys that were dropped, because the session had ended with its user.
+    /// Writes of Redis keys that were dropped because a logout had already revoked the session.
     Counter REDIS_LATE = "jeton_redis_late_saves_total", ["tenant"], "writes";
     /// Lines of the audit log: `written`, or `lost`, for which the node's own log has the reason.
     Counter AUDIT_LINES = "jeton_audit_lines_total", ["result"], "lines";
     /// Events that are missing in this node's history of logins, because it was too busy or could
     /// not write them.
     Counter LOGIN_EVENTS_LOST = "jeton_login_events_lost_total", [], "events";
-    /// Spans of traces that the collector has refused or not received, or that found no room in the
-    /// node's queue.
+    /// Trace spans that the collector has refused or not received, or that were dropped because the
+    /// node's queue was full.
     Counter SPANS_LOST = "jeton_trace_spans_lost_total", [], "spans";
     /// Open client connections.
     Gauge CONNECTIONS = "jeton_client_connections", [], "connections";
@@ -164,8 +164,8 @@ metrics! {
     Counter CONNECTIONS_ACCEPTED = "jeton_client_connections_accepted_total", [], "connections";
     /// Watchers of revocations at this node, over gRPC or HTTP.
     Gauge WATCHERS = "jeton_watchers", [], "watchers";
-    /// Watchers that were disconnected because they took no events. They can resume from their
-    /// position.
+    /// Watchers that were disconnected because they stopped reading events. They can resume from
+    /// their position.
     Counter WATCHERS_CUT_OFF = "jeton_watchers_cut_off_total", [], "watchers";
     /// Reads of the feeds of revocations. All watchers of a tenant share one, except for those that
     /// are behind.
@@ -177,9 +177,11 @@ metrics! {
     /// clients of a tenant have an empty client. The names are only shown to callers who may list
     /// tenants. Every node counts all: take the largest over the nodes, not the sum.
     Gauge ACTIVE_FAMILIES = "jeton_active_families", ["tenant", "client"], "families";
-    /// Active sessions, likewise.
+    /// Active sessions. Tenant names are only shown to callers who may list tenants. Every node
+    /// counts all sessions: take the largest over the nodes, not the sum.
     Gauge ACTIVE_SESSIONS = "jeton_active_sessions", ["tenant"], "sessions";
-    /// When these two numbers were exact, as Unix time. Missing until this node has counted.
+    /// When jeton_active_families and jeton_active_sessions were last counted, as Unix time.
+    /// Missing until this node's first count.
     Gauge LOGINS_TIME = "jeton_active_logins_time_seconds", [], "seconds since 1970";
 
     /// Number of this node.
@@ -225,29 +227,32 @@ metrics! {
     Gauge CLOCK_JUMP = "jeton_clock_jump_seconds", [], "seconds",
         |s| s.clock_jump.0 as f64 / 1_000.0;
 
-    /// What anyone who reaches this node can use: 1 for each of client_tls, peer_tls and
-    /// access_control that is off while the node listens beyond its machine, and for redis_password
-    /// once a Redis client has sent a password that nothing checks. Alert on it unless the network
-    /// is yours alone. Also 1 for redis_user once a Redis client's user name was no tenant.
+    /// Protections that are missing. The value is 1 for each of client_tls, peer_tls and
+    /// access_control that is off while the node listens beyond its machine. It is 1 for
+    /// redis_password once a Redis client has sent a password that is not checked, and for
+    /// redis_user once a Redis client has sent a user name that is not a tenant. Alert on it unless
+    /// the network is private.
     Gauge UNPROTECTED = "jeton_unprotected", ["what"], "none";
     /// When the certificate of a port expires, as Unix time. The problem certificate_ends reports
     /// when to renew it.
     Gauge CERTIFICATE_END = "jeton_certificate_end_seconds", ["port"], "seconds since 1970";
-    /// Whether the files of a port contain something newer that can't be used: 1, or 0. Alert on 1.
+    /// Whether a port's TLS files have been replaced with ones that can't be used: 1, or 0. Alert
+    /// on 1.
     Gauge CERTIFICATE_STALE = "jeton_certificate_stale", ["port"], "none";
     /// The certificate of a port, by its SHA-256. Always 1.
     Gauge CERTIFICATE = "jeton_certificate_info", ["port", "sha256"], "none";
 
     /// Batches that this node has proposed as leader. Each is one log entry.
     Counter BATCHES = "jeton_batches_proposed_total", [], "entries", |s| s.batches;
-    /// Commands in those batches. Divided by the batches: commands per entry.
+    /// Commands that this node has proposed as leader. Divide by jeton_batches_proposed_total to
+    /// get the commands per entry.
     Counter COMMANDS = "jeton_commands_proposed_total", [], "commands", |s| s.commands;
     /// Commands that this node has applied, from all proposers.
     Counter COMMANDS_APPLIED = "jeton_commands_applied_total", [], "commands",
         |s| s.commands_applied;
     /// Commands that wait at this node to be proposed or forwarded.
     Gauge WAITING = "jeton_commands_waiting", [], "commands", |s| s.waiting;
-    /// Rotations answered together with an equal one, without a command of their own.
+    /// Rotations that shared the command of an identical concurrent rotation.
     Counter COLLAPSED = "jeton_rotations_collapsed_total", [], "rotations", |s| s.collapsed;
     /// Duration of the stages of operations. `log`: until entries are in this node's log, on disk.
     /// `commit`: from the proposal of a batch by this node as leader until this node has applied
@@ -270,7 +275,8 @@ metrics! {
     Gauge LOG_SEGMENTS = "jeton_log_segments", [], "files", |s| s.log.segments;
     /// Size of the log's entries that are held in memory.
     Gauge LOG_CACHE = "jeton_log_cache_bytes", [], "bytes", |s| s.log.cache_bytes;
-    /// Whether the disk has no room for more log, or for a checkpoint: 1, or 0. Alert on 1.
+    /// Whether the disk is too full to extend the log, or to write a checkpoint: 1, or 0. Alert on
+    /// 1.
     Gauge LOG_FULL = "jeton_log_disk_full", [], "none", |s| u8::from(s.disk_full == Some(s.node));
     /// Free space for this user on the disk of the data directory. The node reserves room for its
     /// log, so writes continue for a while at 0.
@@ -286,7 +292,7 @@ metrics! {
     Gauge BASE_BYTES = "jeton_base_bytes", [], "bytes", |s| s.base.unwrap_or_default().1;
     /// Base files built.
     Counter BASES = "jeton_base_builds_total", [], "files", |s| s.bases;
-    /// Time that building them took. Divided by their number: time per file.
+    /// Time spent building base files. Divide by jeton_base_builds_total to get the time per file.
     Counter BASE_TIME = "jeton_base_build_seconds_total", [], "seconds",
         |s| s.base_time.as_secs_f64();
     /// The newest complete backup from this node contains all data up to this time, as Unix time.
@@ -308,6 +314,7 @@ pub fn reference() -> String {
          Counters start at 0 with the process. No label names a subject.\n\n\
          | metric | type | unit | labels | meaning |\n|---|---|---|---|---|\n",
     );
+
     for metric in METRICS {
         let labels: Vec<String> = metric.labels.iter().map(|l| format!("`{l}`")).collect();
         page.push_str(&format!(
@@ -333,15 +340,17 @@ mod tests {
         let mut seen = BTreeSet::new();
         for metric in METRICS {
             let name = metric.name;
-            assert!(seen.insert(name), "{name} is there twice");
+            assert!(seen.insert(name), "{name} is defined twice");
             assert!(name.starts_with("jeton_"), "{name}");
             let is_name_char = |c: char| c.is_ascii_lowercase() || c == '_';
             assert!(name.chars().all(is_name_char), "{name}");
             assert_eq!(name.ends_with("_total"), metric.kind == Type::Counter, "{name}");
+
             let base = name.trim_end_matches("_total");
             for (unit, suffix) in [("bytes", "_bytes"), ("seconds", "_seconds")] {
                 assert_eq!(metric.unit.starts_with(unit), base.ends_with(suffix), "{name}");
             }
+
             let help_text = metric.help_text();
             assert!(help_text.ends_with('.') && !help_text.contains('|'), "{name}: {help_text}");
             assert!(!help_text.contains('\\'), "the exposition would need escapes: {name}");

@@ -4,12 +4,14 @@ use super::list;
 use super::page::Page;
 use crate::logins::counts::Counts;
 
-/// Writes the counts by tenant and client, or only totals without `include_names`.
+/// Writes the numbers of active logins by tenant and client. If `include_names` is false, writes
+/// only the totals.
 pub(super) fn render(page: &mut Page, counts: Option<&Counts>, include_names: bool) {
     let tenants = || counts.into_iter().flatten();
     let families = |page: &mut Page, tenant, client, count: u64| {
         page.sample(&list::ACTIVE_FAMILIES, &[tenant, client], count);
     };
+
     page.header(&list::ACTIVE_FAMILIES);
     if include_names {
         for (tenant, logins) in tenants() {
@@ -18,11 +20,13 @@ pub(super) fn render(page: &mut Page, counts: Option<&Counts>, include_names: bo
                 families(page, tenant.as_str(), client.as_str(), *count);
                 others = others.saturating_sub(*count);
             }
+            // Only the largest clients are listed. All other clients share the empty label.
             families(page, tenant.as_str(), "", others);
         }
     } else if counts.is_some() {
         families(page, "", "", tenants().map(|(_, logins)| logins.families).sum());
     }
+
     page.header(&list::ACTIVE_SESSIONS);
     if include_names {
         for (tenant, logins) in tenants() {
@@ -32,5 +36,6 @@ pub(super) fn render(page: &mut Page, counts: Option<&Counts>, include_names: bo
         let total: u64 = tenants().map(|(_, logins)| logins.sessions).sum();
         page.sample(&list::ACTIVE_SESSIONS, &[""], total);
     }
+
     page.optional(&list::LOGINS_TIME, tenants().next().map(|(_, logins)| logins.at.0 / 1_000));
 }

@@ -1,5 +1,6 @@
-//! Counts the outcomes of operations when their results are sent. Each costs two additions to
-//! atomic cells, without a lock or an allocation. Failures are rare, and go to a [`Tally`].
+//! Counts the outcomes of operations when their results are sent. Counting an operation takes at
+//! most two atomic additions, and no lock or allocation. Failures are rare, and are counted in a
+//! [`Tally`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -13,16 +14,16 @@ use super::list;
 use super::page::Page;
 use super::tally::Tally;
 
-/// Outcomes with cells of their own: 0 is success, the others are codes of refusals. Higher codes
-/// share the last cell.
+/// The number of counters for each kind of operation. Counter 0 counts successes, and counter n
+/// counts refusals with the code n. Higher codes share the last counter.
 const OUTCOME_CELLS: usize = 96;
-/// Rotations that returned a token or named a newer one, by their outcome.
+/// The metric labels for the outcomes of a `Rotate` operation that was not refused.
 const ROTATION_OUTCOMES: [&str; 4] = ["rotated", "replayed", "adopted", "superseded"];
 
 /// Counts of operations, by their kind and outcome.
 pub struct OperationCounters {
     cells: Vec<AtomicU64>,
-    /// In the order of [`ROTATION_OUTCOMES`].
+    /// One counter for each entry of [`ROTATION_OUTCOMES`], in the same order.
     rotations: [AtomicU64; ROTATION_OUTCOMES.len()],
     failures: Tally,
 }
@@ -53,10 +54,13 @@ impl OperationCounters {
             }
             return;
         };
+
         let code =
             refusal.map_or(0, |refusal| usize::try_from(refusal.code).unwrap_or(OUTCOME_CELLS));
         let cell = kind as usize * OUTCOME_CELLS + code.min(OUTCOME_CELLS - 1);
         self.cells[cell].fetch_add(1, Ordering::Relaxed);
+
+        // Also count the outcomes of rotations, including rotations within a transaction.
         match response {
             Response::Rotate(rotated) => self.count_rotation(rotated),
             Response::Transact(transacted) => {
@@ -88,8 +92,8 @@ impl OperationCounters {
         self.rotations[index].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Writes the successes of all kinds, even if there were none, but only refusals that have
-    /// occurred.
+    /// Writes the operation counters. Success counters are always written, and refusal counters
+    /// only if they are above 0.
     pub(super) fn render(&self, page: &mut Page) {
         page.header(&list::OPERATIONS);
         for kind in Kind::ALL {
@@ -101,6 +105,7 @@ impl OperationCounters {
                 }
             }
         }
+
         let counts = self.rotations.iter().map(|count| count.load(Ordering::Relaxed));
         page.labeled(&list::ROTATIONS, ROTATION_OUTCOMES.into_iter().zip(counts));
         self.failures.render(page, &list::FAILURES);
@@ -141,6 +146,7 @@ mod tests {
         };
         use v1::rotate_response::Outcome;
         let failure = v1::Failure { reason: "NOT_PROPOSED".to_owned(), ..v1::Failure::default() };
+
         operations.count(&[
             rotate(Outcome::Rotated(v1::IssuedToken::default())),
             rotate(Outcome::Rotated(v1::IssuedToken::default())),
@@ -149,6 +155,7 @@ mod tests {
             result(Response::Touch(v1::TouchResponse { position: 1, refusal: Some(newer) })),
             result(Response::Failure(failure)),
         ]);
+
         let mut page = Page::default();
         operations.render(&mut page);
         let text = page.into_text();

@@ -1,5 +1,6 @@
-//! Counts refusals for size or cost by tenant and limit, and logs them now and then. Many libraries
-//! swallow such errors, so that the operator may be the only one who can notice them.
+//! Counts the requests that were refused as too large or too expensive, by tenant and limit, and
+//! logs them at a limited rate. Many client libraries swallow such errors, so the operator may be
+//! the only person who can notice them.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -18,7 +19,7 @@ use super::page::Page;
 
 /// Maximum number of (tenant, limit) series. Further refusals are counted without their tenant.
 const SERIES_MAX: usize = 4_096;
-/// Each pair is logged at most once in this time.
+/// The minimum interval between two log lines about the same tenant and limit.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The limit label for oversized requests, which may be refused before their tenant is known.
 pub const REQUEST_SIZE: &str = "REQUEST_SIZE";
@@ -34,17 +35,21 @@ struct Series {
 }
 
 impl OverLimitCounters {
-    /// Counts a refusal. `error` is what the caller was sent; it contains none of its values.
+    /// Counts a refusal. `error` is the error that the caller received. It may be logged, because
+    /// it contains no values from the request.
     pub fn count(&self, tenant: &str, limit: &str, error: &dyn Display) {
         let tenant = if TenantId::new(tenant).is_ok() { tenant } else { "" };
         let mut by_key = self.0.lock();
         let now = Instant::now();
+
         let mut key = (tenant.to_owned(), limit.to_owned());
         if by_key.len() >= SERIES_MAX && !by_key.contains_key(&key) {
             key.0.clear();
         }
+
         let series = by_key.entry(key).or_default();
         series.count += 1;
+
         if series.logged_at.is_none_or(|at| at + LOG_INTERVAL <= now) {
             series.logged_at = Some(now);
             let refused = series.count;
@@ -55,11 +60,14 @@ impl OverLimitCounters {
         }
     }
 
-    /// Counts a failure, if its reason is size or cost. A field's limit has the name of the field.
+    /// Counts a failure if the request was too large or too expensive. If a single field was too
+    /// large, the field's name becomes the `limit` label.
     pub fn count_failure(&self, tenant: &str, failure: &Failure) {
         let too_large = failure.violations.iter().find(|violation| violation.is_too_large());
         let limit = match (too_large, &*failure.reason) {
             (Some(violation), _) => {
+                // Reduce a path such as `then[3].put_record.value` or `attributes[7]` to a field
+                // name.
                 let name =
                     violation.field.split('[').next().filter(|_| violation.field.ends_with(']'));
                 let path = name.unwrap_or(&violation.field);
@@ -69,10 +77,12 @@ impl OverLimitCounters {
             (None, reason::OVERLOADED) => reason::OVERLOADED,
             _ => return,
         };
+
         self.count(tenant, limit, failure);
     }
 
-    /// Counts the end of a gRPC call, if one of its messages was too large.
+    /// Counts a gRPC call's final status if it reports that a request was too large or too
+    /// expensive.
     pub fn count_status(&self, status: &Status) {
         match status.code() {
             Code::OutOfRange => self.count("", REQUEST_SIZE, &status.message()),
@@ -108,6 +118,7 @@ impl OverLimitCounters {
             *totals.entry([if include_names { tenant } else { "" }, limit]).or_default() +=
                 series.count;
         }
+
         page.header(&list::OVER_LIMIT);
         for (labels, count) in totals {
             page.sample(&list::OVER_LIMIT, &labels, count);
@@ -142,6 +153,7 @@ mod tests {
         ] {
             counts.count_failure(tenant, &Violation::new(field, problem).into());
         }
+
         assert_eq!(
             samples(&counts, false),
             [r#"{tenant="",limit="attributes"} 1"#, r#"{tenant="",limit="value"} 2"#]

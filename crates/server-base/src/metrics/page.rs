@@ -9,7 +9,7 @@ use super::list::Metric;
 /// The content type of the page.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// A page that is being written.
+/// Builds the text of the `/metrics` page.
 #[derive(Debug, Default)]
 pub(crate) struct Page(String);
 
@@ -23,7 +23,7 @@ impl Page {
 
     /// Writes a sample of `metric`, with the values of its labels in their order.
     pub(crate) fn sample(&mut self, metric: &Metric, labels: &[&str], value: impl Display) {
-        assert_eq!(labels.len(), metric.labels.len(), "{} has other labels", metric.name);
+        assert_eq!(labels.len(), metric.labels.len(), "wrong number of labels for {}", metric.name);
         let labels = metric.labels.iter().copied().zip(labels.iter().copied());
         self.line(metric.name, labels, value);
     }
@@ -35,11 +35,12 @@ impl Page {
         labels: &[&str],
         durations: &DurationHistogram,
     ) {
-        assert_eq!(labels.len(), metric.labels.len(), "{} has other labels", metric.name);
+        assert_eq!(labels.len(), metric.labels.len(), "wrong number of labels for {}", metric.name);
         let labels = || metric.labels.iter().copied().zip(labels.iter().copied());
         let name = |part| format!("{}_{part}", metric.name);
-        // Read before the buckets, and used as their maximum: durations that are added meanwhile
-        // must not make a smaller bucket exceed a larger one.
+
+        // Read the total first, and cap each bucket at it. Otherwise durations that are recorded
+        // concurrently could make a bucket exceed the `+Inf` bucket.
         let count = durations.count();
         for (bound, up_to) in durations.cumulative_counts() {
             let bound = bound.as_secs_f64().to_string();
@@ -57,14 +58,17 @@ impl Page {
         value: impl Display,
     ) {
         self.0.push_str(name);
+
         let mut separator = '{';
         for (label, text) in labels {
             self.0.push_str(&format!("{separator}{label}=\"{}\"", escape_label(text)));
             separator = ',';
         }
+        // Close the braces only if there was a label.
         if separator == ',' {
             self.0.push('}');
         }
+
         // Writing to a string can't fail.
         let _ = writeln!(self.0, " {value}");
     }
@@ -117,6 +121,7 @@ mod tests {
         page.header(&list::OPERATIONS);
         page.sample(&list::OPERATIONS, &["rotate", "a\"b\\c\nd"], 3);
         page.scalar(&list::TERM, 7);
+
         let text = page.into_text();
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines[0].starts_with("# HELP jeton_operations_total Operations answered"));
@@ -134,6 +139,7 @@ mod tests {
         for ms in [2, 3, 60_000] {
             durations.add(Duration::from_millis(ms));
         }
+
         let mut page = Page::default();
         page.histogram(&list::STAGE_TIME, &["log"], &durations);
         let text = page.into_text();

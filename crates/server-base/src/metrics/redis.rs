@@ -15,10 +15,11 @@ use super::page::Page;
 #[derive(Default)]
 pub struct RedisCommands {
     completed: Mutex<BTreeMap<&'static str, u64>>,
-    /// By command and library.
+    /// Counts unsupported commands, by command name and client library.
     refused: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
     pub(super) latencies: DurationHistogram,
-    /// Values whose user could not be read, and late saves.
+    /// For each tenant, the number of session values in which no user was found, and the number of
+    /// writes that were dropped because the session had already been revoked.
     sessions: Mutex<BTreeMap<TenantId, (u64, u64)>>,
 }
 
@@ -29,7 +30,7 @@ impl RedisCommands {
         self.latencies.add(latency);
     }
 
-    /// Number of all commands that were answered.
+    /// Returns the total number of completed commands.
     pub fn total(&self) -> u64 {
         self.completed.lock().values().sum()
     }
@@ -39,7 +40,8 @@ impl RedisCommands {
         *self.refused.lock().entry((command, library)).or_default() += 1;
     }
 
-    /// Adds a command's unreadable sessions and late saves to its tenant's counts.
+    /// Adds two counts from a command's result to its tenant's totals: session values in which no
+    /// user was found, and writes that were dropped because the session had already been revoked.
     pub fn count_sessions(&self, tenant: &TenantId, result: &KeysRan) {
         if result.unreadable > 0 || result.late > 0 {
             let mut sessions = self.sessions.lock();
@@ -53,10 +55,12 @@ impl RedisCommands {
         page.labeled(&list::REDIS_COMMANDS, self.completed.lock().iter());
         page.header(&list::REDIS_TIME);
         page.histogram(&list::REDIS_TIME, &[], &self.latencies);
+
         page.header(&list::REDIS_REFUSED);
         for ((command, library), count) in &*self.refused.lock() {
             page.sample(&list::REDIS_REFUSED, &[command, library], count);
         }
+
         let sessions = self.sessions.lock();
         page.labeled(
             &list::REDIS_UNREADABLE,

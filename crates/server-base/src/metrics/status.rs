@@ -10,6 +10,8 @@ use super::page::Page;
 /// Writes all metrics of a node's status.
 pub(super) fn render(page: &mut Page, status: &Status) {
     list::render(page, status);
+
+    // Only the leader reports metrics about the individual members.
     let is_leader = status.leader == Some(status.node);
     let members = || {
         status.members.iter().filter(|_| is_leader).map(|member| (member.id.to_string(), member))
@@ -20,9 +22,11 @@ pub(super) fn render(page: &mut Page, status: &Status) {
     page.labeled(&list::REACHABLE, reachable);
     let level = members().filter_map(|(id, member)| Some((id, member.health.level?)));
     page.labeled(&list::MEMBER_LEVEL, level);
+
     let seconds = |ms: i64| ms as f64 / 1_000.0;
     page.optional(&list::CLOCK_SKEW, status.clock_skew_ms.map(seconds));
     page.optional(&list::CLUSTER_CLOCK_AHEAD, status.cluster_clock_ahead_ms.map(seconds));
+
     let backlogs = status
         .backlog
         .iter()
@@ -31,6 +35,7 @@ pub(super) fn render(page: &mut Page, status: &Status) {
         &list::SWEEP_BACKLOG,
         backlogs.map(|(sweep, age)| (sweep.to_owned(), age.as_secs_f64())),
     );
+
     let checks = &status.local_checks;
     page.labeled(
         &list::CHECKS,
@@ -39,11 +44,13 @@ pub(super) fn render(page: &mut Page, status: &Status) {
     let waits = || checks.waits.by_member.iter().map(|(node, waits)| (node.to_string(), waits));
     page.labeled(&list::END_WAITS, waits().map(|(node, (count, _))| (node, count)));
     page.labeled(&list::END_WAIT_TIME, waits().map(|(node, (_, time))| (node, time.as_secs_f64())));
+
     page.header(&list::STAGE_TIME);
     let StageLatencies { log, commit, read } = &status.stages;
     for (stage, durations) in [("log", log), ("commit", commit), ("read", read)] {
         page.histogram(&list::STAGE_TIME, &[stage], durations);
     }
+
     if let Some(free) = status.disk_free {
         page.scalar(&list::DISK_FREE, free);
     }
@@ -55,6 +62,7 @@ pub(super) fn problems(page: &mut Page, problems: &[Problem]) {
     for problem in problems {
         *counts.entry((problem.kind(), problem.severity())).or_insert(0) += 1;
     }
+
     page.header(&list::PROBLEMS);
     for ((kind, severity), count) in counts {
         let severity = match severity {

@@ -1,4 +1,4 @@
-//! Counters by name, for rare things: failures and security events.
+//! Named counters behind a mutex, for rare occurrences such as failures and security events.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,8 @@ use parking_lot::Mutex;
 use super::list::Metric;
 use super::page::Page;
 
-/// Names beyond this many are counted together, since the number of labels must be bounded.
+/// The maximum number of distinct names. Further names share one counter, to bound the number of
+/// series.
 const NAMES_MAX: usize = 64;
 /// The label for all names beyond [`NAMES_MAX`].
 const OVERFLOW_LABEL: &str = "other";
@@ -17,8 +18,8 @@ const OVERFLOW_LABEL: &str = "other";
 pub struct Tally(Mutex<BTreeMap<String, u64>>);
 
 impl Tally {
-    /// Initializes these counters to 0, because an alert sees no increase if the first sample of a
-    /// series is 1.
+    /// Initializes the named counters to 0. Otherwise a series would first appear with the value 1,
+    /// and a Prometheus alert would miss that first increase.
     pub fn register(&self, names: &[&str]) {
         let mut counts = self.0.lock();
         for name in names {
@@ -32,6 +33,7 @@ impl Tally {
             *count += 1;
             return;
         }
+
         let name = if counts.len() < NAMES_MAX { name } else { OVERFLOW_LABEL };
         *counts.entry(name.to_owned()).or_default() += 1;
     }
@@ -58,6 +60,7 @@ mod tests {
             tally.add(&format!("name{number}"));
         }
         tally.add("name0");
+
         let counts = tally.0.lock();
         assert_eq!(counts["name0"], 2);
         assert_eq!(counts[OVERFLOW_LABEL], NAMES_MAX as u64);

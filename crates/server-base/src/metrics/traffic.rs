@@ -1,6 +1,7 @@
 //! The last hour of this node's traffic, for the console's charts. It is only in memory.
 //!
-//! All nodes end their samples at the same times of their clocks, so their samples can be added.
+//! Each node takes a sample whenever its wall clock reaches a multiple of the sampling interval, so
+//! the samples of different nodes can be added up.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -15,7 +16,8 @@ use super::Metrics;
 
 const SAMPLE_INTERVAL_MS: u64 = 10_000;
 const RETENTION_MS: u64 = 3_600_000;
-/// A sample is displayed only this long after its end, when all nodes should have taken it.
+/// The delay before a sample is displayed, which gives all nodes time to take their samples for the
+/// same interval.
 const SETTLE_DELAY_MS: u64 = 1_000;
 
 /// The samples of one node.
@@ -26,18 +28,23 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Takes samples until it is dropped.
+    /// Takes a traffic sample at each interval, until the future is dropped.
     pub async fn run(metrics: Arc<Metrics>, clock: Arc<dyn Clock>) {
         let clock = metrics.traffic.clock.get_or_init(|| clock);
         let mut previous = totals(&metrics);
         loop {
-            // A timer may fire a moment before the wall clock gets there.
+            // The previous sleep may have ended just before the wall clock reached the interval's
+            // boundary. Add a margin, so that the same boundary is not sampled twice.
             let now = clock.wall().0;
             let at_unix_ms = (now + SETTLE_DELAY_MS).next_multiple_of(SAMPLE_INTERVAL_MS);
             tokio::time::sleep(Duration::from_millis(at_unix_ms - now)).await;
+
+            // A sample is the difference between the current and the previous totals.
             let total = totals(&metrics);
             let mut sample = TrafficSample { at_unix_ms, ..total.clone() };
             combine(&mut sample, &std::mem::replace(&mut previous, total), u64::saturating_sub);
+
+            // Drop expired samples, and samples from the future in case the clock was set back.
             let mut samples = metrics.traffic.samples.lock();
             samples.retain(|old| {
                 old.at_unix_ms < at_unix_ms && at_unix_ms < old.at_unix_ms + RETENTION_MS
@@ -57,7 +64,8 @@ impl Traffic {
     }
 }
 
-/// Adds the samples of several nodes, and replaces their durations by percentiles.
+/// Adds up the samples of several nodes for each interval, and replaces each latency histogram with
+/// its 50th and 99th percentiles.
 pub fn sum(samples: Vec<TrafficSample>, now: UnixMs) -> Vec<TrafficSample> {
     let mut sums = BTreeMap::<u64, TrafficSample>::new();
     let window = now.0.saturating_sub(RETENTION_MS)..=now.0.saturating_sub(SETTLE_DELAY_MS);
@@ -66,6 +74,7 @@ pub fn sum(samples: Vec<TrafficSample>, now: UnixMs) -> Vec<TrafficSample> {
         combine(sum, sample, u64::saturating_add);
         sum.active_logins = sum.active_logins.max(sample.active_logins);
     }
+
     let finish = |(at_unix_ms, sum): (u64, TrafficSample)| TrafficSample {
         at_unix_ms,
         p50_micros: percentile(&sum.calls_by_duration, 0.5),
@@ -86,11 +95,14 @@ fn totals(metrics: &Metrics) -> TrafficSample {
             .map(|counts| counts.values().map(|logins| logins.families).sum()),
         ..TrafficSample::default()
     };
+
     for (durations, may_wait) in
         metrics.latencies.histograms().chain([(&metrics.redis.latencies, false)])
     {
         let calls = durations.count();
         let buckets = durations.cumulative_counts().map(|(_, calls)| calls);
+        // Leave out the latencies of operations that wait for locks, which would distort the
+        // percentiles.
         let calls_by_duration =
             if may_wait { Vec::new() } else { buckets.chain([calls]).collect() };
         let part = TrafficSample { calls, calls_by_duration, ..TrafficSample::default() };
@@ -102,15 +114,19 @@ fn totals(metrics: &Metrics) -> TrafficSample {
 fn combine(into: &mut TrafficSample, other: &TrafficSample, operator: fn(u64, u64) -> u64) {
     into.calls = operator(into.calls, other.calls);
     into.failures = operator(into.failures, other.failures);
+
     let cells = &mut into.calls_by_duration;
     cells.resize(cells.len().max(other.calls_by_duration.len()), 0);
     cells.iter_mut().zip(&other.calls_by_duration).for_each(|(a, b)| *a = operator(*a, *b));
 }
 
-/// Interpolates between two bounds, as Prometheus does. The last cell counts all calls.
+/// Estimates a percentile in microseconds by linear interpolation within a histogram bucket, as
+/// Prometheus does. The last element of `cumulative_counts` is the total number of calls.
 fn percentile(cumulative_counts: &[u64], quantile: f64) -> u32 {
     let Some(total) = cumulative_counts.last().filter(|total| **total > 0) else { return 0 };
     let rank = *total as f64 * quantile;
+
+    // `lower` and `upper` are pairs of a bucket's bound and its cumulative count.
     let mut lower = (0.0, 0.0);
     for ((bound, _), calls) in
         DurationHistogram::default().cumulative_counts().zip(cumulative_counts)
@@ -136,9 +152,10 @@ mod tests {
             (0..calls).for_each(|_| metrics.redis.count("get", Duration::from_micros(micros)));
             TrafficSample { at_unix_ms, ..totals(&metrics) }
         };
+
         let samples =
             vec![sample(10_000, 80, 700), sample(10_000, 20, 7_000), sample(20_000, 1, 1)];
-        let [only] = &sum(samples, UnixMs(20_500))[..] else { panic!("one sample has settled") };
+        let [only] = &sum(samples, UnixMs(20_500))[..] else { panic!("only the first interval is old enough") };
         assert_eq!((only.calls, only.p50_micros, only.p99_micros), (100, 813, 9_750));
     }
 }

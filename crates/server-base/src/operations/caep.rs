@@ -1,10 +1,11 @@
-//! The values of events that callers send to receivers, as OpenID CAEP defines them.
+//! Validates the events that callers send to receivers against the OpenID CAEP specification.
 
 use jeton_core::signal::{self, Signal};
 use jeton_wire::Violation;
 use serde_json::{Map, Value};
 
-/// The values that CAEP allows for some fields.
+/// The values that CAEP allows for enumerated fields. A key is `event/field`, or only `field` if
+/// the rule applies to all events.
 const ALLOWED_VALUES: [(&str, &[&str]); 7] = [
     ("initiating_entity", &["admin", "user", "policy", "system"]),
     ("credential-change/change_type", &["create", "revoke", "update", "delete"]),
@@ -28,6 +29,7 @@ pub(crate) fn check(signal: &Signal) -> Result<(), Violation> {
             return Err(Violation::new("details", problem));
         }
     }
+
     let device = details.get("subject").and_then(|subject| subject.get("device"));
     if device.is_some_and(|device| !device["format"].is_string()) {
         let problem =

@@ -8,10 +8,12 @@
 //!                 └─ unknown tenant or key: barrier, second check──┘
 //! ```
 //!
-//! Operations usually have no tasks of their own. The reads of a message get one together if they
-//! have to wait. So does the rare operation that this node can't check before it has caught up.
+//! Most operations run without a task of their own. If the reads of a message have to wait, they
+//! share one task. A task is also spawned for the rare operation that this node can check only
+//! after a read barrier.
 //!
-//! Only forged tokens are refused here: the state machine decides everything else.
+//! The dispatcher itself refuses only forged tokens. All other refusals come from the state
+//! machine.
 
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -82,32 +84,36 @@ impl Dispatcher {
         &self.services
     }
 
-    /// Returns a queue for the sender of a request that has arrived. Its operations count as
-    /// outstanding on this node.
+    /// Creates a response queue for the caller of `request`. The operations in the queue count as
+    /// outstanding in this node's metrics.
     pub fn queue(&self, capacity: usize, request: &Extensions) -> Arc<ResponseQueue> {
         let caller = access::caller(request);
         let unread = limit::unread(request);
-        // A unary call's message may have arrived long after the call began.
+        // A unary call's message may arrive long after its headers, so the cached identity may be
+        // stale.
         caller.invalidate_identity();
+
         let Services { admission, account, metrics, .. } = &*self.services;
         let gauge =
             QueueMetrics { node: Arc::clone(account), latencies: Arc::clone(&metrics.latencies) };
         ResponseQueue::new(capacity, gauge, unread, admission.requester(&caller))
     }
 
-    /// Accepts the operations of one message, received at `received`.
+    /// Starts the operations of one message, whose responses will appear in `queue`.
     pub fn dispatch(
         self: &Arc<Self>,
         operations: Vec<v1::Operation>,
         received: Instant,
         queue: &Arc<ResponseQueue>,
     ) {
+        // Operations that seem forbidden are deferred, because this node's identities may be stale.
         let mut deferred = Vec::new();
         if self.services.access.can_identify_locally(queue.requesting_caller()) {
             self.admit_all(operations, received, queue, |operation, _| deferred.push(operation))
         } else {
             deferred = operations
         }
+
         if !deferred.is_empty() {
             self.dispatch_after_catch_up(deferred, received, queue);
         }
@@ -121,14 +127,17 @@ impl Dispatcher {
         received: Instant,
         queue: &Arc<ResponseQueue>,
     ) {
-        // The open slot keeps the caller's queue from ending while this waits.
+        // Open a placeholder slot, so that the queue doesn't finish during the barrier. It is
+        // withdrawn afterwards, so its tag and kind are arbitrary.
         let deadline = received + CATCH_UP_TIMEOUT;
         let kind = Kind::Validate;
         let call_queue = Arc::clone(queue);
         let call = Call { tag: 0, kind, received, deadline, queue: call_queue };
         let slot = queue.open(call.pending(Arc::default(), Permit::internal()));
+
         let bytes = |operation| pipeline::operation_len(operation) + size_of::<v1::Operation>();
         let memory_guard = queue.unread.hold(operations.iter().map(bytes).sum());
+
         let dispatcher = Arc::clone(self);
         let queue = Arc::clone(queue);
         tokio::spawn(async move {
@@ -141,6 +150,7 @@ impl Dispatcher {
                 queue.respond(operation.tag, Err(failure));
             };
             dispatcher.admit_all(operations, received, &queue, on_forbidden);
+
             queue.withdraw(slot);
             drop(memory_guard);
         });
@@ -179,11 +189,13 @@ impl Dispatcher {
         let mut tenant = Arc::<str>::default();
         for operation in operations {
             let tag = operation.tag;
-            // The operations of a message usually have the same tenant.
+            // Reuse the allocated name, because the operations of a message usually have the same
+            // tenant.
             let tenant_name = operation.request.as_ref().map_or("", operation::tenant);
             if *tenant != *tenant_name {
                 tenant = tenant_name.into();
             }
+
             let admitted = match &operation.request {
                 Some(request) => {
                     let action = Action::operation(request, queue.requesting_caller());
@@ -192,6 +204,7 @@ impl Dispatcher {
                 // An empty request fails validation below, for all callers.
                 None => Ok(Permit::internal()),
             };
+
             let dispatched = match admitted.map_err(|denial| *denial) {
                 Ok(permit) => {
                     self.dispatch_one(operation, &tenant, permit, received, queue, &mut reads)
@@ -211,6 +224,7 @@ impl Dispatcher {
                 queue.respond(tag, Err(failure));
             }
         }
+
         if !reads.is_empty() {
             let reader = Arc::clone(&self.reader);
             let queue = Arc::clone(queue);
@@ -233,11 +247,16 @@ impl Dispatcher {
         let minted = minting::mint(&self.keys, &mut request)?;
         let kind = Kind::from_request(&request);
         permit.describe_operation(&request, &traceparent);
+
         let call = Call { tag, kind, received, deadline, queue: Arc::clone(queue) };
         let pending = PendingOperation { minted, ..call.pending(Arc::clone(tenant), permit) };
+
+        // A lagging node relays linearizable reads to the leader. Encode the request for that now,
+        // because decoding consumes it.
         let relayed =
             self.services.node.lags().then(|| relayed::encode_request(request.clone(), deadline));
         let may_be_check = local::may_be_check(&request);
+
         match operation::decode(Some(request))? {
             CheckedRequest::Read(read) => {
                 let slot = queue.open(pending);
@@ -246,13 +265,16 @@ impl Dispatcher {
                 reads.push(PendingRead { read, relayed, may_be_check, kind, slot, deadline });
             }
             CheckedRequest::Write(mut write) => {
-                // Client libraries always send these times, also while the cluster is upgraded.
+                // Client libraries always send the issue time of a `SeenOnce` proof. Remove it
+                // until the cluster's level supports it, so that requests keep working during an
+                // upgrade.
                 if write.command.operation.has_proof_times()
                     && read_state(&self.services.node, |rows, _| level::in_force(rows))?
                         < Level::OF_PROOF_TIMES
                 {
                     write.command.operation = write.command.operation.without_proof_times();
                 }
+
                 if let Operation::SendSignal(signal) = &write.command.operation {
                     caep::check(signal)?;
                 }
@@ -270,13 +292,15 @@ impl Dispatcher {
         call: Call,
     ) -> Result<(), Failure> {
         let Some(tenant) = &write.command.tenant else {
-            return Err(reply::internal_error("a mutation names no tenant"));
+            return Err(reply::internal_error("a write has no tenant"));
         };
+
         let mac_check = self.verify_macs(&write, tenant)?;
         if mac_check == MacCheck::Forged {
             call.queue.respond(call.tag, self.refuse(call.kind, Refusal::NotFound));
             return Ok(());
         }
+
         let followup = Followup::new(&write.command, tenant, call.received);
         let permit = pending.permit.clone();
         let slot = call.queue.open(PendingOperation { followup, ..pending });
@@ -284,8 +308,10 @@ impl Dispatcher {
             self.submit(&permit, write.command, slot, call);
             return Ok(());
         }
-        // Verifies a token again after this node has caught up, since its tenant or key was
-        // unknown. However long that takes, the token counts as presented when its message arrived.
+
+        // The token's tenant or MAC key is unknown, perhaps because this node lags, so verify it
+        // again after a read barrier. The token still counts as presented at the time when its
+        // message arrived.
         let this = Arc::clone(self);
         let tenant = tenant.clone();
         tokio::spawn(async move {
@@ -294,7 +320,8 @@ impl Dispatcher {
                 Ok(None) => this.submit(&permit, write.command, slot, call),
                 Ok(Some(refusal)) => {
                     let mut response = this.refuse(call.kind, refusal);
-                    // It may be a reference token whose deletion is still on its way to some nodes.
+                    // The token may be a reference token that was just deleted. Before reporting
+                    // success, wait until no node's local checks can still accept it.
                     if let Ok(Response::RevokeToken(revoked)) = &response {
                         let checks = this.services.node.local_checks();
                         let waited = checks.wait_for_end(Position(revoked.position));
@@ -310,8 +337,8 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Whether the macs of the presented tokens are genuine. A transaction with one forged token is
-    /// refused as a whole.
+    /// Verifies the MACs of all tokens in a write, and returns the worst result. One forged token
+    /// thus causes a whole transaction to be refused.
     fn verify_macs(&self, write: &Write, tenant: &TenantId) -> Result<MacCheck, Failure> {
         let mut worst = MacCheck::Genuine;
         for (token, mac) in write.presented() {
@@ -326,6 +353,7 @@ impl Dispatcher {
 
     fn submit(&self, permit: &Permit, command: Command, slot: Slot, call: Call) {
         let Call { received: received_at, deadline, queue, .. } = call;
+        // An `Acquire` may have to wait for its lock, so its reply passes through the lock waiters.
         let sink: Arc<dyn ReplySink> = match AcquireKey::from_command(&command) {
             None => queue,
             Some(name) => {
@@ -333,6 +361,7 @@ impl Dispatcher {
                 Arc::new(AcquireReplySink { name, deadline, caller: queue, waiters })
             }
         };
+
         let submission = Submission { command, received_at, deadline, tag: slot.0, sink };
         permit.submit(&self.services.node, submission);
     }
@@ -351,7 +380,8 @@ impl Dispatcher {
         })
     }
 
-    /// Whether this revokes a token that an import may still bring. The store must remember that.
+    /// Returns whether the write revokes an opaque token while its tenant is importing tokens. The
+    /// state machine must record such a revocation, because the token may still be imported.
     fn may_be_imported(&self, write: &Write, tenant: &TenantId) -> Result<bool, Failure> {
         let Operation::RevokeToken(RevokeToken { token: Presented::Opaque(_), .. }) =
             &write.command.operation
@@ -382,10 +412,11 @@ impl Dispatcher {
         let applied =
             |(pending, reply): &OperationReply| Some((pending.tag, reply.as_ref().ok()?.position));
         queue.traced.record_positions(ready.replies.iter().filter_map(applied));
+
         let mut results = ready.done;
         results.reserve(ready.replies.len() + ready.overdue.len());
-        // If the leader is lost, all outstanding operations fail at once. The new leader is then
-        // looked up only once.
+        // Look up the leader's address at most once per batch. When a leader is lost, all
+        // outstanding operations fail together, and each failure contains that address.
         let mut leader = None;
         for (pending, replied) in ready.replies {
             let tag = pending.tag;
@@ -401,9 +432,11 @@ impl Dispatcher {
             };
             results.extend(response.map(|response| operation_result(tag, response)));
         }
+
         for pending in ready.overdue {
             results.push(operation_result(pending.tag, Err(failures::timed_out())));
         }
+
         self.services.metrics.operations.count(&results);
         for call in queue.traced.end(&results) {
             let latency = call.ended.duration_since(call.received);
@@ -425,6 +458,7 @@ impl Dispatcher {
     ) -> Option<Result<Response, Failure>> {
         responses::log_security_events(&pending, &reply);
         self.services.metrics.over_limit.count_outcome(&pending.tenant, &reply.outcome);
+
         let reply = revocation_counts::count_or_retry(&self.services, &pending, reply, queue)?;
         match self.responses.write(&pending, reply) {
             Ok(WriteResult::Response(response)) => Some(Ok(response)),
@@ -440,8 +474,8 @@ impl Dispatcher {
     }
 }
 
-/// Polls the work once here, and spawns a task only if it has to wait. Starting a task may wake
-/// another thread.
+/// Polls `work` once on the current thread, and spawns a task only if it is still pending. This
+/// avoids the cost of waking another thread for work that finishes at once.
 fn poll_or_spawn(work: impl Future<Output = ()> + Send + 'static) {
     let mut work = Box::pin(work);
     if work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
@@ -451,7 +485,7 @@ fn poll_or_spawn(work: impl Future<Output = ()> + Send + 'static) {
 
 /// An incoming operation's metadata, and the queue for its response.
 struct Call {
-    /// Chosen by the caller.
+    /// The number that the caller chose to match this operation with its response.
     tag: u64,
     kind: Kind,
     received: Instant,

@@ -20,7 +20,7 @@ pub struct EventFanout {
     pub feeds: Arc<Feeds>,
     /// The history of logins, if it is enabled.
     pub history: Option<Arc<History>>,
-    /// Subscribers of the Redis protocol. Set once the port is open.
+    /// Notifies the Redis clients that have subscribed to key events. Set once the port is open.
     pub subscribers: OnceLock<Arc<dyn EventSink>>,
 }
 
@@ -28,6 +28,7 @@ impl EventSink for EventFanout {
     fn event(&self, event: Event) {
         self.feeds.touch(&event);
         self.log.write(&event);
+
         if event.erases
             && let Some(history) = &self.history
             && let EventKind::Cutoff { subject: Some(subject), .. } = &event.kind

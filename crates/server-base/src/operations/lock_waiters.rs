@@ -1,4 +1,5 @@
-//! Callers that wait at this node: for a lock, or for the result of a single flight.
+//! Tracks the callers that wait at this node, either to acquire a lock or for the result that a
+//! lock's holder publishes (single flight).
 //!
 //! ```text
 //!  caller ◀─ slot stays open ──┐
@@ -6,14 +7,15 @@
 //!  Await        ──▶ by lock  ──┘◀── notice of apply: changed ── checked by the task
 //! ```
 //!
-//! A caller that waits for a lock has an entry in the replicated queue. This module only stores
-//! which callers to notify. The command that finds the lock free grants it, and every node that
-//! applies that command notifies its own callers. A node's crash loses nothing that matters: the
-//! caller retries at another node under the same request id, and finds its entry or its grant.
+//! A caller that waits for a lock has an entry in the lock's replicated queue. This module only
+//! stores which callers to notify. The lock is granted by whichever command finds it free, and each
+//! node notifies its own callers when it applies that command. If a node crashes, its callers retry
+//! at another node with the same request id, and find their queue entry or their granted lock
+//! there.
 //!
-//! If a caller disconnects or times out, its entry is withdrawn after [`WITHDRAW_DELAY`], unless it
-//! has retried at another node meanwhile. The state machine decides that by the caller's latest
-//! request.
+//! If a caller disconnects or times out, its entry is withdrawn after [`WITHDRAW_DELAY`]. The state
+//! machine ignores the withdrawal if the entry has a newer request, which means that the caller has
+//! retried at another node.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
@@ -39,14 +41,15 @@ use crate::operations::response_queue::{ResponseQueue, Slot};
 
 /// Interval between scans for disconnected callers and expired deadlines.
 const SCAN_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a lost caller has to retry at another node before its queue entry is withdrawn.
+/// How long a disconnected or timed-out caller has to retry before its queue entry is withdrawn.
 const WITHDRAW_DELAY: Duration = Duration::from_secs(2);
-/// A node that has not been ready for this time sends its waiting callers to another one.
+/// If the node has not been ready for this long, it fails all waiting calls, so that the callers
+/// retry at another node.
 const UNREADY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the command that withdraws a queue entry.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Identifies an `Acquire`.
+/// Identifies an `Acquire` operation across its retries.
 #[derive(Clone)]
 pub(crate) struct AcquireKey {
     pub(crate) tenant: TenantId,
@@ -92,7 +95,8 @@ impl ReplySink for AcquireReplySink {
     }
 }
 
-/// A caller whose slot stays open while it waits here.
+/// A caller that waits for a lock or a flight, and the slot in its queue that will get the
+/// response.
 pub(crate) struct WaitingCaller {
     queue: Weak<ResponseQueue>,
     slot: Slot,
@@ -119,12 +123,12 @@ impl WaitingCaller {
 /// A caller that waits for a lock.
 struct LockWaiter {
     name: AcquireKey,
-    /// The position of the request that the caller sent through this node.
+    /// The position of the `Acquire` command that the caller sent through this node.
     requested_at: Position,
     caller: WaitingCaller,
 }
 
-/// A caller that waits for the result of a flight.
+/// A caller that waits for the result of a flight, which the holder of a lock publishes.
 pub(crate) struct FlightWaiter {
     pub(crate) tenant: TenantId,
     pub(crate) query: FlightQuery,
@@ -135,8 +139,10 @@ pub(crate) struct FlightWaiter {
 struct Inner {
     acquires: HashMap<Position, Vec<LockWaiter>>,
     flights: HashMap<(TenantId, LockName), Vec<FlightWaiter>>,
-    /// Queue entries whose notice may have arrived before they were registered here.
+    /// Newly registered queue entries. They must be checked against the state once, because the
+    /// notice that settles an entry may have arrived before its registration.
     unchecked: Vec<Position>,
+    /// The locks whose flight waiters must be checked again.
     changed: HashSet<(TenantId, LockName)>,
     state_replaced: bool,
     pending_withdrawals: Vec<(Instant, TenantId, Withdraw)>,
@@ -170,6 +176,7 @@ impl LockWaiters {
         if !inner.closed {
             return Some(inner);
         }
+
         drop(inner);
         caller.respond(Err(failures::shutting_down()));
         None
@@ -185,7 +192,8 @@ impl LockWaiters {
         self.wakeup.notify_one();
     }
 
-    /// Adds a caller that waits for a result, and checks for the result once more.
+    /// Registers a caller that waits for a flight's result. Also schedules a check, in case the
+    /// result was published just before the registration.
     pub(crate) fn add_flight_waiter(&self, awaiting: FlightWaiter) {
         let key = (awaiting.tenant.clone(), awaiting.query.lock.clone());
         let Some(mut inner) = self.lock_unless_closed(&awaiting.caller) else { return };
@@ -211,7 +219,8 @@ impl LockWaiters {
         }
     }
 
-    /// Checks all callers: the state was replaced as a whole, so anything may have changed.
+    /// Schedules a check of all waiters after a snapshot was installed, which sends no notices
+    /// about locks.
     pub(crate) fn recheck_all(&self) {
         self.inner.lock().state_replaced = true;
         self.wakeup.notify_one();
@@ -223,26 +232,28 @@ impl LockWaiters {
         for waiting in inner.acquires.remove(&queued_at).unwrap_or_default() {
             match waiting.caller.queue() {
                 Some(queue) => queue.reply(waiting.caller.slot.0, Ok(reply.clone())),
-                // The lock was granted to a caller that has gone.
+                // The lock was granted to a caller that has disconnected, so schedule its release.
                 None if reply.outcome.is_ok() => inner.schedule_withdrawal(waiting),
                 None => {}
             }
         }
     }
 
-    /// Fails all waiters, and accepts no more. They keep their queue entries, and retry at another
-    /// node.
+    /// Fails all waiters at shutdown, and refuses new ones. Their entries stay in the replicated
+    /// queues, so that the callers keep their turn when they retry at another node.
     pub fn close(&self) {
         let mut inner = self.inner.lock();
         inner.closed = true;
         let drained = (std::mem::take(&mut inner.acquires), std::mem::take(&mut inner.flights));
         drop(inner);
+
         let acquires = drained.0.into_values().flatten().map(|waiting| waiting.caller);
         let flights = drained.1.into_values().flatten().map(|awaiting| awaiting.caller);
         acquires.chain(flights).for_each(|caller| caller.respond(Err(failures::shutting_down())));
     }
 
-    /// Sends waiting callers to another node, since this one gets no notices.
+    /// Fails all callers that wait for a lock, so that they retry at another node. This node has
+    /// lost contact with the cluster, and would not learn when a lock is granted.
     fn redirect_waiters(&self) {
         let mut inner = self.inner.lock();
         let drained: Vec<LockWaiter> =
@@ -262,6 +273,7 @@ impl LockWaiters {
         let now = Instant::now();
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
+
         let is_lost = |waiter: &mut LockWaiter| {
             waiter.caller.deadline <= now || waiter.caller.queue().is_none()
         };
@@ -275,10 +287,12 @@ impl LockWaiters {
             waiting.caller.respond(Err(failures::timed_out()));
             inner.schedule_withdrawal(waiting);
         }
+
         for awaiting in inner.flights.values_mut() {
             awaiting.retain(|awaiting| awaiting.caller.queue().is_some());
         }
         inner.flights.retain(|_, awaiting| !awaiting.is_empty());
+
         for (_, tenant, withdraw) in
             inner.pending_withdrawals.extract_if(.., |(deadline, ..)| *deadline <= now)
         {
@@ -288,12 +302,13 @@ impl LockWaiters {
         }
     }
 
-    /// Checks queue entries that may have been settled before they were registered here.
+    /// Responds to newly registered waiters whose lock has already been granted or refused.
     fn check_acquires(&self, node: &Node, queue_positions: Vec<Position>) {
         for queued_at in queue_positions {
             let name =
                 self.inner.lock().acquires.get(&queued_at).map(|waiters| waiters[0].name.clone());
             let Some(name) = name else { continue };
+
             let AcquireKey { tenant, lock, request } = &name;
             let result = node.view(|view, meta| {
                 read::acquire_result(view, meta, tenant, lock, *request, queued_at)
@@ -321,6 +336,7 @@ impl LockWaiters {
                     position = meta.position;
                     read::flight(view, meta, &awaiting.tenant, lock, after)
                 });
+
                 let read = mark(position, None);
                 match result {
                     Ok(Ok(Flight::Flying(_))) if awaiting.caller.deadline > now => {
@@ -335,6 +351,7 @@ impl LockWaiters {
                     Err(error) => awaiting.caller.respond(Err(state_unreadable(&error))),
                 }
             }
+
             if !still_waiting.is_empty() {
                 self.inner.lock().flights.entry(key).or_default().extend(still_waiting);
             }
@@ -347,6 +364,7 @@ impl LockWaiters {
         if inner.is_empty() {
             return None;
         }
+
         let deadline =
             inner.flights.values().flatten().map(|awaiting| awaiting.caller.deadline).min();
         Some(deadline.map_or(tick, |deadline| deadline.min(tick)))
@@ -363,30 +381,39 @@ impl LockWaiters {
                 () = self.wakeup.notified() => {}
                 () = tokio::time::sleep_until(next.unwrap_or(tick)), if next.is_some() => {}
             }
+
+            // Collect the queue entries and flights that need a check.
             let now = Instant::now();
             let (unchecked, changed) = {
                 let mut inner = self.inner.lock();
                 let check_all = std::mem::take(&mut inner.state_replaced);
                 let mut unchecked = std::mem::take(&mut inner.unchecked);
                 let mut changed = std::mem::take(&mut inner.changed);
+
                 let timed_out = inner.flights.iter().filter(|(_, waiters)| {
                     waiters.iter().any(|waiter| waiter.caller.deadline <= now)
                 });
                 changed.extend(timed_out.map(|(key, _)| key.clone()));
+
                 if check_all {
                     unchecked = inner.acquires.keys().copied().collect();
                     changed.extend(inner.flights.keys().cloned());
                 }
                 (unchecked, changed)
             };
+
             self.check_acquires(&node, unchecked);
             self.check_flights(&node, changed);
+
             if now < tick {
                 continue;
             }
+
             tick = now + SCAN_INTERVAL;
             self.expire_waiters(&node);
-            // While nobody waited, nothing checked whether the node was ready.
+
+            // Readiness is not checked while there are no waiters, so restart the timeout after an
+            // idle period.
             if node.status().ready() || next.is_none() {
                 ready_at = now;
             } else if now.saturating_duration_since(ready_at) >= UNREADY_TIMEOUT {

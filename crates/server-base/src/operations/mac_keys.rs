@@ -1,9 +1,10 @@
 //! Caches the tenants' keys on this node. They verify MACs before a command is proposed, and
 //! compute the MACs of new tokens after it is applied.
 //!
-//! A tenant's name never gets two keys with one number, so decoded keys stay valid. They are read
-//! from the state again only if a key is missing. A missing key proves nothing, since this node may
-//! lag: after [`MacCheck::Unknown`] the caller must do a linearizable read and verify again.
+//! A key id is never reused under the same tenant name, so a cached key can't become wrong. The
+//! keys are reread from the state only on a cache miss. A key may also be missing from the state
+//! just because this node lags. After [`MacCheck::Unknown`], the token must therefore be verified
+//! again after a read barrier.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -41,7 +42,8 @@ impl MacKeys {
         Self { node, tenants: RwLock::default() }
     }
 
-    /// Verifies a presented token, so that forged tokens cost no log entry.
+    /// Verifies a presented token on this node, so that a forged token is refused without a write
+    /// to the replicated log.
     pub(crate) fn verify(
         &self,
         tenant: &TenantId,
@@ -58,6 +60,7 @@ impl MacKeys {
                 return Ok(if known { MacCheck::Genuine } else { MacCheck::Unknown });
             }
         };
+
         let compute_mac =
             |keys: &TenantKeys| keys.mac(token.kid, token.family, token.generation, token.digest);
         let expected = self.with_keys(tenant, compute_mac)?;
@@ -80,10 +83,11 @@ impl MacKeys {
         self.with_keys(tenant, |keys| keys.mac(kid, token.family, token.generation, digest))
     }
 
-    /// Returns the secret from which nodes derive the families that they mint for callers, or
-    /// `None` if the tenant is unknown.
+    /// Returns the tenant's secret from which a node derives a family's id and first token when it
+    /// mints them for a caller. Returns `None` if the tenant is unknown.
     pub(crate) fn pepper(&self, tenant: &TenantId) -> Result<Option<[u8; 32]>, Failure> {
-        // The cache may hold the keys of a deleted tenant with this name, and all nodes must agree.
+        // Bypass the cache, which may hold the keys of a deleted tenant with the same name. All
+        // nodes must derive the same values, so that a retry at another node gets the same token.
         let keys = read_state(&self.node, |rows, _| read::tenant_keys(rows, tenant))?;
         Ok(keys.as_ref().and_then(TenantKeys::pepper))
     }
@@ -105,9 +109,11 @@ impl MacKeys {
         if let Some(result) = cached.as_deref().and_then(&lookup) {
             return Ok(Some(result));
         }
+
         let fresh = read_state(&self.node, |rows, _| read::tenant_keys(rows, tenant))?;
         let Some(fresh) = fresh else { return Ok(None) };
         let result = lookup(&fresh);
+
         // Cache only on a hit, so that a flood of tokens with unknown keys takes no write lock.
         if result.is_some() {
             self.tenants.write().insert(tenant.clone(), Arc::new(fresh));

@@ -1,5 +1,5 @@
-//! Creates tokens for callers without cryptography: the node mints the missing secrets, and returns
-//! whole tokens.
+//! Mints tokens for callers that don't do their own cryptography. The node generates the secrets
+//! that a client library would otherwise supply, and returns complete tokens.
 //!
 //! ```text
 //!  mint: true      ─▶ family, secret ─────────┐
@@ -8,10 +8,10 @@
 //!                                             └─ the secret stays in memory until then
 //! ```
 //!
-//! The replicated state contains only digests and seals, as always. All callers that present the
-//! same token get the same successor: the winner's own, or the one in its seal. The first token of
-//! a family is derived from the request id, so that a retry gets it, too. A retried rotation is
-//! answered like a concurrent one.
+//! The replicated state still contains only digests and seals. All callers that present the same
+//! token get the same successor: the first rotation returns the successor that was minted for it,
+//! and concurrent or retried rotations get that successor from its seal. The first token of a
+//! family is derived from the request id, so that a retry returns the same token.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ use crate::resources::random::random;
 pub(crate) struct MintedToken {
     tenant: TenantId,
     token: Token,
-    /// For a rotation: the presented token, and its client.
+    /// If the operation is a rotation, the presented token and the OAuth client that presented it.
     presented: Option<(Token, ClientId)>,
 }
 
@@ -76,18 +76,23 @@ fn mint_first_token(
         let problem = "is set beside mint: send one of them";
         return Err(Violation::new("secret_digest", problem).into());
     }
+
     let name = create.request.as_mut();
     let name = name.ok_or_else(|| Violation::new("request", "is missing: name the request"))?;
     let request_id = check::request_id("request.id", &name.id)?;
-    // If this node doesn't know the tenant yet, there are no earlier attempts to repeat.
+    // If this node doesn't know the tenant yet, there is no earlier attempt whose token must be
+    // reproduced, so a random pepper will do.
     let pepper = keys.pepper(&tenant)?.map_or_else(random, Ok)?;
     let seal::DerivedFamily { request, family, secret } =
         seal::derive_family(&pepper, &tenant, request_id);
+
+    // Rewrite the request as if the caller had minted the token itself.
     name.id = Bytes::copy_from_slice(&request.0);
     if create.family_id.is_empty() {
         create.family_id = Bytes::copy_from_slice(&family.0);
     }
     create.mint = false;
+
     let (token, digest) = if create.opaque {
         opaque_token(secret.expose())
     } else {
@@ -99,17 +104,20 @@ fn mint_first_token(
     Ok(MintedToken { tenant, token, presented: None })
 }
 
-/// Mints the successor of a token that was presented as text. `None` if there was no text, or if it
-/// can't be a token of this tenant: then the state machine decides.
+/// Mints the successor of a token that was presented as text, and adds the successor's digest and
+/// seal to the request. Returns `None` if the request contains no token text.
 fn mint_successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>, Failure> {
     let Some(text) = rotate.token.as_ref().map(|token| &token.text).filter(|text| !text.is_empty())
     else {
         return Ok(None);
     };
+
     let tenant = check::tenant(&rotate.tenant)?;
     let client = check::client(&rotate.client)?;
     let secret = Zeroizing::new(random::<SECRET_BYTES>()?);
     let nonce: [u8; NONCE_BYTES] = random()?;
+
+    // Seal the successor with the presented token. Any text that is not a native token is opaque.
     let (presented, token, digest, sealed) = match NativeToken::parse(text) {
         Ok(NativeToken { secret: presented, family, generation, .. }) => {
             let secret = Secret::new(*secret);
@@ -122,7 +130,7 @@ fn mint_successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>,
         Err(_) => {
             let presented_digest = opaque_digest(text).unwrap_or(SecretDigest([0; 16]));
             let (token, digest) = opaque_token(&secret);
-            let Token::Opaque(minted) = &token else { unreachable!("it was just minted") };
+            let Token::Opaque(minted) = &token else { unreachable!("the token is opaque") };
             let presented = text.as_bytes();
             let context = TextSealContext {
                 tenant: &tenant,
@@ -134,6 +142,7 @@ fn mint_successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>,
             (Token::Opaque(Zeroizing::new(text.clone())), token, digest, sealed)
         }
     };
+
     let secret_digest = Bytes::copy_from_slice(&digest.0);
     rotate.successor = Some(v1::Successor { secret_digest, seal: sealed });
     Ok(Some(MintedToken { tenant, token, presented: Some((presented, client)) }))
@@ -172,11 +181,13 @@ impl MintedToken {
         Ok(response)
     }
 
-    /// Opens the seal with the successor that an earlier call got.
+    /// Decrypts the successor that an earlier rotation of the presented token has stored in
+    /// `sealed`.
     fn open_successor(&self, sealed: &[u8]) -> Result<Token, Failure> {
         let Some((presented, client)) = &self.presented else {
             return Err(reply::internal_error("a seal for a token that was not presented"));
         };
+
         let tenant = &self.tenant;
         let opened = match presented {
             &Token::Native { ref secret, family, generation } => {
@@ -192,6 +203,7 @@ impl MintedToken {
                 seal::open_text(context, sealed).map(Token::Opaque)
             }
         };
+
         opened.map_err(|error| {
             let message = format!(
                 "another caller has exchanged the token, and its seal can't be opened here: {error}"
@@ -206,6 +218,7 @@ impl MintedToken {
             Token::Opaque(text) => return Ok(text.to_string()),
             Token::Native { secret, family, generation } => (secret.clone(), *family, *generation),
         };
+
         let key = issued.key.ok_or_else(|| reply::internal_error("a native token has no mac"))?;
         let kid = key.kid;
         let mac = key.mac;
@@ -228,7 +241,7 @@ mod tests {
 
     #[test]
     fn minted_opaque_token_has_a_valid_format() {
-        let (Token::Opaque(text), digest) = opaque_token(&[0xff; 32]) else { panic!("opaque") };
+        let (Token::Opaque(text), digest) = opaque_token(&[0xff; 32]) else { panic!("not an opaque token") };
         assert_eq!((text.len(), opaque_digest(&text)), (43, Some(digest)));
     }
 }

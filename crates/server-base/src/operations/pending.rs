@@ -15,10 +15,10 @@ use crate::operations::minting::MintedToken;
 /// An operation that waits for its response.
 #[derive(Clone)]
 pub(crate) struct PendingOperation {
-    /// Chosen by the caller.
+    /// The number that the caller chose to match this operation with its response.
     pub(crate) tag: u64,
     pub(crate) kind: Kind,
-    /// The tenant as the caller named it, for metrics.
+    /// The tenant's name as given in the request. It is used only for metrics.
     pub(crate) tenant: Arc<str>,
     /// When the operation arrived.
     pub(crate) received: Instant,
@@ -68,7 +68,8 @@ impl Followup {
     }
 }
 
-/// The digest of a secret that a caller minted. The reply contains the rest of the token.
+/// The tenant and secret digest of a new token. Together with the reply, they determine the token's
+/// MAC.
 #[derive(Debug, Clone)]
 pub(crate) struct IssuedSecret {
     pub(crate) tenant: TenantId,
@@ -84,7 +85,8 @@ pub(crate) struct TransactionParts {
 }
 
 impl TransactionParts {
-    /// Returns the operations of the branch that was chosen.
+    /// Returns the `then` operations if the transaction's comparisons held, and else the
+    /// `otherwise` operations.
     pub(crate) fn branch(&self, comparisons_held: bool) -> &[PendingPart] {
         if comparisons_held { &self.then } else { &self.otherwise }
     }
@@ -94,7 +96,7 @@ impl TransactionParts {
 #[derive(Debug)]
 pub(crate) struct PendingPart {
     pub(crate) kind: Kind,
-    /// The digest of the secret that its caller minted.
+    /// The digest of the new token's secret, if the operation issues a token.
     pub(crate) minted: Option<SecretDigest>,
 }
 
@@ -109,13 +111,14 @@ impl PendingPart {
     }
 }
 
-/// A revocation by criteria.
+/// The data needed to retry a `RevokeWhere` command, and to count the logins that it has revoked.
 #[derive(Debug)]
 pub(crate) struct MatchingRevocation {
     pub(crate) tenant: TenantId,
     pub(crate) matching: Criteria,
-    /// The command as it arrived.
+    /// The original command, which a retry submits again.
     pub(crate) command: Command,
-    /// When the request arrived. Its age keeps growing across retries.
+    /// When the request arrived. Retries keep this time, so the request's age includes all
+    /// attempts.
     pub(crate) received: Instant,
 }

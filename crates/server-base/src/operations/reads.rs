@@ -39,9 +39,9 @@ pub(crate) struct Reader {
 #[derive(Debug)]
 pub(crate) struct PendingRead {
     pub(crate) read: Read,
-    /// The encoded operation, if the leader must answer it.
+    /// The encoded operation, if this node lags and must relay the read to the leader.
     pub(crate) relayed: Option<Bytes>,
-    /// See [`local::may_be_check`].
+    /// Whether the read is eligible for a local check: see [`local::may_be_check`].
     pub(crate) may_be_check: bool,
     pub(crate) kind: Kind,
     pub(crate) slot: Slot,
@@ -61,15 +61,17 @@ enum ReadPlan<'a> {
     Ready(ReadResult),
     /// Runs in many short steps.
     Stepwise(BoxFuture<'a, ReadResult>),
-    /// Runs in many short steps, and needs a permit for a page of a listing.
+    /// Like `Stepwise`, but returns a page of a listing, and so first needs one of the connection's
+    /// page permits.
     Page(BoxFuture<'a, ReadResult>),
-    /// Answered later: the caller waits for a flight, in [`LockWaiters`].
+    /// The caller waits for a flight's result, and [`LockWaiters`] sends the response later.
     AwaitFlight,
 }
 
 impl Reader {
     /// Serves all reads of a message.
     pub(crate) async fn serve(&self, mut reads: Vec<PendingRead>, queue: &Arc<ResponseQueue>) {
+        // First serve the checks that need no read barrier.
         if self.keys.node.local_checks().setting(|setting| setting.is_on) {
             for read in std::mem::take(&mut reads) {
                 if !(read.may_be_check && self.check_locally(&read, queue).await) {
@@ -77,8 +79,11 @@ impl Reader {
                 }
             }
         }
+
         let relayed = reads.extract_if(.., |pending| pending.relayed.is_some());
         let relayed: Vec<_> = relayed.map(|pending| self.relay(pending, queue)).collect();
+
+        // Group the remaining reads by consistency, so that each group needs only one barrier.
         let mut groups = Vec::new();
         while let Some(first) = reads.last() {
             let consistency = first.read.consistency;
@@ -92,11 +97,13 @@ impl Reader {
             };
             groups.push((consistency, group));
         }
+
         let groups =
             groups.iter().map(|(consistency, group)| self.serve_group(*consistency, group, queue));
         join(join_all(groups), join_all(relayed)).await;
     }
 
+    /// Waits for one read barrier, and then serves all reads in `group`.
     fn serve_group<'a>(
         &'a self,
         consistency: Consistency,
@@ -110,6 +117,8 @@ impl Reader {
                 Err(failure) => return fail_all(group, &failure, queue),
             };
             let point = &point;
+
+            // Start reads until the connection has too many unread responses.
             let mut stepwise = Vec::new();
             let mut pages = Vec::new();
             let mut started = 0;
@@ -118,11 +127,13 @@ impl Reader {
                     break;
                 }
                 started += 1;
+
                 let reads = self.paced_reads(pending, queue);
                 let plan = match reads.acquire(pending.deadline).await {
                     Ok(_permit) => self.plan_read(pending, reads, point, queue),
                     Err(failure) => ReadPlan::Ready(Err(failure.into())),
                 };
+
                 match plan {
                     ReadPlan::Ready(result) => {
                         queue.complete(pending.slot, self.to_response(pending, point, result))
@@ -142,18 +153,22 @@ impl Reader {
                     ReadPlan::AwaitFlight => {}
                 }
             }
+
             let rest = &group[started..];
             let rest = async move {
                 if rest.is_empty() {
                     return;
                 }
-                // These reads get a barrier of their own, as if they had arrived only then.
+
+                // Once memory is free, the postponed reads get a new barrier, as if they had just
+                // arrived.
                 if queue.wait_for_memory(deadline).await {
                     self.serve_group(consistency, rest, queue).await
                 } else {
                     fail_all(rest, &failures::slow_consumer("answers"), queue)
                 }
             };
+
             join3(join_all(stepwise), join_all(pages), rest).await;
         })
     }

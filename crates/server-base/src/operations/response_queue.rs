@@ -10,7 +10,8 @@
 //! become ready together are sent together. A slot completes exactly once: later responses for it
 //! are dropped.
 //!
-//! Refusals by a limit are delayed, and occupy the queue until they are sent.
+//! The response to an operation that exceeds a rate limit is delayed, and takes up capacity in the
+//! queue until it is sent.
 //!
 //! The queue applies backpressure: if a caller doesn't read its responses, the server soon stops
 //! reading its requests. Both the number of operations and the bytes of their responses are
@@ -42,14 +43,14 @@ use crate::resources::accounts::{Account, Resource, UsageGuard};
 use crate::resources::unread_responses::{CAPACITY_POLL_INTERVAL, UnreadResponses};
 use crate::traces::traced_calls::TracedCalls;
 
-/// How long after its deadline the queue fails an operation. Normally the node replies at the
-/// deadline, with more details.
+/// How long after an operation's deadline the queue fails the operation itself. This is a fallback:
+/// normally the node replies at the deadline, with a more detailed error.
 const DEADLINE_GRACE: Duration = Duration::from_secs(1);
 /// Interval between scans for overdue operations.
 const OVERDUE_SCAN_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The weight of an operation whose response may contain stored values. It lets one connection hold
-/// about 500 such responses, of 64 KiB each.
+/// How many units of a queue's capacity an operation takes if its response may contain stored
+/// values. With this weight, one connection can hold about 500 such responses of 64 KiB each.
 const VALUE_WEIGHT: usize = 16;
 
 /// Returns how much of the queue's capacity a pending operation takes.
@@ -60,7 +61,9 @@ fn weight(kind: Kind) -> usize {
     }
 }
 
-/// Identifies a pending operation, and serves as its tag at the node. Unique within a queue.
+/// Identifies a pending operation within its queue, and is the tag under which its command is
+/// submitted. The upper 32 bits are the generation of a table entry, and the lower 32 bits its
+/// index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Slot(pub(crate) u64);
 
@@ -102,7 +105,8 @@ impl ReadyBatch {
 
 #[derive(Default)]
 struct Entry {
-    /// Incremented on each reuse of the entry, which makes slots unique.
+    /// Incremented whenever the entry is reused, so that a late reply for an old [`Slot`] doesn't
+    /// match.
     generation: u32,
     pending: Option<PendingOperation>,
 }
@@ -111,7 +115,8 @@ struct Entry {
 struct Inner {
     entries: Vec<Entry>,
     free: Vec<u32>,
-    /// Counts the pending operations as outstanding on this node. Always set in a queue.
+    /// Counts the pending operations in the node's account. It is `None` only in
+    /// `Inner::default()`.
     outstanding: Option<UsageGuard>,
     /// The sum of the weights of all pending operations.
     weight: usize,
@@ -133,7 +138,7 @@ impl Inner {
         self.weight + self.replies.len() + self.done.len() + self.delayed.len()
     }
 
-    /// Moves delayed results that are due to the finished ones.
+    /// Moves the delayed results whose time has come to `done`.
     fn release_due(&mut self, now: Instant) {
         while let Some((_, result)) = self.delayed.pop_front_if(|(due, _)| *due <= now) {
             self.done.push(result);
@@ -163,6 +168,7 @@ impl Inner {
             return Vec::new();
         }
         self.next_scan_at = Some(now + OVERDUE_SCAN_INTERVAL);
+
         let is_late = |entry: &Entry| {
             entry.pending.as_ref().is_some_and(|pending| pending.deadline + DEADLINE_GRACE < now)
         };
@@ -226,6 +232,7 @@ impl ResponseQueue {
             open.add(1);
         }
         inner.weight += weight(pending.kind);
+
         let index = match inner.free.pop() {
             Some(index) => index as usize,
             None => {
@@ -233,13 +240,15 @@ impl ResponseQueue {
                 inner.entries.len() - 1
             }
         };
+
         let entry = &mut inner.entries[index];
         entry.generation = entry.generation.wrapping_add(1);
         entry.pending = Some(pending);
         Slot((u64::from(entry.generation) << 32) | index as u64)
     }
 
-    /// Completes an operation whose reply has already left the queue, once `response` is ready.
+    /// Opens a new slot for an operation whose reply needs follow-up work, and spawns a task that
+    /// completes the slot with the result of `response`.
     pub(crate) fn complete_later(
         self: &Arc<Self>,
         pending: PendingOperation,
@@ -255,7 +264,8 @@ impl ResponseQueue {
         self.complete_page(slot, result, None);
     }
 
-    /// Closes a slot, and queues its response with the page permit that it holds until it is sent.
+    /// Closes a slot, and queues its response. The permit `page` is held until the response is
+    /// sent.
     pub(crate) fn complete_page(
         &self,
         slot: Slot,
@@ -268,6 +278,7 @@ impl ResponseQueue {
         if inner.abandoned {
             return;
         }
+
         let result = operation_result(pending.tag, result);
         inner.memory.bytes(&self.unread).add(pipeline::result_len(&result));
         inner.memory.pages.extend(page);
@@ -288,7 +299,7 @@ impl ResponseQueue {
         self.unread.acquire_pipeline_page(deadline).await.filter(|_| !self.is_abandoned())
     }
 
-    /// Closes a slot that is not needed: its operation was answered in another way.
+    /// Closes a slot without sending a response for it.
     pub(crate) fn withdraw(&self, slot: Slot) {
         self.inner.lock().close_slot(slot);
         self.ready.notify_one();
@@ -307,6 +318,7 @@ impl ResponseQueue {
         LimitRefusal { failure, respond_at }: LimitRefusal,
     ) {
         let delayed = &mut self.inner.lock().delayed;
+        // Keep the queue sorted, by never scheduling a refusal before the previous one.
         let due = delayed.back().map_or(respond_at, |(last, _)| respond_at.max(*last));
         delayed.push_back((due, operation_result(tag, Err(failure))));
         self.ready.notify_one();
@@ -331,6 +343,7 @@ impl ResponseQueue {
     pub fn abandon(&self) {
         let mut inner = self.inner.lock();
         inner.abandoned = true;
+        // Move the responses out, to free them after the lock is released.
         let discarded = (
             std::mem::take(&mut inner.replies),
             std::mem::take(&mut inner.done),
@@ -359,6 +372,7 @@ impl ResponseQueue {
             let mut freed = std::pin::pin!(self.capacity_freed.notified());
             // Registers before the check, so that no notification is missed between check and wait.
             freed.as_mut().enable();
+
             {
                 let inner = self.inner.lock();
                 if inner.abandoned {
@@ -368,6 +382,7 @@ impl ResponseQueue {
                     return true;
                 }
             }
+
             // Poll, because memory freed by the connection's other streams sends no notification.
             let _ = timeout(CAPACITY_POLL_INTERVAL, freed).await;
         }
@@ -391,14 +406,17 @@ impl ResponseQueue {
                     self.capacity_freed.notify_waiters();
                     return Some(ready);
                 }
+
                 let delayed = inner.delayed.front().map(|(due, _)| *due);
                 let is_drained = inner.entries.len() == inner.free.len() && delayed.is_none();
                 if inner.closed && is_drained {
                     return None;
                 }
+
                 let next_scan_at = inner.next_scan_at.unwrap_or(now + OVERDUE_SCAN_INTERVAL);
                 delayed.map_or(next_scan_at, |delayed| delayed.min(next_scan_at))
             };
+
             tokio::select! {
                 biased;
                 () = self.ready.notified() => {}
@@ -423,6 +441,7 @@ impl ReplySink for ResponseQueue {
         if inner.abandoned {
             return;
         }
+
         if let Ok(reply) = &result
             && let bytes @ 1.. = reply.stored_bytes()
         {
@@ -473,12 +492,14 @@ mod tests {
             UnreadResponses::unbounded(),
             Requester::default(),
         );
+
         let first = queue.open(pending(1));
         let second = queue.open(pending(2));
         queue.reply(second.0, unknown_outcome());
         queue.reply(first.0, unknown_outcome());
         queue.close(None);
-        let ready = queue.next().await.expect("two answers");
+
+        let ready = queue.next().await.expect("both replies are ready");
         assert_eq!(ready.replies.iter().map(|(p, _)| p.tag).collect::<Vec<_>>(), [2, 1]);
         assert!(queue.next().await.is_none());
     }
@@ -491,16 +512,20 @@ mod tests {
             UnreadResponses::unbounded(),
             Requester::default(),
         );
+
         let first = queue.open(pending(1));
         queue.reply(first.0, unknown_outcome());
         let second = queue.open(pending(2));
         assert_ne!(first, second);
+
+        // The entry now belongs to the second slot, so late results for the first slot are ignored.
         queue.reply(first.0, unknown_outcome());
         queue.complete(first, Err(Failure::from(jeton_wire::Violation::new("f", "d"))));
-        let ready = queue.next().await.expect("one answer");
+        let ready = queue.next().await.expect("the first reply is ready");
         assert_eq!((ready.replies.len(), ready.done.len()), (1, 0));
+
         queue.reply(second.0, unknown_outcome());
-        let ready = queue.next().await.expect("the other answer");
+        let ready = queue.next().await.expect("the second reply is ready");
         assert_eq!(ready.replies[0].0.tag, 2);
     }
 
@@ -514,14 +539,16 @@ mod tests {
         );
         let slot = queue.open(pending(1));
         queue.reply(slot.0, unknown_outcome());
+
         let waiter = tokio::spawn({
             let queue = queue.clone();
             async move { queue.wait_for_capacity().await }
         });
         tokio::task::yield_now().await;
-        assert!(!waiter.is_finished(), "ready answers that have not left take room");
+        assert!(!waiter.is_finished(), "unsent responses take up capacity");
+
         assert!(queue.next().await.is_some());
-        assert!(waiter.await.expect("no panic"), "room was made");
+        assert!(waiter.await.expect("no panic"), "sending a response frees capacity");
         assert!(queue.is_empty());
     }
 
@@ -533,6 +560,7 @@ mod tests {
             UnreadResponses::unbounded(),
             Requester::default(),
         );
+
         let start = Instant::now();
         let failure = Failure::from(jeton_wire::Violation::new("f", "d"));
         queue.refuse_after_delay(
@@ -541,7 +569,8 @@ mod tests {
         );
         queue.respond(2, Err(Failure::from(jeton_wire::Violation::new("f", "d"))));
         queue.close(None);
-        assert_eq!(queue.next().await.expect("the answer").done[0].tag, 2);
+
+        assert_eq!(queue.next().await.expect("the undelayed response").done[0].tag, 2);
         assert_eq!(Instant::now(), start);
         assert_eq!(queue.next().await.expect("the refusal").done[0].tag, 1);
         assert_eq!(Instant::now(), start + Duration::from_secs(1));
@@ -570,6 +599,7 @@ mod tests {
             Requester::default(),
         );
         let short_timeout = Duration::from_millis(100);
+
         let slots = [1, 2].map(|tag| queue.open(pending(tag)));
         for slot in &slots {
             assert!(timeout(short_timeout, queue.wait_for_capacity()).await.is_ok());
@@ -577,12 +607,15 @@ mod tests {
         }
         assert!(
             timeout(short_timeout, queue.wait_for_capacity()).await.is_err(),
-            "{} bytes lie there",
+            "{} unread bytes should block the queue",
             unread.buffered_bytes()
         );
+
         drop(queue.next().await);
-        assert!(timeout(short_timeout, queue.wait_for_capacity()).await.is_ok(), "they were taken");
-        // A response that may contain a value counts before it arrives.
+        assert!(timeout(short_timeout, queue.wait_for_capacity()).await.is_ok(), "sending the responses frees capacity");
+
+        // Operations that may return stored values fill the queue by their weight, before any reply
+        // arrives.
         for tag in 0..1_000 / VALUE_WEIGHT as u64 + 1 {
             queue.open(PendingOperation { kind: Kind::LookUpRecord, ..pending(tag) });
         }
@@ -600,6 +633,7 @@ mod tests {
         );
         queue.open(pending(1));
         assert_eq!(metrics.node.usage(Resource::Operations), 1);
+
         let waiter = tokio::spawn({
             let queue = queue.clone();
             async move { queue.wait_for_capacity().await }
@@ -607,11 +641,12 @@ mod tests {
         tokio::task::yield_now().await;
         queue.abandon();
         assert!(!waiter.await.expect("no panic"));
+
         drop(queue);
         assert_eq!(
             metrics.node.usage(Resource::Operations),
             0,
-            "what is abandoned is not outstanding"
+            "a dropped queue's operations no longer count as outstanding"
         );
     }
 
@@ -626,10 +661,13 @@ mod tests {
         );
         let failure = || Err(Failure::from(jeton_wire::Violation::new("f", "d")));
         let slots = [1, 2].map(|tag| queue.open(pending(tag)));
+
         queue.complete(slots[0], failure());
         assert!(unread.buffered_bytes() > 0);
+
         queue.abandon();
         assert_eq!(unread.buffered_bytes(), 0);
+
         queue.complete(slots[1], failure());
         assert_eq!(unread.buffered_bytes(), 0);
         assert!(!queue.wait_for_memory(Instant::now() + Duration::from_secs(1)).await);
@@ -645,7 +683,8 @@ mod tests {
         );
         let deadline = Instant::now() + Duration::from_secs(2);
         queue.open(PendingOperation { deadline, ..pending(7) });
-        let ready = queue.next().await.expect("the overdue one");
+
+        let ready = queue.next().await.expect("the operation becomes overdue");
         assert_eq!(ready.overdue.len(), 1);
         assert!(Instant::now() >= deadline + DEADLINE_GRACE);
     }

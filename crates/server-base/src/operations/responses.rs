@@ -23,7 +23,7 @@ pub(crate) struct ResponseWriter {
 }
 
 /// A response, or the unchanged reply if this node doesn't know the key for its MAC.
-#[expect(clippy::large_enum_variant, reason = "a box would cost every answer an allocation")]
+#[expect(clippy::large_enum_variant, reason = "a box would cost every response an allocation")]
 pub(crate) enum WriteResult {
     Response(Response),
     KeyUnknown(Reply),
@@ -34,7 +34,8 @@ pub(crate) enum WriteResult {
 type IssuedMac = Option<Option<Mac>>;
 
 impl ResponseWriter {
-    /// Converts a reply with the keys that this node has now.
+    /// Converts a reply into a response. Returns [`WriteResult::KeyUnknown`] if the reply issues a
+    /// token whose MAC key this node doesn't know yet.
     pub(crate) fn write(
         &self,
         pending: &PendingOperation,
@@ -48,6 +49,7 @@ impl ResponseWriter {
             },
             Followup::Nothing | Followup::Count(_) => None,
         };
+
         let mut response = operation::reply(pending.kind, reply, mac.as_ref())?;
         if let Some(minted) = &pending.minted {
             response = minted.add_token(response)?;
@@ -55,8 +57,9 @@ impl ResponseWriter {
         Ok(WriteResult::Response(response))
     }
 
-    /// Converts a reply after this node has caught up: the token's key was created at a position
-    /// that this node has yet to apply.
+    /// Waits until this node has applied the reply's position, and then converts the reply into a
+    /// response. Used when the token's MAC key was created by a command that this node had not yet
+    /// applied.
     pub(crate) async fn write_after_catch_up(
         &self,
         pending: &PendingOperation,
@@ -66,6 +69,7 @@ impl ResponseWriter {
         if self.keys.node.read_point(consistency, pending.deadline).await.is_err() {
             return Err(failures::timed_out());
         }
+
         match self.write(pending, reply)? {
             WriteResult::Response(response) => Ok(response),
             WriteResult::KeyUnknown(_) => {
@@ -88,10 +92,12 @@ impl ResponseWriter {
                 return operation::reply(Kind::Transact, reply, None).map(WriteResult::Response);
             }
         };
+
         let Some(macs) = self.macs_for(parts, &done)? else {
             let outcome = Ok(Done::Transacted(Box::new(done)));
             return Ok(WriteResult::KeyUnknown(Reply { position, at, outcome }));
         };
+
         let branch = parts.branch(done.unmet.is_none());
         let kinds: Vec<Kind> = branch.iter().map(|part| part.kind).collect();
         let response = transact::encode_response_with_parts(position, done, &kinds, &macs)?;
@@ -106,6 +112,7 @@ impl ResponseWriter {
         done: &Transacted,
     ) -> Result<Option<Vec<Option<Mac>>>, Failure> {
         let TransactionRun::Through(replies) = &done.ran else { return Ok(Some(Vec::new())) };
+
         let mut macs = Vec::with_capacity(replies.len());
         for (part, part_reply) in parts.branch(done.unmet.is_none()).iter().zip(replies) {
             let Some(digest) = part.minted else {
@@ -126,6 +133,7 @@ impl ResponseWriter {
             Ok(Done::Replayed(replayed)) => (replayed.successor, &replayed.rotated),
             _ => return Ok(Some(None)),
         };
+
         let Some(kid) = token.kid else { return Ok(Some(None)) };
         let mac = self.keys.mac(&minted.tenant, digest, kid, token);
         Ok(mac.map_err(|failure| failures::result_unavailable(&failure))?.map(Some))

@@ -23,13 +23,13 @@ use crate::operations::response_queue::ResponseQueue;
 use crate::resources::read_pacing::PacedReads;
 use crate::services::Services;
 
-/// Timeout for counting the logins that a revocation has ended.
+/// Timeout for counting the logins that a revocation has revoked.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Part of a deadline that is reserved for sending the response.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
-/// Returns the reply if it can be sent now. Otherwise starts a count or a retry, and returns
-/// `None`. A draining node doesn't retry.
+/// Returns the reply if it needs no follow-up. Otherwise starts counting the revoked logins, or
+/// schedules a retry of the revocation, and returns `None`. A draining node doesn't retry.
 pub(crate) fn count_or_retry(
     services: &Services,
     pending: &PendingOperation,
@@ -38,6 +38,7 @@ pub(crate) fn count_or_retry(
 ) -> Option<Reply> {
     let Services { node, read_pacer: pacer, admission, .. } = services;
     let Followup::Count(revocation) = &pending.followup else { return Some(reply) };
+
     let Reply { position, at, outcome } = reply;
     let outcome = match outcome {
         Ok(Done::RevokedWhere(revoked)) => {
@@ -47,6 +48,7 @@ pub(crate) fn count_or_retry(
             let pacer = Arc::clone(pacer);
             let caller_id = queue.requester.caller_id();
             let kind = pending.kind;
+
             queue.complete_later(pending.clone(), async move {
                 let node = &node;
                 let tenant = &revocation.tenant;
@@ -66,6 +68,7 @@ pub(crate) fn count_or_retry(
         }
         outcome => outcome,
     };
+
     Some(Reply { position, at, outcome })
 }
 
@@ -82,11 +85,13 @@ fn schedule_retry(
     if retry_at + RESPONSE_MARGIN >= deadline {
         return false;
     }
+
     let slot = queue.open(pending.clone());
     let node = node.clone();
     let queue = Arc::clone(queue);
     let revocation = Arc::clone(revocation);
     let permit = pending.permit.clone();
+
     tokio::spawn(async move {
         tokio::time::sleep_until(retry_at).await;
         let MatchingRevocation { command, received, .. } = &*revocation;

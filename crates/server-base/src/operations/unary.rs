@@ -28,6 +28,7 @@ pub async fn call(
     let received = Instant::now();
     let deadline = deadline::from_metadata(request.metadata(), received)?;
     let remaining_ms = millis(deadline.saturating_duration_since(received)).max(1);
+
     let queue = dispatcher.queue(1, request.extensions());
     let request =
         operation::request_from_bytes(kind, request.into_inner()).inspect_err(|failure| {
@@ -36,7 +37,7 @@ pub async fn call(
     Ok(Response::new(execute(&dispatcher, kind, request, remaining_ms, received, &queue).await?))
 }
 
-/// Executes an operation for a caller of another protocol.
+/// Executes an API operation on behalf of a caller that uses another protocol, such as OAuth.
 pub async fn execute_for_caller<M: UnaryRequest>(
     dispatcher: &Arc<Dispatcher>,
     caller: &Arc<Caller>,
@@ -45,9 +46,11 @@ pub async fn execute_for_caller<M: UnaryRequest>(
 ) -> Result<M::Response, Failure> {
     let kind = Kind::from_path(M::PATH)
         .ok_or_else(|| reply::internal_error("this is not an operation"))?;
+
     let mut request = Request::new(message.encode_to_vec().into());
     request.set_timeout(deadline.saturating_duration_since(Instant::now()));
     request.extensions_mut().insert(Arc::clone(caller));
+
     let response = async {
         Ok(decode_message(call(Arc::clone(dispatcher), kind, request).await?.into_inner())?)
     };
@@ -66,6 +69,7 @@ pub async fn execute(
     let request = Some(request);
     let operation = v1::Operation { deadline_ms, request, ..v1::Operation::default() };
     let mut results = execute_all(dispatcher, vec![operation], received, queue).await?;
+
     match results.pop().and_then(|result| result.response) {
         Some(OperationResponse::Failure(failure)) => Err(failure.into()),
         Some(response)
@@ -73,7 +77,7 @@ pub async fn execute(
         {
             operation::response_bytes(response)
         }
-        _ => Err(reply::internal_error("a call was answered with another one's response")),
+        _ => Err(reply::internal_error("the response does not match the operation")),
     }
 }
 
@@ -87,11 +91,12 @@ pub async fn execute_all(
     let count = operations.len();
     queue.traced.begin(&operations, received, queue.requesting_caller().trace);
     dispatcher.dispatch(operations, received, queue);
+
     let mut results = Vec::with_capacity(count);
     while results.len() < count {
         let ready = queue.next().await;
         let ready =
-            ready.ok_or_else(|| reply::internal_error("operations ended without an answer"))?;
+            ready.ok_or_else(|| reply::internal_error("operations ended without a response"))?;
         results.extend(dispatcher.results(ready, queue));
     }
     Ok(results)

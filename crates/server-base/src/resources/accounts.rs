@@ -1,5 +1,5 @@
-//! Counts what callers use of this node. Each caller has an account, and everything also counts in
-//! the account of the node.
+//! Tracks how much of this node's resources callers use. Each caller has an account, and the node's
+//! own account holds the total.
 //!
 //! | account of | counts | until |
 //! |---|---|---|
@@ -7,11 +7,12 @@
 //! | an identity or a tenant ([`crate::limits`]) | connections, operations | they end |
 //! | the node | all of that, for metrics and to find overloading callers | |
 //!
-//! The owners of the accounts decide how much a caller may use, and how it is refused. Accounts
-//! never block: where callers wait for capacity (`connections_max`, pages of listings), semaphores
-//! are used. An operation that may return a large response weighs more in its
-//! [queue](crate::operations::response_queue), but not here, because accounts count actual usage
-//! rather than estimates.
+//! Accounts only count. The module that owns an account sets the limits, and refuses callers. Where
+//! callers must wait for capacity (`connections_max`, pages of listings), semaphores are used
+//! instead.
+//!
+//! Accounts count actual usage, not estimates. An operation that may return a large response counts
+//! once here, although it has a higher weight in its [queue](crate::operations::response_queue).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub(crate) enum Resource {
     Operations,
     /// Bytes of responses that are ready, but not read by their caller.
     ResponseBytes,
-    /// Streams of revocations.
+    /// Open streams on which callers watch revocations.
     Watches,
 }
 
@@ -37,7 +38,8 @@ pub(crate) enum Resource {
 #[derive(Debug, Default)]
 pub struct Account {
     usage: [AtomicUsize; 4],
-    /// The node's account, which also receives every change.
+    /// The node's account, to which this account's usage is added. `None` if there is no parent
+    /// account.
     node: Option<Arc<Account>>,
 }
 
@@ -64,7 +66,7 @@ impl Account {
         guard
     }
 
-    /// Counts one as used, unless `max` are in use.
+    /// Acquires one unit of `resource`, or returns `None` if `max` units are already in use.
     pub(crate) fn try_acquire_one(
         self: &Arc<Self>,
         resource: Resource,
@@ -91,7 +93,7 @@ impl Account {
     }
 }
 
-/// An amount that counts as used until this is dropped.
+/// Counts an amount of a resource as used in an account, until the guard is dropped.
 #[derive(Debug)]
 pub struct UsageGuard {
     account: Arc<Account>,
@@ -146,12 +148,14 @@ pub(crate) const TRACKED_CALLERS_MAX: usize = 10_000;
 /// The longest delay of a refusal.
 pub(crate) const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(5);
 
-/// Evicts unneeded entries from a full map. If at least half remain, clears the map, so that a
-/// caller that keeps inventing names can't force a scan on every insertion.
+/// Evicts unneeded entries if the map has reached [`TRACKED_CALLERS_MAX`]. If it is still half full
+/// afterwards, clears it completely. Otherwise a caller that keeps inventing names could force a
+/// scan of the map on every insertion.
 pub(crate) fn evict_if_full<K, V>(callers: &mut HashMap<K, V>, is_needed: impl Fn(&V) -> bool) {
     if callers.len() < TRACKED_CALLERS_MAX {
         return;
     }
+
     callers.retain(|_, caller| is_needed(caller));
     if callers.len() >= TRACKED_CALLERS_MAX / 2 {
         callers.clear();

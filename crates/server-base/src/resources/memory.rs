@@ -4,10 +4,11 @@ use std::path::Path;
 
 use rustix::process::{Resource, getrlimit};
 
-/// Assumed if the system doesn't report a limit.
+/// The amount of memory that is assumed if the system reports neither its size nor a limit.
 const FALLBACK_MEMORY_BYTES: u64 = 2 << 30;
 
-/// Below this much memory, half of it is too little for requests and responses.
+/// With less memory than this (1.5 GiB), the state gets only a third of it, so that enough remains
+/// for requests and responses.
 const LOW_MEMORY_BYTES: u64 = 3 << 29;
 
 /// Returns the state's memory budget: half of what this process may use, or a third if memory is
@@ -27,8 +28,8 @@ pub fn resident_bytes() -> Option<usize> {
     Some(pages.split(' ').nth(1)?.parse::<usize>().ok()? * rustix::param::page_size())
 }
 
-/// Estimates the usable memory under `ulimit -d` and `ulimit -v`. Those limits also count memory
-/// that the allocator has reserved or freed, which can exceed the memory in use.
+/// Estimates the usable memory as 40 % of the lower of `ulimit -d` and `ulimit -v`. These limits
+/// also count memory that the allocator has reserved or freed, which can exceed the memory in use.
 fn resource_limit() -> Option<u64> {
     let limits = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
     limits.into_iter().flatten().min().map(|bytes| bytes / 5 * 2)
@@ -40,12 +41,15 @@ fn physical_memory() -> Option<u64> {
     total.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The lowest limit of these control groups and their ancestors. Version 2 has one tree for
-/// everything, version 1 has one for memory.
+/// Returns the lowest memory limit of the process's cgroups and their ancestors. `groups` is the
+/// content of `/proc/self/cgroup`, and `root` is where cgroups are mounted.
 fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let (_, group) = line.split_once(':')?;
         let (controllers, group_path) = group.split_once(":/")?;
+
+        // cgroup v2 has one tree and lists no controllers. cgroup v1 has a separate tree for
+        // memory.
         let (tree, file) = match controllers {
             "" => (root.to_owned(), "memory.max"),
             _ if controllers.split(',').any(|controller| controller == "memory") => {
@@ -53,6 +57,7 @@ fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
             }
             _ => return None,
         };
+
         Path::new(group_path)
             .ancestors()
             .filter_map(|group| read_limit(&tree.join(group).join(file)))
@@ -76,13 +81,15 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         let set = |file: &str, limit: &str| {
             let file = root.path().join(file);
-            std::fs::create_dir_all(file.parent().expect("a folder")).expect("made");
+            std::fs::create_dir_all(file.parent().expect("a folder")).expect("the folder is created");
             std::fs::write(file, limit).expect("written");
         };
+
         set("memory.max", "max\n");
         set("a/memory.max", "1000\n");
         set("a/b/memory.max", "2000\n");
         assert_eq!(cgroup_limit("0::/a/b\n", root.path()), Some(1_000));
+
         set("memory/c/memory.limit_in_bytes", "900\n");
         let both = "9:cpu,cpuacct:/a\n4:memory:/c/d\n0::/\n";
         assert_eq!(cgroup_limit(both, root.path()), Some(900));

@@ -1,9 +1,10 @@
 //! Meters reads, and paces costly ones by tenant. While a read scans rows, it occupies a thread
 //! that serves all callers, and blocks the apply path.
 //!
-//! A costly step adds to its tenant's [`WorkDebt`] on this node. While the tenant is in debt, reads
-//! of the same caller and kind are queued, and run one at a time. Other reads never wait. The only
-//! active tenant is paced just enough to leave time for its other callers.
+//! An expensive step adds to its tenant's [`WorkDebt`] on this node, which is paid off as time
+//! passes. Until then, further reads of the same kind by the same caller are queued, and run one at
+//! a time. All other reads never wait. If only one tenant is active, its expensive reads are slowed
+//! just enough to leave time for its other callers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +28,8 @@ use crate::calls::failures;
 /// A view of the rows that charges reads to a step's budget.
 pub type MeteredRows<'a, 's> = Metered<'a, &'a View<'s>>;
 
-/// The only active tenant is charged this multiple of its read time, so it gets half a thread.
+/// If only one tenant is active, an expensive read adds this multiple of its duration to the
+/// tenant's debt. Such reads can thus occupy a thread for half of the time.
 const SOLE_TENANT_TIME_FACTOR: u32 = 2;
 
 /// Tracks each tenant's recent read cost, and queues its costly readers.
@@ -37,7 +39,7 @@ pub struct ReadPacer(Mutex<Readers>);
 #[derive(Default)]
 struct Readers {
     recent: RecentTenants,
-    /// The tenants whose reads were costly lately.
+    /// The tenants that have recently run expensive reads.
     costly: BTreeMap<TenantId, CostlyTenant>,
 }
 
@@ -63,7 +65,7 @@ impl CostlyTenant {
     }
 }
 
-/// The reads of one caller and kind in a tenant.
+/// Runs one caller's reads of one kind in one tenant, and throttles them if they are expensive.
 #[derive(Clone, Copy)]
 pub struct PacedReads<'a> {
     pub pacer: &'a ReadPacer,
@@ -78,14 +80,17 @@ pub struct PacedReads<'a> {
 pub(crate) type ReadPermit = Option<OwnedMutexGuard<()>>;
 
 impl ReadPacer {
+    /// Adds an expensive step to the tenant's debt, and marks its reader for throttling.
     fn add(&self, tenant: &TenantId, reader: (u64, &'static str), step: &CostlyRead) {
         let Readers { recent, costly: tenants } = &mut *self.0.lock();
         let now = Instant::now();
         tenants.retain(|id, state| id == tenant || state.is_busy(now));
+
         let state = tenants.entry(tenant.clone()).or_default();
         if !state.is_busy(now) {
             state.readers.clear();
         }
+
         if step.has_other_writers || recent.has_other_than(tenant, now) {
             state.debt.add(timed_work(step.work, step.duration), now)
         } else {
@@ -109,7 +114,10 @@ impl ReadPacer {
                 |state: &&CostlyTenant| state.readers.contains(&reader) && state.is_busy(now);
             readers.costly.get(tenant).filter(must_wait).map(|state| Arc::clone(&state.queue))
         };
+
+        // A reader that is not throttled may run at once, without a lock.
         let Some(queue) = queue else { return Some(None) };
+
         let wait = async {
             let permit = queue.lock_owned().await;
             let debt = self.0.lock().costly.get(tenant).map(|state| state.debt);
@@ -119,6 +127,7 @@ impl ReadPacer {
             }
             Some(permit)
         };
+
         // Box the slow path, so that the future stays small for all other reads.
         Box::pin(timeout_at(deadline, wait)).await.ok()
     }
@@ -140,6 +149,7 @@ impl PacedReads<'_> {
         let budget = Budget::new(max);
         let start = Instant::now();
         let result = self.node.query(|rows, meta| query(&Metered::new(rows, &budget), meta));
+
         if budget.spent() > Work::ORDINARY {
             let duration = start.elapsed();
             let has_other_writers = self.node.has_other_tenant(self.tenant);
@@ -161,8 +171,11 @@ mod tests {
         let [noisy, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());
         let step =
             CostlyRead { work: Work::COMMAND, duration: Duration::ZERO, has_other_writers: false };
+
         pacer.add(&noisy, (1, "list"), &step);
         assert!(pacer.acquire(&noisy, (1, "list"), start).await.is_some());
+
+        // Once another tenant has read, the same step is charged for its work, and causes a wait.
         assert!(pacer.acquire(&quiet, (2, "get"), start).await.is_some());
         pacer.add(&noisy, (1, "list"), &step);
         assert!(pacer.acquire(&noisy, (1, "list"), start).await.is_none());
@@ -178,15 +191,18 @@ mod tests {
         let step =
             CostlyRead { work: Work::COMMAND, duration: Duration::ZERO, has_other_writers: true };
         pacer.add(&noisy, (1, "list"), &step);
+
+        // A different tenant, caller or kind of read doesn't wait.
         for (tenant, reader) in [(&quiet, (1, "list")), (&noisy, (2, "list")), (&noisy, (1, "get"))]
         {
             assert!(pacer.acquire(tenant, reader, late).await.is_some());
         }
         assert_eq!(Instant::now(), start);
+
         assert!(pacer.acquire(&noisy, (1, "list"), soon).await.is_none());
 
         let permit = pacer.acquire(&noisy, (1, "list"), late).await;
         assert!(permit.is_some() && Instant::now() >= start + Duration::from_millis(100));
-        assert!(pacer.acquire(&noisy, (1, "list"), late).await.is_none(), "one at a time");
+        assert!(pacer.acquire(&noisy, (1, "list"), late).await.is_none(), "throttled reads run one at a time");
     }
 }

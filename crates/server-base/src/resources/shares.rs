@@ -22,7 +22,7 @@ impl<Owner: Ord + Clone> Shares<Owner> {
     /// Acquires `units` from the owner's share, or the whole share if it is smaller.
     pub async fn acquire(&self, owner: &Owner, units: u32) -> OwnedSemaphorePermit {
         let permit = self.semaphore(owner).acquire_many_owned(units.min(self.share_size)).await;
-        permit.expect("nobody closes a share")
+        permit.expect("the semaphore is never closed")
     }
 
     fn semaphore(&self, owner: &Owner) -> Arc<Semaphore> {
@@ -48,6 +48,8 @@ mod tests {
         let permit = shares.acquire(&"loud", 100).await;
         assert!(shares.acquire(&"loud", 1).now_or_never().is_none());
         assert!(shares.acquire(&"quiet", 3).now_or_never().is_some());
+
+        // Creating a new share removes the shares that have no permits in use.
         drop(permit);
         let _permit = shares.acquire(&"third", 1).await;
         assert_eq!(shares.by_owner.lock().keys().collect::<Vec<_>>(), [&"third"]);

@@ -19,14 +19,15 @@ impl Default for Threads {
 }
 
 impl Threads {
-    /// Runs work for a tenant.
-    #[allow(clippy::disallowed_methods, reason = "what it does touches no seam")]
+    /// Runs `work` on a blocking thread, after waiting until the tenant is below its thread limit.
+    #[allow(clippy::disallowed_methods, reason = "the work uses no simulated clock or I/O")]
     pub async fn run<T: Send + 'static>(
         &self,
         tenant: &TenantId,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        // The work holds its permit even if the caller is cancelled.
+        // The permit moves into the task, because the work continues even if this future is
+        // cancelled.
         let permit = self.0.acquire(tenant, 1).await;
         let task = tokio::task::spawn_blocking(move || (work(), drop(permit)).0);
         task.await.map_err(|error| {

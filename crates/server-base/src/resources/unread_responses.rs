@@ -1,16 +1,19 @@
 //! Limits the memory of responses that their caller has not read yet.
 //!
-//! Over HTTP/2 a caller may request much, read nothing, and still answer pings. Therefore
+//! Over HTTP/2, a caller can request a lot of data, read none of it, and still respond to pings.
+//! These rules bound the memory that such a caller occupies:
 //!
-//! - a response leaves memory chunk by chunk, as its caller reads it;
-//! - only a few pages of listings are in memory for one connection, and a limited number of other
-//!   bytes. The next ones are read from storage when the caller has read those;
-//! - a connection is closed if responses wait on it and the caller has read nothing for
-//!   [`READ_STALL_TIMEOUT`];
-//! - if the responses on all connections take too much memory together, nothing more is read for
-//!   connections above their share. These are closed after [`PRESSURE_STALL_TIMEOUT`].
+//! - A response is passed to the transport in chunks, as the caller reads it.
+//! - A connection may buffer only a few pages of listings, and a limited number of bytes. Further
+//!   reads from storage wait until the caller has read the buffered responses.
+//! - A connection is closed if it has unread responses, and the caller has read nothing for
+//!   [`READ_STALL_TIMEOUT`].
+//! - The node is under *memory pressure* if the responses on all connections together exceed their
+//!   limit. Reads from storage then stop for each connection above [`PRESSURE_SHARE_BYTES`], and
+//!   such a connection is closed if it stalls for [`PRESSURE_STALL_TIMEOUT`].
 //!
-//! Pipelines count here, too. Other streams have their own limits, such as a watch's send timeout.
+//! These rules also apply to pipelines. Other streams have their own limits, such as a watch's send
+//! timeout.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,22 +31,25 @@ use tonic::body::Body;
 use crate::resources::accounts::Resource::ResponseBytes;
 use crate::resources::accounts::{Account, UsageGuard};
 
-/// Pages that one caller may have in memory: enough to keep a connection busy.
+/// How many pages of listings one connection may buffer. It is enough to keep the connection busy.
 pub(crate) const PAGES_MAX: usize = 16;
-/// Limit for one connection's unread bytes, twice the size of all its pages. Beyond it, nothing
-/// more is read for the connection.
+/// The maximum size of one connection's unread responses, which is twice the size of [`PAGES_MAX`]
+/// pages. Beyond it, reads from storage for that connection wait.
 const CONNECTION_BYTES_MAX: usize = 32 << 20;
 /// A connection is closed if its caller reads no byte of a pending response for this long.
 pub(crate) const READ_STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The shorter stall timeout for connections above their share under memory pressure.
+/// Replaces [`READ_STALL_TIMEOUT`] under memory pressure, for connections that buffer at least
+/// [`PRESSURE_SHARE_BYTES`].
 const PRESSURE_STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// A connection's share under memory pressure.
+/// How many bytes of unread responses a connection may buffer while the node is under memory
+/// pressure.
 const PRESSURE_SHARE_BYTES: usize = 1 << 20;
 /// How often a connection checks whether its caller reads.
 pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Polling interval while a read waits for capacity.
 pub(crate) const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Bytes that the transport gets at once. It keeps them in memory until the caller has read them.
+/// The size of the chunks in which a response is passed to the transport, which buffers each chunk
+/// until the caller has read it.
 const CHUNK_BYTES: usize = 16 * 1024;
 
 /// Path fragments of services whose responses are streams with their own limits.
@@ -60,8 +66,9 @@ pub struct UnreadResponses {
     account: Arc<Account>,
     /// The limit for the responses on all connections together, in bytes.
     bytes_max: usize,
-    /// Permits for pages: of single calls, and of pipelines. They are separate, since a pipeline
-    /// may need a page while a call has one.
+    /// Permits for buffering pages of listings: the first semaphore for unary calls, and the second
+    /// for pipelines. They are separate because a pipeline may need a permit while a call holds
+    /// one.
     pages: [Arc<Semaphore>; 2],
     responses: Mutex<BufferedResponses>,
 }
@@ -137,8 +144,8 @@ impl UnreadResponses {
         acquire_permit(&self.pages[1], deadline).await
     }
 
-    /// Waits until more may be read from storage for this caller. Returns `false` if the caller
-    /// reads too little in time.
+    /// Waits until the connection's unread responses are below its limit. Returns `false` if the
+    /// deadline passes first.
     pub(crate) async fn wait_for_capacity(&self, deadline: Instant) -> bool {
         while self.is_full() {
             if Instant::now() >= deadline {
@@ -170,7 +177,8 @@ impl UnreadResponses {
         self.account.node_usage(ResponseBytes) >= self.bytes_max
     }
 
-    /// Whether nothing more may be read for this caller now.
+    /// Returns whether the connection has reached its limit of unread bytes, so that reads must
+    /// wait.
     pub(crate) fn is_full(&self) -> bool {
         let share =
             if self.is_under_pressure() { PRESSURE_SHARE_BYTES } else { CONNECTION_BYTES_MAX };
@@ -182,7 +190,7 @@ impl UnreadResponses {
         self.account.usage(ResponseBytes)
     }
 
-    /// Counts bytes that are in memory for this caller.
+    /// Counts `bytes` towards the connection's limit, until the returned guard is dropped.
     pub fn hold(&self, bytes: usize) -> UsageGuard {
         self.account.acquire(ResponseBytes, bytes)
     }
@@ -204,12 +212,14 @@ impl UnreadResponses {
         mut body: Body,
         page: Option<OwnedSemaphorePermit>,
     ) -> Body {
-        // Most bodies are ready, and report their size only when polled.
+        // Poll the first frame now, to count its bytes at once. Most bodies are already complete,
+        // but reveal their size only when polled.
         let mut first = None;
         let mut cx = Context::from_waker(Waker::noop());
         if let Poll::Ready(frame) = Pin::new(&mut body).poll_frame(&mut cx) {
             first = Some(frame);
         }
+
         let guard = first.as_ref().map(|first| self.track_response(frame_len(first.as_ref())));
         let unread = Arc::clone(self);
         Body::new(CountedBody { body, first, rest: Bytes::new(), unread, guard, _page: page })
@@ -266,9 +276,11 @@ impl http_body::Body for CountedBody {
     type Data = Bytes;
     type Error = Status;
 
-    /// The transport polls when the caller can receive something.
+    /// Returns the next chunk. The transport polls only when the caller can receive more, so each
+    /// poll counts as progress by the caller.
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<FrameResult>> {
         self.unread.responses.lock().last_read_at = Instant::now();
+
         while self.rest.is_empty() {
             match ready!(self.next_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
@@ -278,6 +290,7 @@ impl http_body::Body for CountedBody {
                 end => return Poll::Ready(end),
             }
         }
+
         let chunk_len = self.rest.len().min(CHUNK_BYTES);
         Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(chunk_len)))))
     }
@@ -293,6 +306,7 @@ impl http_body::Body for CountedBody {
         let first = self.first.as_ref().map_or(0, |first| frame_len(first.as_ref()));
         let hint = self.body.size_hint();
         let rest = (self.rest.len() + first) as u64;
+
         let mut total = SizeHint::new();
         total.set_lower(hint.lower() + rest);
         if let Some(upper) = hint.upper() {
@@ -324,6 +338,7 @@ mod tests {
             assert!(is_stream(&format!("/{service}/{}", method.name())), "{service}");
             streams += 1;
         }
+
         assert!(streams > 2);
         assert!(!is_stream("/jeton.v1.TokenService/ListFamilies"));
     }
@@ -338,6 +353,8 @@ mod tests {
                 .await
                 .is_err()
         );
+
+        // The total now reaches the node's limit, which causes memory pressure.
         let _more = unread.hold(2 * PRESSURE_SHARE_BYTES);
         assert!(
             unread.can_buffer(PRESSURE_SHARE_BYTES - 1) && !unread.can_buffer(PRESSURE_SHARE_BYTES)
@@ -353,19 +370,24 @@ mod tests {
     async fn reader_is_stalled_only_after_timeout_without_progress() {
         let unread = UnreadResponses::unbounded();
         assert_eq!(unread.reader_state(), ReaderState::Idle);
+
         let bytes = Bytes::from(vec![7; 2 * CHUNK_BYTES + 1]);
         let mut body = unread.count_until_read(Body::new(axum::body::Body::from(bytes)), None);
         assert_eq!(body.size_hint().exact(), Some(2 * CHUNK_BYTES as u64 + 1));
+
         for chunk_len in [CHUNK_BYTES, CHUNK_BYTES, 1] {
             tokio::time::advance(READ_STALL_TIMEOUT - Duration::from_secs(1)).await;
             assert_eq!(unread.reader_state(), ReaderState::Reading);
-            assert_eq!(next(&mut body).await.expect("a piece").len(), chunk_len);
+            assert_eq!(next(&mut body).await.expect("a chunk").len(), chunk_len);
         }
+
         tokio::time::advance(READ_STALL_TIMEOUT).await;
-        assert_eq!(unread.reader_state(), ReaderState::Stalled, "the end was not taken");
+        assert_eq!(unread.reader_state(), ReaderState::Stalled, "the body's end was never read");
+
         let mut other = unread.count_until_read(Body::new(axum::body::Body::from("another")), None);
         assert!(next(&mut other).await.is_some());
-        assert_eq!(unread.reader_state(), ReaderState::Reading, "others are taken meanwhile");
+        assert_eq!(unread.reader_state(), ReaderState::Reading, "reading any response is progress");
+
         tokio::time::advance(READ_STALL_TIMEOUT).await;
         drop((body, other));
         assert_eq!(unread.reader_state(), ReaderState::Idle);
@@ -384,19 +406,24 @@ mod tests {
             let bytes = Bytes::from(vec![7; shares * PRESSURE_SHARE_BYTES]);
             greedy.count_until_read(Body::new(axum::body::Body::from(bytes)), None)
         };
+
         let first = buffer_response(2);
-        assert!(greedy.wait_for_capacity(soon()).await, "there is room for more");
+        assert!(greedy.wait_for_capacity(soon()).await, "there is no memory pressure yet");
         let second = buffer_response(1);
-        assert!(!greedy.wait_for_capacity(soon()).await, "it takes nothing");
+        assert!(!greedy.wait_for_capacity(soon()).await, "it exceeds its share under pressure");
+
         let small = modest.count_until_read(Body::new(axum::body::Body::from("small")), None);
-        assert!(modest.wait_for_capacity(soon()).await, "another one is served");
+        assert!(modest.wait_for_capacity(soon()).await, "other connections are still served");
+
         tokio::time::advance(PRESSURE_STALL_TIMEOUT).await;
         assert_eq!(greedy.reader_state(), ReaderState::Stalled);
-        assert_eq!(modest.reader_state(), ReaderState::Reading, "it is in nobody's way");
+        assert_eq!(modest.reader_state(), ReaderState::Reading, "it is within its share");
+
         drop((first, second, small));
         assert!(greedy.wait_for_capacity(soon()).await);
+
         let guard = modest.hold(CONNECTION_BYTES_MAX);
-        assert!(!modest.wait_for_capacity(soon()).await, "however much room others leave");
+        assert!(!modest.wait_for_capacity(soon()).await, "a full connection must wait");
         drop(guard);
         assert_eq!(node_account.usage(ResponseBytes), 0);
     }
@@ -412,6 +439,7 @@ mod tests {
             let body = Body::new(axum::body::Body::from("a page"));
             pages.push(unread.count_until_read(body, page));
         }
+
         assert!(unread.acquire_page(soon()).await.is_none());
         pages.pop();
         assert!(unread.acquire_page(soon()).await.is_some());

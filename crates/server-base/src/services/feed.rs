@@ -1,11 +1,12 @@
-//! The feeds that are watched on this node. Entries are read and decoded once for all watchers of a
-//! tenant, and watchers sleep until there are new ones.
+//! Serves the tenants' revocation feeds to the watchers on this node. New entries are read and
+//! decoded once for all watchers of a tenant, which sleep until there are new entries.
 //!
 //! ```text
 //!  apply ─ event ─▶ touched ─ visible ─▶ wake ─▶ any watcher: refresh ─▶ tail (shared) ─▶ all
 //! ```
 //!
-//! The shared tail is only a copy of rows: a watcher that is behind it reads the rows themselves.
+//! The *tail* is a shared cache of a feed's newest entries. A watcher that needs older entries
+//! reads them directly from the state.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -20,16 +21,17 @@ use tokio::sync::watch;
 
 use crate::metrics::WatchMetrics;
 
-/// Entries that the watchers of a tenant share. Older ones are read from the rows.
+/// The maximum number of entries in a feed's shared cache. Older entries are read from the state.
 const TAIL_ENTRIES_MAX: usize = 4_096;
-/// Rows that one step reads. Applying commands waits meanwhile.
+/// The maximum number of entries read in one view of the state, during which no command is applied.
 const ROWS_PER_STEP: usize = 64;
 
 /// All feeds that are watched on this node.
 #[derive(Default)]
 pub struct Feeds {
     feeds: Mutex<HashMap<TenantId, Weak<Feed>>>,
-    /// Tenants whose feed has new entries that readers can't see yet.
+    /// The tenants whose watchers must be woken once the commands that are being applied become
+    /// visible.
     touched: Mutex<Vec<TenantId>>,
 }
 
@@ -42,6 +44,7 @@ pub struct Feed {
     metrics: Arc<WatchMetrics>,
 }
 
+/// A cache of a feed's newest entries, shared by all its watchers.
 struct Tail {
     entries: VecDeque<Arc<FeedEntry>>,
     /// `entries` contains everything after this position, up to `read_to`.
@@ -49,19 +52,19 @@ struct Tail {
     read_to: Position,
     /// The cluster's clock at the last read.
     clock: FeedClock,
-    /// The last notification after which the tail was refreshed.
+    /// The value of `Feed::wakes` when the cache was last refreshed.
     last_wake: u64,
 }
 
 type FeedRead = (Vec<FeedEntry>, Position, FeedClock);
 
-/// The next step of a watcher.
+/// The result of reading a feed from a watcher's cursor.
 pub enum FeedStep {
     /// The next entries, in order.
     Entries(Vec<Arc<FeedEntry>>),
     /// There are no more entries up to this applied position. Includes the clock at that position.
     CaughtUp(Position, FeedClock),
-    /// The feed no longer reaches back to the watcher's position.
+    /// The entries after the watcher's position are no longer available.
     Compacted,
 }
 
@@ -77,10 +80,12 @@ impl Feeds {
         if let Some(feed) = feeds.get(tenant).and_then(Weak::upgrade) {
             return Ok(feed);
         }
+
         feeds.retain(|_, feed| feed.strong_count() > 0);
         let (from, clock) =
             node.view(|tables, meta| Ok((meta.position, FeedClock::load(tables, meta)?)))?;
         let tail = Tail { entries: VecDeque::new(), from, read_to: from, clock, last_wake: 0 };
+
         let tenant = tenant.clone();
         let wakes = watch::Sender::new(0);
         let metrics = Arc::clone(metrics);
@@ -89,7 +94,8 @@ impl Feeds {
         Ok(feed)
     }
 
-    /// Records an event that may add an entry to a feed. The entry is not visible yet.
+    /// If the event adds an entry to its tenant's feed, remembers the tenant for `wake_touched`.
+    /// Watchers can't be woken yet, because the entry is not visible to readers.
     pub(crate) fn touch(&self, event: &Event) {
         if Change::is_in(event.family, &event.kind) {
             let mut touched = self.touched.lock();
@@ -105,7 +111,7 @@ impl Feeds {
         touched.iter().for_each(|tenant| self.wake(tenant));
     }
 
-    /// Notifies all watchers: the state was replaced, so anything may have changed.
+    /// Wakes all watchers after a snapshot was installed, which may have added entries to any feed.
     pub(crate) fn wake_all(&self) {
         let tenants: Vec<TenantId> = self.feeds.lock().keys().cloned().collect();
         tenants.iter().for_each(|tenant| self.wake(tenant));
@@ -124,8 +130,9 @@ impl Feed {
         self.wakes.subscribe()
     }
 
-    /// Returns the next step for a watcher whose cursor is the position `after` at the time `at`.
-    /// The result reflects at least `min_position`.
+    /// Returns the entries that follow a watcher's cursor, or why there are none. The cursor
+    /// consists of the position `after` and its time `cursor_time`. The shared cache is refreshed
+    /// if it is older than `min_position`.
     pub fn next(
         &self,
         node: &Node,
@@ -139,9 +146,11 @@ impl Feed {
             self.refresh(node, &mut tail)?;
             tail.last_wake = wake;
         }
+
         if tail.clock.was_set_back_after(after, at) {
             return Ok(FeedStep::Compacted);
         }
+
         if after >= tail.from {
             let start = tail.entries.partition_point(|entry| entry.position <= after);
             let entries: Vec<_> =
@@ -151,11 +160,13 @@ impl Feed {
             }
             return Ok(FeedStep::CaughtUp(tail.read_to.max(after), tail.clock));
         }
+
         drop(tail);
         self.read_behind_tail(node, after, at)
     }
 
-    /// Reads entries after a position, and how far this node has applied.
+    /// Reads the next entries after the position `after` from the state. Also returns this node's
+    /// applied position, and the feed's clock.
     fn read_rows(&self, node: &Node, after: Position) -> Result<FeedRead, TablesError> {
         self.metrics.count_read();
         node.view(|tables, meta| {
@@ -172,10 +183,13 @@ impl Feed {
         at: UnixMs,
     ) -> Result<FeedStep, TablesError> {
         let (entries, position, clock) = self.read_rows(node, after)?;
-        // Checked after the read, since entries may have been removed meanwhile.
+
+        // Check for compaction only after the read, because entries could be removed between an
+        // earlier check and the read.
         if !clock.reaches_back_to(after, at) {
             return Ok(FeedStep::Compacted);
         }
+
         if entries.is_empty() {
             return Ok(FeedStep::CaughtUp(position.max(after), clock));
         }
@@ -187,17 +201,20 @@ impl Feed {
             let after = tail.read_to;
             let (entries, position, clock) = self.read_rows(node, after)?;
             let has_more = entries.len() == ROWS_PER_STEP;
+
             tail.read_to = match entries.last() {
                 Some(last) if has_more => last.position,
                 _ => position.max(after),
             };
             tail.clock = clock;
             tail.entries.extend(entries.into_iter().map(Arc::new));
+
             while tail.entries.len() > TAIL_ENTRIES_MAX {
                 if let Some(oldest) = tail.entries.pop_front() {
                     tail.from = oldest.position;
                 }
             }
+
             if !has_more {
                 return Ok(());
             }

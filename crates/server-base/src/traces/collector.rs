@@ -1,5 +1,5 @@
-//! The collector of traces, from the node's settings and the variables of OpenTelemetry's
-//! specification. No error repeats a value, since addresses and headers contain keys.
+//! Configures the trace collector from the node's settings and OpenTelemetry's standard environment
+//! variables. Error messages never quote a value, because URLs and headers may contain API keys.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ const DISABLING_VARIABLES: [(&str, &str); 3] = [
     ("OTEL_TRACES_SAMPLER", "always_off"),
 ];
 
-/// A variable's name and value.
+/// An environment variable's name and value.
 type Variable = (String, String);
 
 /// The endpoint and export settings of the OTLP collector.
@@ -57,29 +57,35 @@ impl Collector {
             let value = environment(name)?.trim().to_owned();
             (!value.is_empty()).then(|| (name.to_owned(), value))
         };
+        // A variable for traces takes precedence over the general one.
         let option = |name: &str| {
             variable(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
                 .or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
         };
+
         let is_set =
             |(name, off)| variable(name).is_some_and(|(_, value)| value.eq_ignore_ascii_case(off));
         if DISABLING_VARIABLES.into_iter().any(is_set) {
             return Ok(None);
         }
+
         let uri = match (parse(url), option("ENDPOINT")) {
             (Some(uri), _) => uri,
             (None, Some(endpoint)) => parse_endpoint(endpoint, option("PROTOCOL"))?,
             (None, None) => return Ok(None),
         };
+
         let certificate = option("CERTIFICATE");
         if let Some((name, _)) =
             certificate.as_ref().filter(|variable| !Path::new(&variable.1).is_file())
         {
             return Err(format!("{name} names no file"));
         }
+
         let mut resource = parse_pairs(variable("OTEL_RESOURCE_ATTRIBUTES").as_ref())?;
         resource
             .extend(variable("OTEL_SERVICE_NAME").map(|(_, value)| ("service.name".into(), value)));
+
         Ok(Some(Self {
             uri,
             headers: parse_headers(option("HEADERS"))?,
@@ -92,10 +98,13 @@ impl Collector {
 }
 
 fn parse_endpoint((name, url): Variable, protocol: Option<Variable>) -> Result<Uri, String> {
-    // Collectors take JSON and protobuf at the same address.
+    // Accept `http/protobuf` too, although the node sends JSON: collectors serve both at the same
+    // URL.
     if let Some((name, _)) = protocol.filter(|(_, value)| !value.starts_with("http/")) {
         return Err(format!("{name} must be http/json, with the collector's port for HTTP (4318)"));
     }
+
+    // The variable for traces holds a complete URL, and the general variable only a base URL.
     let (base, query) = url.split_at(url.find('?').unwrap_or(url.len()));
     let full_url = if name.contains("TRACES") {
         url.clone()
@@ -125,6 +134,7 @@ fn parse_headers(variable: Option<Variable>) -> Result<HeaderMap, String> {
     };
     let headers: Option<HeaderMap> =
         parse_pairs(variable.as_ref())?.into_iter().map(header).collect();
+
     let (name, _) = variable.unwrap_or_default();
     let mut headers = headers.ok_or(format!("{name} has a character that no header may have"))?;
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -159,6 +169,7 @@ mod tests {
             let environment: BTreeMap<_, _> =
                 variables.split(' ').filter_map(|value| value.split_once('=')).collect();
             let variable = |name: &str| environment.get(name).map(ToString::to_string);
+
             let found = Collector::from_settings(setting, Path::new(""), &variable)
                 .map(|found| found.map_or("off".to_owned(), |collector| collector.uri.to_string()));
             let (Ok(found) | Err(found)) = found;

@@ -4,22 +4,27 @@ use std::borrow::Cow;
 
 use super::TABLES;
 
-/// Replaces the names of fields by their JSON names. Words in quotes are values, and stay.
+/// Replaces the protobuf field names in an error message with their JSON names. A word that follows
+/// a quote is a value from the request, and is left unchanged.
 pub(in super::super) fn as_json_names(text: &str) -> Cow<'_, str> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    // Only names with an underscore are spelled differently in JSON.
     if !text.contains('_') {
         return Cow::Borrowed(text);
     }
+
     let mut renamed = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(start) = rest.find(is_word) {
         let (before, word) = rest.split_at(start);
         let (word, after) = word.split_at(word.find(|c| !is_word(c)).unwrap_or(word.len()));
         renamed.push_str(before);
+
         let name = TABLES.json_names.get(word).filter(|_| !before.ends_with(['\'', '"']));
         renamed.push_str(name.map_or(word, String::as_str));
         rest = after;
     }
+
     renamed.push_str(rest);
     Cow::Owned(renamed)
 }

@@ -1,7 +1,8 @@
 //! Converts JSON into encoded protobuf messages.
 //!
-//! No object may contain a member twice. Readers disagree about which of the two counts (RFC 8259
-//! §4), and this node must execute what a proxy has checked.
+//! An object with a duplicate member is refused. JSON parsers disagree about which of the two
+//! values applies (RFC 8259 §4), so a proxy could check one value while this node executes the
+//! other.
 //!
 //! The number of members and elements is limited: an empty one has three bytes in JSON, but takes
 //! hundreds when decoded, see [`jeton_wire::parts`].
@@ -25,7 +26,7 @@ const DUPLICATE_MEMBER: &str = "a member appears twice";
 const TOO_MANY_ELEMENTS: &str = "there are too many elements: send less at once";
 const ONEOF_CONFLICT: &str = "only one of several members may be set";
 const UNKNOWN_FIELD: &str = "unrecognized field name";
-/// Longest name of a field that is returned in an error.
+/// Maximum length of an unknown field name that an error message quotes.
 const NAME_BYTES_MAX: usize = 100;
 
 const LENIENT_BASE64: GeneralPurposeConfig = GeneralPurposeConfig::new()
@@ -34,18 +35,19 @@ const LENIENT_BASE64: GeneralPurposeConfig = GeneralPurposeConfig::new()
 const BASE64_STANDARD: GeneralPurpose = GeneralPurpose::new(&STANDARD, LENIENT_BASE64);
 const BASE64_URL_SAFE: GeneralPurpose = GeneralPurpose::new(&URL_SAFE, LENIENT_BASE64);
 
-/// An encoded message.
+/// A protobuf message that was encoded from a JSON request body.
 #[derive(Debug)]
 pub(in super::super) struct EncodedMessage {
     pub(in super::super) bytes: Vec<u8>,
-    /// Whether the caller uses a name from the `.proto` files that differs in JSON.
+    /// Whether the JSON spelled any field as in the `.proto` files (`family_id`), and not with its
+    /// JSON name (`familyId`).
     pub(in super::super) has_proto_names: bool,
-    /// The set of present fields, by their indexes.
+    /// A bit set of the fields that the JSON contained. Bit n stands for the schema's nth field.
     present_fields: u128,
 }
 
 impl EncodedMessage {
-    /// Whether a field is present.
+    /// Returns whether the JSON contained a non-null value for the schema's field at `index`.
     pub(super) fn has_field(&self, index: usize) -> bool {
         self.present_fields & (1 << index) != 0
     }
@@ -64,6 +66,7 @@ pub(in super::super) fn parse(
         ParseState { remaining_elements: Cell::new(PARTS_MAX), has_proto_names: Cell::new(false) };
     let mut bytes = Vec::with_capacity(json.len());
     let mut reader = serde_json::Deserializer::from_slice(json);
+
     let read = Message { schema, out: &mut bytes, state: &state }.deserialize(&mut reader);
     let present_fields =
         read.and_then(|present_fields| reader.end().map(|()| present_fields)).map_err(|error| {
@@ -73,13 +76,17 @@ pub(in super::super) fn parse(
             let problem = describe_error(&error);
             format!("the body is not a valid {name} at line {line}, column {column}: {problem}")
         })?;
+
     Ok(EncodedMessage { bytes, has_proto_names: state.has_proto_names.get(), present_fields })
 }
 
+/// Describes a parse error without quoting the request's values, as serde's messages would.
 fn describe_error(error: &serde_json::Error) -> String {
     if !error.is_data() {
         return "no JSON".to_owned();
     }
+
+    // Remove the position that serde appends. Only this module's own messages are passed on.
     let message = error.to_string();
     let message = message.split(" at line ").next().unwrap_or_default();
     if message.starts_with(UNKNOWN_FIELD)
@@ -93,7 +100,7 @@ fn describe_error(error: &serde_json::Error) -> String {
 
 /// Parser state shared by all values of a request body.
 struct ParseState {
-    /// Members and elements that may still follow.
+    /// How many more object members and array elements the body may contain.
     remaining_elements: Cell<usize>,
     has_proto_names: Cell<bool>,
 }
@@ -115,15 +122,18 @@ fn write_length_prefixed<T, E>(
     out: &mut Vec<u8>,
     write: impl FnOnce(&mut Vec<u8>) -> Result<T, E>,
 ) -> Result<T, E> {
-    // Most lengths take one byte.
+    // Reserve one byte for the length, which is enough for outputs below 128 bytes.
     out.push(0);
     let start = out.len();
     let written = write(out)?;
     let len = (out.len() - start) as u64;
+
     if len < 0x80 {
         out[start - 1] = len as u8;
         return Ok(written);
     }
+
+    // The length needs more than one byte, so shift the output to the right.
     let extra_bytes = encoded_len_varint(len) - 1;
     out.resize(out.len() + extra_bytes, 0);
     out.copy_within(start..start + len as usize, start + extra_bytes);
@@ -156,21 +166,26 @@ impl<'de> Visitor<'de> for Message<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<u128, A::Error> {
         let Self { schema, out, state } = self;
+        // These are bit sets. A field with the value `null` is seen, but is not present.
         let mut seen = 0_u128;
         let mut present_fields = 0_u128;
         let mut oneofs = 0_u128;
+
         while let Some(Name(name)) = members.next_key()? {
             let index = field_index(&name, schema, state)?;
             state.count_element()?;
+
             if seen & (1 << index) != 0 {
                 return Err(A::Error::custom(DUPLICATE_MEMBER));
             }
             seen |= 1 << index;
+
             let field = &schema.fields[index];
             if !members.next_value_seed(Value { field, is_element: false, out, state })? {
                 continue;
             }
             present_fields |= 1 << index;
+
             if let Some(oneof) = field.oneof {
                 if oneofs & (1 << oneof) != 0 {
                     return Err(A::Error::custom(ONEOF_CONFLICT));
@@ -178,6 +193,7 @@ impl<'de> Visitor<'de> for Message<'_> {
                 oneofs |= 1 << oneof;
             }
         }
+
         Ok(present_fields)
     }
 }
@@ -196,6 +212,8 @@ fn field_index<E: Error>(
         let name = if name.len() <= NAME_BYTES_MAX { name } else { "(a long one)" };
         return Err(E::custom(format!("{UNKNOWN_FIELD} '{}'", name.escape_debug())));
     };
+
+    // Compare the name with the field's JSON key, without the key's quotes and colon.
     let label = &schema.fields[*index].label;
     if &label[1..label.len() - 2] != name {
         state.has_proto_names.set(true);
@@ -206,7 +224,7 @@ fn field_index<E: Error>(
 /// Visitor that encodes a member's value or a list element. Returns `false` for `null`.
 struct Value<'a> {
     field: &'a Field,
-    /// An element can't be `null` or a list.
+    /// Whether the value is an element of a list. An element can't be `null` or another list.
     is_element: bool,
     out: &'a mut Vec<u8>,
     state: &'a ParseState,
@@ -241,13 +259,14 @@ impl Value<'_> {
             Kind::Uint64 => u64::try_from(value).is_ok(),
             Kind::Int32 | Kind::Enum(_) => i32::try_from(value).is_ok(),
             Kind::Sint64 => match i64::try_from(value) {
-                // Zigzag: 0, -1, 1, -2, …
+                // `sint64` uses zigzag encoding, which maps 0, -1, 1, -2, … to 0, 1, 2, 3, …
                 Ok(value) => return self.write_varint(((value << 1) ^ (value >> 63)) as u64),
                 Err(_) => false,
             },
             _ => false,
         };
-        // Negative numbers take ten bytes: the two's complement of 64 bits.
+
+        // Protobuf encodes a negative number as its 64-bit two's complement, which takes ten bytes.
         if fits { self.write_varint(value as u64) } else { Err(Self::type_error()) }
     }
 }
@@ -286,9 +305,10 @@ impl<'de> Visitor<'de> for Value<'_> {
         self.write_integer(value.into())
     }
 
-    // JavaScript and Lua write large integers as 1e3.
+    // JavaScript and Lua write large integers with an exponent, such as `1e3`. Serde parses those
+    // as floats.
     fn visit_f64<E: Error>(self, value: f64) -> Result<bool, E> {
-        // Beyond 2^64, `as` would return the largest integer.
+        // Refuse values of 2^64 and above, so that the `as` cast below can't saturate.
         let is_integer = value.fract() == 0.0 && value.abs() < 18_446_744_073_709_551_616.0;
         match self.field.kind {
             Kind::Enum(_) => Err(Self::type_error()),
@@ -301,6 +321,7 @@ impl<'de> Visitor<'de> for Value<'_> {
         if self.is_list() {
             return Err(Self::type_error());
         }
+
         match &self.field.kind {
             Kind::Text => Ok(self.write_bytes(text.as_bytes())),
             Kind::Bytes => decode_base64(text)
@@ -322,6 +343,7 @@ impl<'de> Visitor<'de> for Value<'_> {
         if !self.is_list() {
             return Err(Self::type_error());
         }
+
         let Self { field, out, state, .. } = self;
         while elements.next_element_seed(Value { field, is_element: true, out, state })?.is_some() {
             state.count_element()?;
@@ -367,7 +389,10 @@ fn parse_string_map<'de, A: MapAccess<'de>>(
         if seen.contains(&name) {
             return Err(A::Error::custom(DUPLICATE_MEMBER));
         }
+
         let value: String = members.next_value()?;
+        // Protobuf encodes a map entry as a message, with the key in field 1 and the value in field
+        // 2.
         encode_key(number, WireType::LengthDelimited, out);
         write_length_prefixed(out, |out| {
             prost::encoding::string::encode(1, &name, out);
@@ -376,5 +401,6 @@ fn parse_string_map<'de, A: MapAccess<'de>>(
         })?;
         seen.insert(name);
     }
+
     Ok(true)
 }

@@ -19,7 +19,8 @@ impl From<DecodeError> for MalformedMessage {
     }
 }
 
-/// Prints a message, including fields that are 0 or empty: callers need not know proto3's defaults.
+/// Appends the JSON form of an encoded message to `json`. Fields that are 0 or empty are printed
+/// too, so that callers don't need to know proto3's default values.
 ///
 /// # Errors
 /// Returns [`MalformedMessage`] if the bytes don't match the schema.
@@ -28,7 +29,7 @@ pub(in super::super) fn print(
     message: &[u8],
     json: &mut Vec<u8>,
 ) -> Result<(), MalformedMessage> {
-    // The values, to be sorted by field: encoders may write fields in any order.
+    // Collect all values and sort them by field, because encoders may write fields in any order.
     let mut values = Vec::with_capacity(schema.fields.len());
     let mut rest = message;
     while !rest.is_empty() {
@@ -36,6 +37,7 @@ pub(in super::super) fn print(
         values.extend(schema.field_index(number).map(|index| (index, raw)));
     }
     values.sort_by_key(|(index, _)| *index);
+
     let mut values = values.as_slice();
     json.push(b'{');
     for (field, index) in schema.fields.iter().zip(0..) {
@@ -45,6 +47,7 @@ pub(in super::super) fn print(
         if field_values.is_empty() && field.has_presence {
             continue;
         }
+
         write_separator(json, b'{');
         json.extend_from_slice(field.label.as_bytes());
         print_field(field, field_values, json)?;
@@ -53,7 +56,7 @@ pub(in super::super) fn print(
     Ok(())
 }
 
-/// An encoded value.
+/// A field's value in protobuf's wire format, before the field's type is applied to it.
 #[derive(Clone, Copy)]
 enum RawValue<'a> {
     Number(u64),
@@ -76,7 +79,7 @@ fn decode_field<'a>(rest: &mut &'a [u8]) -> Result<(u32, RawValue<'a>), Malforme
     }
 }
 
-/// Writes a comma, unless this is the first element.
+/// Writes a comma, unless `json` ends with the opening bracket `open`.
 fn write_separator(json: &mut Vec<u8>, open: u8) {
     if json.last() != Some(&open) {
         json.push(b',');
@@ -95,6 +98,7 @@ fn print_field(
         // If a singular field occurs several times, the last value wins.
         return print_value(&field.kind, values.last().map(|(_, raw)| *raw), json);
     }
+
     json.push(b'[');
     for (_, raw) in values {
         match (&field.kind, *raw) {
@@ -102,7 +106,7 @@ fn print_field(
                 write_separator(json, b'[');
                 print_value(&field.kind, Some(*raw), json)?;
             }
-            // Numbers are packed.
+            // Protobuf packs repeated numbers into one length-delimited value.
             (_, RawValue::Bytes(mut packed)) => {
                 while !packed.is_empty() {
                     write_separator(json, b'[');
@@ -126,12 +130,15 @@ fn print_value(
         Some(RawValue::Bytes(bytes)) => (0, bytes),
         None => (0, &[]),
     };
+
     match kind {
         Kind::Bool => json.extend_from_slice(if number == 0 { b"false" } else { b"true" }),
         Kind::Uint32 => write(json, &(number as u32)),
         Kind::Int32 => write(json, &(number as i32)),
-        // A string, since not all readers support numbers of 64 bits.
+        // 64-bit integers are printed as strings, because not all JSON parsers support such
+        // numbers.
         Kind::Uint64 => write_quoted(json, &number),
+        // Reverse the zigzag encoding.
         Kind::Sint64 => write_quoted(json, &((number >> 1) as i64 ^ -((number & 1) as i64))),
         Kind::Enum(variants) => match variants.names.get(&(number as i32)) {
             Some(name) => json.extend_from_slice(name.as_bytes()),
@@ -141,6 +148,7 @@ fn print_value(
         Kind::Bytes => {
             json.push(b'"');
             let start = json.len();
+            // Base64 needs four characters for every three bytes.
             json.resize(start + bytes.len().div_ceil(3) * 4, 0);
             let written = STANDARD.encode_slice(bytes, &mut json[start..]);
             json.truncate(start + written.map_err(|_| MalformedMessage)?);
@@ -159,6 +167,7 @@ fn print_string_map(
     json.push(b'{');
     for (_, entry) in values {
         let RawValue::Bytes(mut entry) = *entry else { return Err(MalformedMessage) };
+        // A map entry is a message, with the key in field 1 and the value in field 2.
         let mut key_and_value = [""; 2];
         while !entry.is_empty() {
             if let (number @ 1..=2, RawValue::Bytes(text)) = decode_field(&mut entry)? {
@@ -166,6 +175,7 @@ fn print_string_map(
                     str::from_utf8(text).map_err(|_| MalformedMessage)?;
             }
         }
+
         write_separator(json, b'{');
         write(json, key_and_value[0]);
         json.push(b':');

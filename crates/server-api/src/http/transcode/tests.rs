@@ -70,6 +70,7 @@ impl TestRng {
             if is_oneof_set || depth > 4 || self.below(3) == 0 {
                 continue;
             }
+
             let value = if field.is_map() {
                 let entries = (0..self.below(4)).map(|index| {
                     (MapKey::String(format!("{index}{}", self.text())), Any::String(self.text()))
@@ -82,6 +83,7 @@ impl TestRng {
             };
             message.set_field(&field, value);
         }
+
         message
     }
 }
@@ -105,15 +107,18 @@ fn parsing_and_printing_match_prost_reflect() {
         if descriptor.is_map_entry() {
             continue;
         }
+
         for _ in 0..40 {
             let message = rng.message(&descriptor, 0);
             let bytes = message.encode_to_vec();
             let expected = print_with_reflection(&message);
+
             let mut printed = Vec::new();
-            print(schema, &bytes, &mut printed).expect("a good message");
+            print(schema, &bytes, &mut printed).expect("the message is valid");
             let to_value = |json: &[u8]| serde_json::from_slice::<Value>(json).expect("JSON");
             assert_eq!(to_value(&printed), to_value(&expected), "{}", schema.name());
-            let parsed = parse(schema, &expected).expect("what reflection has written");
+
+            let parsed = parse(schema, &expected).expect("prost-reflect's JSON is valid");
             let parsed = DynamicMessage::decode(descriptor.clone(), parsed.bytes.as_slice());
             let parsed = print_with_reflection(&parsed.expect("a message"));
             assert_eq!(to_value(&parsed), to_value(&expected), "{}", schema.name());
@@ -123,9 +128,10 @@ fn parsing_and_printing_match_prost_reflect() {
 
 #[test]
 fn length_prefix_grows_with_message_size() {
+    // These lengths are near the sizes at which a varint needs another byte.
     for len in [0, 0x7b, 0x7c, 0x7d, 0x3ffa, 0x4000, 0x20_0000] {
         let json = json!({ "touch": { "tenant": "x".repeat(len) } }).to_string();
-        let parsed = parse(schema("jeton.v1.Operation"), json.as_bytes()).expect("good");
+        let parsed = parse(schema("jeton.v1.Operation"), json.as_bytes()).expect("the input is valid");
         let operation = v1::Operation::decode(parsed.bytes.as_slice()).expect("a message");
         let Some(v1::operation::Request::Touch(touch)) = operation.request else { panic!("{len}") };
         assert_eq!(touch.tenant.len(), len);
@@ -136,7 +142,7 @@ fn length_prefix_grows_with_message_size() {
 fn round_trip(message: &str, json: &Value) -> Result<Value, String> {
     let schema = schema(message);
     let mut printed = Vec::new();
-    print(schema, &parse(schema, json.to_string().as_bytes())?.bytes, &mut printed).expect("good");
+    print(schema, &parse(schema, json.to_string().as_bytes())?.bytes, &mut printed).expect("the input is valid");
     Ok(serde_json::from_slice(&printed).expect("JSON"))
 }
 
@@ -150,11 +156,13 @@ fn all_proto3_json_value_forms_are_accepted() {
         ("deadlineMs", json!(u64::MAX), json!(u64::MAX.to_string())),
         ("deadlineMs", Value::Null, json!("0")),
     ] {
-        let parsed = round_trip("jeton.v1.Operation", &json!({ field: input })).expect("good");
+        let parsed = round_trip("jeton.v1.Operation", &json!({ field: input })).expect("the input is valid");
         assert_eq!(parsed["deadlineMs"], expected, "{field}: {input}");
     }
+
+    // Both base64 alphabets are accepted, with or without padding.
     for text in ["-_8=", "-_8", "+/8=", "+/8"] {
-        let parsed = round_trip("jeton.v1.RequestName", &json!({ "id": text })).expect("good");
+        let parsed = round_trip("jeton.v1.RequestName", &json!({ "id": text })).expect("the input is valid");
         assert_eq!(parsed["id"], "+/8=", "{text}");
     }
 }
@@ -165,19 +173,23 @@ fn invalid_field_values_are_refused() {
         [json!(-1), json!(1.5), json!(1e300), json!("x"), json!(true), json!([1]), json!({})]
     {
         let parsed = round_trip("jeton.v1.Operation", &json!({ "deadlineMs": invalid }));
-        assert!(parsed.expect_err("no number").contains("of the wrong type"), "{invalid}");
+        assert!(parsed.expect_err("the value is not a uint64").contains("of the wrong type"), "{invalid}");
     }
+
     let attributes =
         |value: Value| round_trip("jeton.v1.CreateFamilyRequest", &json!({ "attributes": value }));
     assert!(attributes(json!({ "a": "b" })).is_ok());
     assert!(attributes(json!({ "a": 1 })).is_err() && attributes(json!([])).is_err());
+
     let ids = |value: Value| {
         round_trip("jeton.v1.RevokeWhereRequest", &json!({ "exceptFamilyIds": value }))
     };
     assert!(ids(json!(["AA=="])).is_ok());
     assert!(ids(json!([null])).is_err() && ids(json!("AA==")).is_err() && ids(json!({})).is_err());
+
+    // Two fields of the same oneof conflict, unless one of them is `null`.
     let both = json!({ "touch": {}, "rotate": {} });
-    assert!(round_trip("jeton.v1.Operation", &both).expect_err("two").contains("only one"));
+    assert!(round_trip("jeton.v1.Operation", &both).expect_err("the fields conflict").contains("only one"));
     assert!(round_trip("jeton.v1.Operation", &json!({ "touch": {}, "rotate": null })).is_ok());
 }
 
@@ -185,12 +197,16 @@ fn invalid_field_values_are_refused() {
 fn duplicate_members_and_too_many_elements_are_refused() {
     let parse = |json: &str| parse(schema("jeton.v1.Operation"), json.as_bytes());
     let fails = |json: &str| parse(json).expect_err(json);
+
     assert!(fails(r#"{"deadlineMs":1,"deadline_ms":1}"#).contains("twice"));
     assert!(fails(r#"{"deadlineMs":null,"deadlineMs":1}"#).contains("twice"));
     assert!(fails(r#"{"createFamily":{"attributes":{"a":"1","a":"2"}}}"#).contains("twice"));
+
     let many = format!(r#"{{"transact":{{"then":[{}{{}}]}}}}"#, "{},".repeat(PARTS_MAX));
     assert!(fails(&many).contains("too many"));
-    assert!(parse(r#"{"deadline_ms":1}"#).expect("good").has_proto_names);
-    assert!(!parse(r#"{"deadlineMs":1,"tag":2}"#).expect("good").has_proto_names);
-    assert!(fails("{\"x\\u001b\":1}").contains("'x\\u{1b}'"), "nothing moves a terminal's cursor");
+
+    assert!(parse(r#"{"deadline_ms":1}"#).expect("the input is valid").has_proto_names);
+    assert!(!parse(r#"{"deadlineMs":1,"tag":2}"#).expect("the input is valid").has_proto_names);
+
+    assert!(fails("{\"x\\u001b\":1}").contains("'x\\u{1b}'"), "control characters are escaped");
 }

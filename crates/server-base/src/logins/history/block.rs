@@ -23,7 +23,7 @@ pub(super) fn bucket(hash: &SubjectHash) -> Prefix {
     (u16::from_be_bytes([hash[0], hash[1]]) % BUCKETS).to_be_bytes()
 }
 
-/// Adds an event to a block: its subject, its length, and the encoded `LoginEvent`.
+/// Appends an event to a block, as the subject's hash, the event's length and the encoded event.
 pub(super) fn append(block: &mut Vec<u8>, subject_hash: &[u8], event: &[u8]) {
     block.extend_from_slice(subject_hash);
     block.extend_from_slice(&(event.len() as u32).to_be_bytes());

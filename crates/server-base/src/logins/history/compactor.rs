@@ -1,4 +1,5 @@
-//! Schedules compaction, which copies each day's files without erased events and old keys.
+//! Schedules the compaction of the login history. A compaction pass rewrites the files of each day,
+//! so that they contain no erased events and nothing that is encrypted with a retired key.
 //!
 //! One pass covers all earlier erasures. The delay after a pass grows with its duration, so that
 //! any number of erasures takes only a small part of the node's time.
@@ -22,12 +23,12 @@ const FAILURE_BACKOFF: Duration = Duration::from_secs(60);
 /// How long compaction runs before it yields to new events and queries.
 const TIME_SLICE: Duration = Duration::from_millis(200);
 
-/// Receives the result of a pass.
+/// The channel on which a caller waits for the result of a compaction pass.
 pub(super) type CompactionWaiter = oneshot::Sender<io::Result<()>>;
 
-/// Runs the passes of one history.
+/// Schedules and runs the compaction passes of the login history.
 pub(super) struct Compactor {
-    /// Whether a pass may be needed.
+    /// Whether a compaction pass has been requested, or the last pass has failed.
     is_due: bool,
     not_before: Instant,
     /// The start time and waiters of the running pass.
@@ -37,19 +38,22 @@ pub(super) struct Compactor {
 }
 
 impl Compactor {
-    /// Creates a compactor whose first pass starts at once, to finish the previous process's work.
+    /// Creates a compactor whose first pass is due at once, in case a restart has interrupted a
+    /// pass.
     pub(super) fn new() -> Self {
         Self { is_due: true, not_before: Instant::now(), running: None, waiters: Vec::new() }
     }
 
-    /// Asks for a pass that begins after this call.
+    /// Requests a new compaction pass. A pass that is already running doesn't satisfy the request.
+    /// `waiter`, if given, receives the new pass's result.
     pub(super) fn request(&mut self, waiter: Option<CompactionWaiter>) {
         self.is_due = true;
         self.waiters.retain(|waiter| !waiter.is_closed());
         self.waiters.extend(waiter);
     }
 
-    /// Whether a pass is running or awaited, so that the next slice should follow at once.
+    /// Returns whether a pass is running, or a caller waits for one. If so, `run_slice` should be
+    /// called again soon.
     pub(super) fn is_busy(&self) -> bool {
         self.running.is_some() || !self.waiters.is_empty()
     }
@@ -57,6 +61,8 @@ impl Compactor {
     /// Compacts for one time slice, if a pass is running or due.
     pub(super) fn run_slice(&mut self, store: &mut History, secrets: &mut HistoryKeys) {
         let now = Instant::now();
+
+        // `Ok(true)` means that there is something to compact, which holds for a pass in progress.
         let mut planned = Ok(true);
         if self.running.is_none() {
             if !self.is_due || (now < self.not_before && self.waiters.is_empty()) {
@@ -66,11 +72,15 @@ impl Compactor {
             planned = store.plan_compaction(secrets.is_rekeying());
             self.running = Some((now, std::mem::take(&mut self.waiters)));
         }
+
         let has_work = !matches!(planned, Ok(false));
         let result = match planned.and_then(|_| compact_until(store, secrets, now + TIME_SLICE)) {
+            // Work remains for the next slice.
             Ok(true) => return,
             other => other.map(drop),
         };
+
+        // The pass has ended. Schedule the next one, and notify the waiters.
         let Some((started_at, waiters)) = self.running.take() else { return };
         let mut delay =
             (started_at.elapsed() * PASS_DELAY_FACTOR).clamp(PASS_DELAY_MIN, PASS_DELAY_MAX);
@@ -82,9 +92,10 @@ impl Compactor {
         if has_work {
             self.not_before = Instant::now() + delay;
         }
+
         for waiter in waiters {
             let result = result.as_ref().copied();
-            // The caller may have gone.
+            // Ignore the error if the caller has stopped waiting.
             let _ = waiter
                 .send(result.map_err(|error| io::Error::new(error.kind(), error.to_string())));
         }
@@ -102,6 +113,7 @@ fn compact_until(
             return Ok(true);
         }
     }
+
     if secrets.is_rekeying() {
         secrets.finish_rekeying()?;
     }

@@ -1,15 +1,21 @@
-//! The keys of the history, in its file `KEY`. They are replaced whenever the keys of the disk are,
-//! so that a copy of the directory opens nothing that is written after that.
+//! The keys of the login history, which are stored in its file `KEY`. They are replaced whenever
+//! the disk's encryption keys change, so that an old copy of the directory can't decrypt later
+//! events. The file has one of two formats:
 //!
 //! ```text
 //!   secret 32                                            in clear, and never replaced
 //!   2 ‖ secret 32 ‖ (names 32 ‖ values 32 ‖ day u64)…    with the earlier keys, big endian
 //! ```
 //!
-//! Blocks don't contain names, so they can't be hashed again: an earlier key for names stays until
-//! the last day with its hashes has gone. An earlier key for values is zeroed once all days are
-//! encrypted anew. Release 0.2.0 knows only the first form. With the second one, it removes the
-//! history and begins another.
+//! Two keys are derived from a secret. The *name key* hashes tenants and subjects, and the *value
+//! key* encrypts blocks. Blocks contain only the hashes of names, which can't be recomputed with a
+//! new key. A retired name key is therefore kept until the last day that uses it has expired. A
+//! retired value key is zeroed once all days are re-encrypted.
+//!
+//! Release 0.2.0 reads only the first format. If it finds the second, it removes the history and
+//! starts a new one.
+//!
+//! The table lists the steps of a key change, and how the node recovers from a crash after each:
 //!
 //! | after the step | the next start |
 //! |---|---|
@@ -38,7 +44,7 @@ const RETIRED_KEYS_BYTES: usize = 2 * KEY_BYTES + 8;
 
 type Key = Zeroizing<[u8; KEY_BYTES]>;
 
-/// Hashes names, and encrypts values.
+/// The keys with which the login history hashes tenants and subjects, and encrypts its blocks.
 pub(super) struct HistoryKeys {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -66,17 +72,22 @@ impl HistoryKeys {
         Ok(secrets)
     }
 
-    /// Reads the keys of a history that spans `days` (first, last). Replaces them if the disk's
-    /// keys have changed.
+    /// Reads the history's keys, and replaces them if the disk's encryption keys have changed.
+    /// `days` contains the first and the last day of the stored history.
     pub(super) fn read(disk: &Arc<dyn Disk>, dir: &Path, days: (u64, u64)) -> io::Result<Self> {
         let path = dir.join(LOGINS_KEY);
         let content = Zeroizing::new(disk.open(&path)?.read_all()?);
         let (secret, mut retired) = decode(&content).ok_or(io::ErrorKind::InvalidData)?;
+
+        // Discard the retired keys that no stored day needs any more.
         retired.retain(|keys| keys.value_key.is_some() || keys.last_day >= days.0);
+
         // A crash may have left a temporary file that contains retired keys.
         disk::remove_if_exists(disk.as_ref(), &path.with_extension("tmp"))?;
+
         let must_replace = match disk.encryption() {
-            // Release 0.2.0 kept its secret for ever, also one that had been in clear.
+            // The file has the format of release 0.2.0, which never replaced its secret. That
+            // secret may once have been stored unencrypted.
             Some(disk) if disk.encrypts() && content.len() == KEY_BYTES => true,
             Some(disk) => disk.is_outdated(&path)?,
             None => false,
@@ -88,8 +99,11 @@ impl HistoryKeys {
             }
             return Ok(secrets);
         }
+
+        // Start a key change. The marker file must be durable before the key file is replaced.
         disk.open_or_create(&dir.join(LOGINS_REKEYING))?;
         disk.sync_dir(dir)?;
+
         let (name_key, value_key) = derive(&secret);
         retired.push(RetiredKeys { name_key, value_key: Some(value_key), last_day: days.1 });
         let secrets = Self::new(disk, dir, random_key()?, retired);
@@ -115,10 +129,11 @@ impl HistoryKeys {
             content.extend_from_slice(keys.value_key.as_deref().unwrap_or(&[0; KEY_BYTES]));
             content.extend_from_slice(&keys.last_day.to_be_bytes());
         }
+
         disk::replace(self.disk.as_ref(), &self.dir.join(LOGINS_KEY), &content)
     }
 
-    /// Whether blocks may be encrypted with an earlier key.
+    /// Returns whether some blocks may still be encrypted with a retired key.
     pub(super) fn is_rekeying(&self) -> bool {
         self.retired.iter().any(|keys| keys.value_key.is_some())
     }
@@ -152,6 +167,7 @@ impl HistoryKeys {
         retired.chain([self.hash(tenant, subject)]).collect()
     }
 
+    /// Encrypts a block, and binds it to `key`, the database key under which it is stored.
     pub(super) fn seal(&self, key: &[u8], mut block: Vec<u8>) -> io::Result<Vec<u8>> {
         let mut nonce = [0; NONCE_LEN];
         getrandom::fill(&mut nonce).map_err(io::Error::other)?;
@@ -185,9 +201,11 @@ fn random_key() -> io::Result<Key> {
 }
 
 fn decode(content: &[u8]) -> Option<(Key, Vec<RetiredKeys>)> {
+    // The first format consists only of the secret.
     if let Ok(secret) = content.try_into() {
         return Some((Key::new(secret), Vec::new()));
     }
+
     let (secret, rest) = content.strip_prefix(&[VERSION])?.split_first_chunk()?;
     let retired = rest.chunks(RETIRED_KEYS_BYTES).map(|keys| {
         let (name_key, keys) = keys.split_first_chunk()?;
@@ -203,7 +221,7 @@ fn decode(content: &[u8]) -> Option<(Key, Vec<RetiredKeys>)> {
 fn derive(secret: &Key) -> (Key, Key) {
     let derive = |label: &[u8]| {
         let derived = hmac::sign(&mac_key(secret), label);
-        Key::new(derived.as_ref().try_into().expect("it has 32 bytes"))
+        Key::new(derived.as_ref().try_into().expect("an HMAC-SHA256 tag has 32 bytes"))
     };
     (derive(b"jeton/logins/names/1"), derive(b"jeton/logins/values/1"))
 }
@@ -213,13 +231,13 @@ fn mac_key(key: &Key) -> hmac::Key {
 }
 
 fn cipher(key: &Key) -> LessSafeKey {
-    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key[..]).expect("it has 32 bytes"))
+    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key[..]).expect("the key has the length that AES-256 needs"))
 }
 
 fn hash(key: &hmac::Key, tenant: &TenantId, subject: Option<&SubjectId>) -> SubjectHash {
-    // No name contains a zero or is empty.
+    // Joining with a zero byte is unambiguous, because no name is empty or contains a zero byte.
     let names = [tenant.as_str(), subject.map_or("", SubjectId::as_str)].join("\0");
-    *hmac::sign(key, names.as_bytes()).as_ref().first_chunk().expect("it has 32 bytes")
+    *hmac::sign(key, names.as_bytes()).as_ref().first_chunk().expect("the tag is longer than a subject hash")
 }
 
 fn open(cipher: &LessSafeKey, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {

@@ -20,6 +20,8 @@ pub(super) fn find(
     (tenant, subject): &HistoryQuery,
 ) -> (Vec<v1::LoginEvent>, Option<UnixMs>) {
     let hashes = secrets.hashes(tenant, subject.as_ref());
+
+    // The map sorts events by position, and removes the duplicates that a crash may have left.
     let mut found = BTreeMap::new();
     let since = store.find(&prefixes(hashes.iter()), |entries| {
         for (key, value) in entries {
@@ -32,13 +34,15 @@ pub(super) fn find(
                 }
             }
         }
+        // Continue the search until there are enough events.
         found.len() < EVENTS_MAX
     });
+
     (found.into_values().rev().take(EVENTS_MAX).collect(), since)
 }
 
-/// Removes the events of these subjects, up to these positions, from the blocks. The former blocks
-/// stay in the files until their days are compacted.
+/// Rewrites the blocks without each erased subject's events, up to the position of its erasure. The
+/// old versions of the blocks remain in the files until the next compaction.
 pub(super) fn erase(
     store: &mut history::History,
     secrets: &HistoryKeys,
@@ -51,20 +55,25 @@ pub(super) fn erase(
             *end = (*end).max(*up_to);
         }
     }
+
     let is_retained = |(subject_hash, event): &(&[u8], &[u8])| {
         let is_later = |end: &Position| {
             v1::LoginEvent::decode(*event).is_ok_and(|event| event.position > end.0)
         };
         erase_up_to.get(*subject_hash).is_none_or(is_later)
     };
+
     store.rewrite(&prefixes(erase_up_to.keys()), |(key, value)| {
         // Empty an unreadable block, because it could contain erased events.
         let Some(block) = secrets.open(key, value) else {
             return (!value.is_empty()).then(Vec::new);
         };
+
+        // Returning `None` leaves the block unchanged.
         if events(&block).all(|event| is_retained(&event)) {
             return None;
         }
+
         let mut remaining = Vec::new();
         events(&block)
             .filter(is_retained)
@@ -94,6 +103,8 @@ mod tests {
             let tenant = TenantId::new("acme").expect("a tenant");
             (tenant, SubjectId::new(name).expect("a subject"))
         };
+
+        // Store events at the positions 1 and 2 for each subject.
         let mut block = Vec::new();
         for name in ["ann", "ben", "eve"] {
             for position in 1..=2 {
@@ -104,10 +115,12 @@ mod tests {
             }
         }
         let key = [&UNSORTED_PREFIX[..], b"1"].concat();
-        let block = secrets.seal(&key, block).expect("it is encrypted");
-        store.put(UnixMs(1), vec![(key, block)], Vec::new()).expect("it is written");
+        let block = secrets.seal(&key, block).expect("encryption succeeds");
+        store.put(UnixMs(1), vec![(key, block)], Vec::new()).expect("the block is written");
+
         let erasures = [(subject_key("ann"), Position(2)), (subject_key("ben"), Position(1))];
-        erase(&mut store, &secrets, &erasures).expect("they are erased");
+        erase(&mut store, &secrets, &erasures).expect("the erasure succeeds");
+
         let mut remaining = |name| {
             let (tenant, subject) = subject_key(name);
             find(&mut store, &secrets, &(tenant, Some(subject))).0.len()

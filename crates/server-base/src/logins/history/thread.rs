@@ -28,7 +28,7 @@ const ERASE_BACKOFF: DurationMs = DurationMs::from_secs(60);
 
 /// The configuration and shared state of the history thread.
 pub(super) struct HistoryThread {
-    /// When events started to be queued.
+    /// The time from which this process has been recording events.
     pub(super) since: UnixMs,
     pub(super) dir: PathBuf,
     pub(super) retention_days: u64,
@@ -47,16 +47,18 @@ impl HistoryThread {
             history::History::new(self.dir.clone(), self.retention_days, space_shortfall);
         let mut secrets = match self.load_keys(disk, &store) {
             Ok(secrets) => secrets,
-            Err(error) => return warn!(%error, "there is no history of logins"),
+            Err(error) => return warn!(%error, "the history of logins can't be started"),
         };
         let mut compactor = Compactor::new();
-        // An error is reported when the first write fails.
+        // Ignore an error here. It recurs in the loop below, which logs it.
         let _ = store.open_today(self.since);
+
         let mut writer = BlockWriter::new(self.since);
         let mut lost = 0;
         let mut is_failing = false;
         let mut erase_at = UnixMs(0);
         let mut must_clear = false;
+
         loop {
             let job = inbox.recv_timeout(if compactor.is_busy() {
                 COMPACTION_POLL_INTERVAL
@@ -66,6 +68,7 @@ impl HistoryThread {
             let now = self.clock.wall();
             let PendingChanges { is_invalidated, events, mut erasures } =
                 std::mem::take(&mut *self.shared.pending.lock());
+
             must_clear |= is_invalidated;
             if must_clear && now >= erase_at {
                 must_clear = !self.clear(&mut store);
@@ -74,17 +77,24 @@ impl HistoryThread {
                 }
                 writer = BlockWriter::new(now);
             }
+
             events
                 .into_iter()
                 .for_each(|(tenant, subject, event)| writer.add(&secrets, tenant, subject, event));
+            // If events were lost since the last iteration, record that the history is incomplete.
             if std::mem::replace(&mut lost, self.shared.lost.load(Ordering::Relaxed)) != lost {
                 store.record_gap();
             }
+
             let is_compaction_requested = matches!(job, Ok(Job::Compact(_)));
             let must_erase = !erasures.is_empty() && (now >= erase_at || is_compaction_requested);
+            // Sorting empties the writer's buffers, which must happen before erasing, compacting or
+            // closing.
             let must_sort =
                 must_erase || !matches!(job, Ok(Job::Find(..)) | Err(RecvTimeoutError::Timeout));
-            // Start the current day even without events, which also removes expired days.
+
+            // Open today's files even if there are no events, because doing so removes expired
+            // days.
             let begin_result = store.open_today(now);
             let written = writer.write(&secrets, &mut store, now, must_sort);
             match begin_result.and(written) {
@@ -96,6 +106,7 @@ impl HistoryThread {
                 Err(_) => {}
             }
             self.shared.lost.fetch_add(std::mem::take(&mut writer.lost), Ordering::Relaxed);
+
             if must_erase {
                 compactor.request(None);
                 match erase(&mut store, &secrets, &erasures) {
@@ -107,7 +118,9 @@ impl HistoryThread {
                 }
             }
             let has_pending_erasures = must_clear || !erasures.is_empty();
+            // Requeue the erasures that were not applied.
             self.shared.pending.lock().erasures.append(&mut erasures);
+
             match job {
                 Ok(Job::Find(query, sender)) => {
                     let (events, since) = find(&mut store, &secrets, &query);
@@ -116,7 +129,7 @@ impl HistoryThread {
                         since_unix_ms: since.map_or(0, |since| since.0),
                         lost: self.shared.lost.load(Ordering::Relaxed),
                     };
-                    // The caller may have gone.
+                    // Ignore the error if the caller has stopped waiting.
                     let _ = sender.send(found);
                 }
                 Ok(Job::Compact(caller)) if has_pending_erasures => {
@@ -132,20 +145,23 @@ impl HistoryThread {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
+
             compactor.run_slice(&mut store, &mut secrets);
         }
     }
 
-    /// Reads the keys. If that fails, begins an empty history: nobody could read the old one, or
-    /// erase subjects from it.
+    /// Reads the history's keys. If that fails, removes the stored history and creates new keys,
+    /// because without its keys a history can't be queried, and subjects can't be erased from it.
     fn load_keys(&self, disk: &Arc<dyn Disk>, store: &history::History) -> io::Result<HistoryKeys> {
         let span = store.recover().and_then(|()| store.span(self.since));
         span.and_then(|span| HistoryKeys::read(disk, &self.dir, span)).or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                warn!(%error, "the history of logins can't be opened: it begins anew");
+                warn!(%error, "the history of logins can't be opened: starting an empty one");
             }
+
             if disk.exists(&self.dir)? {
-                // The directory itself may be a link or a mount point.
+                // Remove only the contents, because the directory itself may be a symlink or a
+                // mount point.
                 for name in disk.list(&self.dir)? {
                     let path = self.dir.join(name);
                     disk.remove(&path).or_else(|_| disk.remove_dir_all(&path))?;

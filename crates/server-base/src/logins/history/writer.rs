@@ -1,4 +1,5 @@
-//! Writes new events in their order, and later once more, sorted into buckets.
+//! Writes login events twice: promptly in order of arrival, and later sorted into buckets by
+//! subject.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,13 +25,13 @@ const BLOCK_BYTES: usize = 4_096;
 pub(super) struct BlockWriter {
     unsorted: Vec<u8>,
     buckets: BTreeMap<Prefix, Vec<u8>>,
-    /// Events in `buckets`.
+    /// The number of events in `buckets`.
     count: usize,
     /// Keys of the stored unsorted blocks, which the next sort replaces.
     unsorted_keys: Vec<Vec<u8>>,
     next_sort: UnixMs,
     last_key: u64,
-    /// Events that could not be written.
+    /// The number of events that could not be written.
     pub(super) lost: u64,
 }
 
@@ -56,9 +57,11 @@ impl BlockWriter {
     ) {
         let event = login::encode(&event);
         self.append(&secrets.hash(&tenant, Some(&subject)), &event);
+
         if matches!(event.kind, Some(Kind::Reused(_))) {
-            // Erasure doesn't cover this copy, so omit fields that identify the subject. The family
-            // id leads to the subject only through the state.
+            // Store a second copy under the tenant alone, for queries of all reuses. Erasing a
+            // subject doesn't remove this copy, so it omits the fields that identify the subject.
+            // The family id is kept, because only the replicated state can map it to a subject.
             let v1::LoginEvent { position, at_unix_ms, client, kind, release, family_id, .. } =
                 event;
             let defaults = v1::LoginEvent::default();
@@ -97,10 +100,13 @@ impl BlockWriter {
             let buckets = std::mem::take(&mut self.buckets);
             let count = self.count;
             self.count = 0;
+
             let mut entries = Vec::with_capacity(buckets.len());
             for (bucket, block) in &buckets {
                 self.seal_blocks(secrets, *bucket, block, now, &mut entries)?;
             }
+
+            // The sorted blocks replace all unsorted blocks that were written since the last sort.
             let unsorted_keys = std::mem::take(&mut self.unsorted_keys);
             if entries.is_empty() && unsorted_keys.is_empty() {
                 return Ok(());
@@ -109,9 +115,11 @@ impl BlockWriter {
                 .put(now, entries, unsorted_keys)
                 .inspect_err(|_| self.lost += count as u64);
         }
+
         if unsorted.is_empty() {
             return Ok(());
         }
+
         let mut entries = Vec::new();
         self.seal_blocks(secrets, UNSORTED_PREFIX, &unsorted, now, &mut entries)?;
         self.unsorted_keys.extend(entries.iter().map(|(key, _)| key.clone()));
@@ -119,7 +127,8 @@ impl BlockWriter {
         store.put(now, entries, Vec::new())
     }
 
-    /// Encrypts events, in blocks of limited length.
+    /// Splits encoded events into blocks of about `BLOCK_BYTES`, encrypts the blocks, and appends
+    /// them to `entries`.
     fn seal_blocks(
         &mut self,
         secrets: &HistoryKeys,
@@ -133,7 +142,8 @@ impl BlockWriter {
         while let Some((subject_hash, event)) = remaining.next() {
             append(&mut block, subject_hash, event);
             if block.len() >= BLOCK_BYTES || remaining.peek().is_none() {
-                // Unique, even if the clock is set back.
+                // The key is a timestamp that always increases, so it is unique even if the clock
+                // is set back.
                 self.last_key = now.0.max(self.last_key + 1);
                 let key = [&prefix[..], &self.last_key.to_be_bytes()].concat();
                 let value = secrets.seal(&key, std::mem::take(&mut block))?;

@@ -1,4 +1,5 @@
-//! Serves checks without a read-index round, if local checks are on and the result is "active".
+//! Serves checks of tokens, sessions and records from this node's state without a read barrier.
+//! That is allowed only if local checks are enabled, and only if the checked item is active.
 
 use jeton_core::access::AccessClaims;
 use jeton_core::command::RecordName;
@@ -32,23 +33,28 @@ impl Reader {
     /// Serves a read locally if that is allowed. Returns whether it was served.
     pub(super) async fn check_locally(&self, pending: &PendingRead, queue: &ResponseQueue) -> bool {
         let kind = match &pending.read.query {
-            // With no claim, client libraries ask for the cluster's position.
+            // Client libraries send empty claims to learn the cluster's current position, which
+            // needs a barrier.
             Query::Access(tokens) if !tokens.contains(&AccessClaims::default()) => None,
             Query::Session(_) => None,
-            // Not by an index key: there, even creating a record would invalidate the result.
+            // A lookup by index key is not eligible, because even creating a record can change its
+            // result.
             Query::Record { kind, by: RecordName::Key(_), include_suspended: false } => Some(kind),
             _ => return false,
         };
+
         let checks = self.keys.node.local_checks();
         if !checks.setting(|setting| setting.covers(kind)) {
             return false;
         }
+
         let response = self.response_if_active(pending, kind, queue).await;
         checks.count(response.is_some());
         response.map(|response| queue.complete(pending.slot, Ok(response))).is_some()
     }
 
-    /// Returns the response if the result is "active". Other results and errors need a round.
+    /// Returns the response if everything that the read checks is active, and is not about to
+    /// expire. Otherwise returns `None`, and the read must be repeated after a read barrier.
     async fn response_if_active(
         &self,
         pending: &PendingRead,
@@ -60,9 +66,12 @@ impl Reader {
         let rows = RowReader::new(self.paced_reads(pending, queue), &point, pending.deadline);
         let tenant = rows.tenant;
         let soon = point.now.plus(LocalChecks::EXPIRY_MARGIN);
+
         match &pending.read.query {
             Query::Access(tokens) => {
-                // A cap revokes expired families without reporting that, so nothing waits for it.
+                // A family that is about to expire needs a barrier. A cap revokes expired families
+                // without reporting it, so that revocation doesn't wait until all nodes have
+                // applied it.
                 for family in tokens.iter().filter_map(|token| token.family) {
                     match rows.paced_step(|tables| read::family(tables, soon, tenant, family)).await
                     {
@@ -71,6 +80,7 @@ impl Reader {
                         _ => return None,
                     }
                 }
+
                 let response = queries::check_many(rows, tokens).await.ok()?;
                 let Response::CheckAccess(checked) = &response else { return None };
                 let mut verdicts = checked.answers.iter().map(|answer| &answer.verdict);
@@ -91,6 +101,7 @@ impl Reader {
             Query::Record { kind, by: by @ RecordName::Key(key), .. } => {
                 let later = rows.paced_step(|tables| read::record(tables, soon, tenant, kind, key));
                 later.await.ok().filter(|later| !later.expired)?;
+
                 let response = queries::record(&rows, kind, by).ok()?;
                 let Response::GetRecord(found) = &response else { return None };
                 let Some(RecordOutcome::Record(record)) = &found.outcome else { return None };

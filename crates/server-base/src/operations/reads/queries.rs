@@ -42,8 +42,8 @@ use crate::operations::mac_keys::{MacCheck, MacKeys};
 use crate::operations::response_queue::ResponseQueue;
 use crate::resources::random::random;
 
-/// A presented token, with the mac of a native one. The mac is verified first, so that nobody can
-/// probe families without a genuine token.
+/// A presented token and, for a native token, its MAC. Queries verify the MAC first, so that a
+/// caller without a genuine token can't learn which families exist.
 type Token<'a> = (&'a Presented, Option<&'a Mac>);
 
 pub(super) fn validate(
@@ -54,7 +54,8 @@ pub(super) fn validate(
     binding: &Binding,
 ) -> ReadResult {
     verify_token(rows, keys, token)?;
-    // A resource server without a proof of possession sends no binding.
+
+    // An empty binding means that the resource server has no proof of possession to check.
     let binding = (*binding != Binding::default()).then_some(binding);
     let family = rows.read_rows(|tables, _| {
         read::validate(tables, rows.now, rows.tenant, token.0, client, binding)
@@ -78,7 +79,8 @@ pub(super) fn family_by_token(
     Ok(Response::GetFamily(get_family::encode_response(rows.read_mark, family)?))
 }
 
-/// Checks that a token is genuine. The requested barrier has passed, so the result is final.
+/// Fails unless a token is genuine. The read barrier has already passed, so an unknown token is
+/// refused without a second attempt.
 fn verify_token(
     rows: &RowReader<'_>,
     keys: &MacKeys,
@@ -92,7 +94,8 @@ fn verify_token(
     }
 }
 
-/// Access tokens checked per step, unless its budget runs out. Most take a handful of rows.
+/// The maximum number of access tokens checked in one step. A step also ends when its work budget
+/// is spent, but most checks read only a few rows.
 const CHECKS_PER_STEP: usize = 8;
 
 pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
@@ -101,17 +104,20 @@ pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> Rea
     Ok(Response::CheckAccess(check_access::encode_response(rows.read_mark, verdicts)))
 }
 
-/// Returns the [`Node::token_horizon`]; `None` if no token can be older than the cluster.
+/// Returns the earliest issue time that an access token of this cluster can have
+/// ([`Node::token_horizon`]), or `None` if none of the tokens predates the cluster.
 fn horizon_for(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> Result<Option<UnixMs>, ReadError> {
     let node = rows.reads.node;
     let formed_at = node.formed_at();
     if !tokens.iter().any(|token| forming::predates(&token.as_claims(), formed_at)) {
         return Ok(None);
     }
+
     Ok(Some(read_state(node, |tables, meta| node.token_horizon(tables, meta, rows.tenant))?))
 }
 
-/// Checks tokens against the revocations, and then against the cluster's age.
+/// Checks tokens against the recorded revocations. A token that predates `horizon` is denied too,
+/// because the cluster can't know whether it was revoked.
 fn check_tokens(
     rows: &RowReader<'_>,
     tables: &dyn ReadTables,
@@ -119,6 +125,7 @@ fn check_tokens(
     horizon: Option<UnixMs>,
 ) -> Result<Vec<Access>, Error> {
     let mut verdicts = read::check_access(tables, rows.now, rows.tenant, tokens)?;
+
     let Some(horizon) = horizon else { return Ok(verdicts) };
     for (verdict, token) in verdicts.iter_mut().zip(tokens) {
         if *verdict == Access::Active && forming::predates(&token.as_claims(), horizon) {
@@ -128,11 +135,12 @@ fn check_tokens(
     Ok(verdicts)
 }
 
-/// Checks a few tokens at a time, since applying commands waits meanwhile. The results of later
-/// ones may be newer than the read point, never older.
+/// Checks access tokens in short steps, because no command is applied during a step. Later steps
+/// may see a state that is newer than the read point, but never an older one.
 pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
     let horizon = horizon_for(&rows, tokens)?;
     let mut verdicts = Vec::with_capacity(tokens.len());
+
     while verdicts.len() < tokens.len() {
         let checked = rows.paced_step(|tables| {
             let mut checked = Vec::new();
@@ -148,6 +156,7 @@ pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> 
         verdicts.extend(checked);
         tokio::task::coop::consume_budget().await;
     }
+
     Ok(Response::CheckAccess(check_access::encode_response(rows.read_mark, verdicts)))
 }
 
@@ -168,6 +177,7 @@ pub(super) async fn families(rows: RowReader<'_>, request: &FamilyPageQuery) -> 
             )?;
             Ok(Rows { rows: slice.families, next: slice.next })
         });
+
     let Rows { rows: families, next } = page.await?;
     let next = next.map(|after| list_families::encode_page_token(rows.tenant, query, after));
     let page = Page { rows: families, next };
@@ -178,6 +188,7 @@ pub(super) async fn count_families(rows: RowReader<'_>, query: &FamilyQuery) -> 
     let mut after = None;
     let mut families = 0;
     let mut scanned = 0;
+
     let count = loop {
         let step = rows.next_step(|tables| {
             read::families(tables, rows.now, rows.tenant, query, after, ROWS_PER_STEP as usize)
@@ -186,6 +197,7 @@ pub(super) async fn count_families(rows: RowReader<'_>, query: &FamilyQuery) -> 
         families += slice.families.len() as u64;
         scanned += ROWS_PER_STEP;
         after = slice.next;
+
         let exact = limits::COUNT_EXACT_MAX;
         if families > exact {
             break Count { families: exact, at_least: true };
@@ -194,6 +206,7 @@ pub(super) async fn count_families(rows: RowReader<'_>, query: &FamilyQuery) -> 
             break Count { families, at_least: after.is_some() };
         }
     };
+
     Ok(Response::CountFamilies(count_families::encode_response(rows.read_mark, count)))
 }
 
@@ -239,13 +252,15 @@ pub(super) fn record(rows: &RowReader<'_>, kind: &RecordKind, name: &RecordName)
         RecordName::Key(key) => read::record(tables, rows.now, rows.tenant, kind, key),
         RecordName::Index(index) => read::newest_record(tables, rows.now, rows.tenant, kind, index),
     })?;
+
     if record.to_renew {
         renew(rows.reads.node, rows.tenant, &record);
     }
     Ok(Response::GetRecord(get_record::encode_response(rows.read_mark, record)))
 }
 
-/// Reads a record for a logout, even if it is suspended. That doesn't count as a use.
+/// Reads a record that a logout is about to delete, even if the record is suspended. This read
+/// doesn't renew the record's idle lifetime.
 pub(super) fn record_to_delete(
     rows: &RowReader<'_>,
     kind: &RecordKind,
@@ -260,8 +275,8 @@ pub(super) fn record_to_delete(
     Ok(Response::GetRecord(get_record::encode_response(rows.read_mark, record)))
 }
 
-/// Renews the idle lifetime of a record that was read. Nothing waits for this: if the command is
-/// lost, the next read sends another one.
+/// Submits a command that renews the idle lifetime of a record, without waiting for its reply. If
+/// the command is lost, the next read of the record submits another.
 fn renew(node: &Node, tenant: &TenantId, record: &RecordView) {
     let Ok(id) = random() else { return };
     let touch = UpdateRecord::touch(record.kind.clone(), record.key);
@@ -281,6 +296,7 @@ pub(super) async fn records(rows: RowReader<'_>, request: &RecordPageQuery) -> R
         let page = read_page(tables, rows.now, rows.tenant, kind, index, after, limit)?;
         Ok(Rows { rows: page.records, next: page.next })
     });
+
     let Rows { rows: records, next } = page.await?;
     Ok(Response::FindRecords(find_records::encode_response(
         rows.read_mark,

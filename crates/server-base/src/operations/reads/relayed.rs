@@ -1,5 +1,5 @@
-//! Sends reads to the leader if this node can't keep up. `RelayedCalls` in `jeton-server` is the
-//! other end.
+//! Relays reads to the leader while this node lags behind the log. On the leader, `RelayedCalls` in
+//! `jeton-server` receives them.
 
 use std::sync::Arc;
 
@@ -42,6 +42,7 @@ impl Reader {
                     .complete(pending.slot, Err(failures::slow_consumer("pages of listings")));
             }
         }
+
         let read = pending.relayed.take().unwrap_or_default();
         let encoded = self.keys.node.query_leader(read, pending.deadline).await;
         let result = encoded.and_then(|result| pipeline::decode_result(result).ok());
@@ -51,6 +52,7 @@ impl Reader {
             }
             Some(response) => queue.complete_page(pending.slot, Ok(response), permit),
             None => {
+                // The leader sent no usable response. The local read acquires its own page permit.
                 drop(permit);
                 self.serve_group(Consistency::Linearizable, &[pending], queue).await;
             }
@@ -70,6 +72,7 @@ mod tests {
         let family_id = Bytes::from_static(&[7; 16]);
         let read = v1::GetFamilyRequest { tenant: tenant(), family_id, ..Default::default() };
         let read = encode_request(v1::operation::Request::GetFamily(read), deadline);
+
         let name = v1::RequestName { id: Bytes::from_static(&[7; 16]), age_ms: 0 };
         let write = v1::RequireReauthenticationRequest {
             tenant: tenant(),
@@ -78,8 +81,9 @@ mod tests {
             ..Default::default()
         };
         let write = v1::operation::Request::RequireReauthentication(write);
+
         assert!(relay::decode_request(&read).is_none(), "an operation has no relay header");
         assert!(decode_request(read).is_some());
-        assert!(decode_request(encode_request(write, deadline)).is_none(), "it changes something");
+        assert!(decode_request(encode_request(write, deadline)).is_none(), "writes are not relayed");
     }
 }

@@ -1,9 +1,9 @@
-//! Reads rows for one caller, after its barrier.
+//! Reads rows for one query, after its read barrier has passed.
 //!
-//! Applying commands waits while rows are read. So a query with many rows uses many short steps,
-//! each at a later position than the one before. Every index has an order that never changes.
-//! Therefore a row that matches all the time is found exactly once. Each step has a budget, and
-//! costly ones are [paced](crate::resources::read_pacing).
+//! No command is applied while rows are being read. A query that reads many rows is therefore split
+//! into short steps, and the state may change between them. Because the order of an index never
+//! changes, a row that matches throughout the query is still returned exactly once. Each step has a
+//! work budget, and expensive steps are [paced](crate::resources::read_pacing).
 
 use jeton_core::budget::Work;
 use jeton_core::error::Error;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::calls::failures::{self, state_unreadable};
 use crate::resources::read_pacing::{MeteredRows, PacedReads};
 
-/// Rows that one step reads.
+/// The maximum number of rows that one step of a long query reads.
 pub(crate) const ROWS_PER_STEP: u32 = 32;
 /// Maximum number of rows scanned for one page, however few of them match.
 const PAGE_SCAN_ROWS_MAX: u32 = 20_000;
@@ -54,7 +54,7 @@ pub(crate) struct RowReader<'a> {
 }
 
 impl<'a> RowReader<'a> {
-    /// Reads a tenant's rows at this point or later.
+    /// Creates a reader for a tenant's rows, which sees the state at `point` or a newer one.
     pub(crate) fn new(reads: PacedReads<'a>, point: &ReadPoint, deadline: Instant) -> Self {
         Self { reads, tenant: reads.tenant, now: point.now, read_mark: mark(point), deadline }
     }
@@ -76,7 +76,8 @@ impl<'a> RowReader<'a> {
         self.paced_step(query).await
     }
 
-    /// Runs one step, waiting first only if the tenant is in debt.
+    /// Runs one step of a query. Waits first if recent expensive reads have caused this reader to
+    /// be throttled.
     pub(crate) async fn paced_step<T>(
         &self,
         query: impl FnOnce(&MeteredRows<'_, '_>) -> Result<T, Error>,
@@ -109,18 +110,23 @@ impl<'a> RowReader<'a> {
         let mut rows = Vec::new();
         let mut bytes = 0;
         let mut scanned = 0;
+
         loop {
-            // Reads no more rows than fit into the page, so that none is read twice.
+            // Fetch only as many rows as still fit into the page, so that no row has to be read
+            // twice.
             let limit = ROWS_PER_STEP.min(rows_max - rows.len() as u32);
             let batch = self.next_step(|rows| fetch(rows, after.as_ref(), limit)).await?;
+
             bytes += batch.rows.iter().map(&row_size).sum::<usize>();
             if bytes > limits::PAGE_BYTES_MAX && !rows.is_empty() {
-                // These rows are too large for this page: they belong to the next one.
+                // This batch would make the page too large, so leave it for the next page.
                 return Ok(Page { rows, next: after });
             }
+
             scanned += limit;
             rows.extend(batch.rows);
             after = batch.next;
+
             let is_full = rows.len() as u32 >= rows_max
                 || bytes >= limits::PAGE_BYTES_MAX
                 || scanned >= PAGE_SCAN_ROWS_MAX;
@@ -131,7 +137,8 @@ impl<'a> RowReader<'a> {
     }
 }
 
-/// Returns the freshness mark for a response read at this point.
+/// Returns the `ReadMark` for a response, which reports the position and age of the state that was
+/// read.
 pub(crate) fn mark(point: &ReadPoint) -> v1::ReadMark {
     let age = point.age.map(millis);
     operation::mark(point.position, age.map(DurationMs))
