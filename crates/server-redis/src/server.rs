@@ -24,8 +24,8 @@ use crate::pinned_memory::PinnedMemory;
 use crate::scripts::{Scripts, relay};
 use crate::session_subjects::SessionSubjects;
 
-/// Maximum concurrent `KEYS` and `DBSIZE` commands per tenant and node. They share the tenant's
-/// read pacing, so more would only delay each other.
+/// The maximum number of concurrent `KEYS` and `DBSIZE` commands per tenant and node. All of a
+/// tenant's reads are throttled together, so further scans would only slow each other down.
 pub(crate) const FULL_SCANS_MAX: u32 = 2;
 
 /// The Redis server of one node.
@@ -34,7 +34,7 @@ pub struct RedisServer {
     pub(crate) access: Arc<Access>,
     /// Set when the node has started.
     pub(crate) services: OnceLock<Arc<Services>>,
-    /// Turns true when connections must end.
+    /// Becomes `true` when the server shuts down and all connections must close.
     pub(crate) closing: watch::Receiver<bool>,
     pub(crate) subjects: Arc<SessionSubjects>,
     pub(crate) scripts: Arc<Scripts>,
@@ -42,7 +42,7 @@ pub struct RedisServer {
     pub(crate) pinned: Arc<PinnedMemory>,
     /// Permits for commands that scan a whole database.
     pub(crate) full_scans: Shares<TenantId>,
-    /// The cached `INFO keyspace` section of each large tenant, with its time.
+    /// The cached `INFO keyspace` section of each large tenant, and the time when it was computed.
     pub(crate) keyspaces: Mutex<BTreeMap<TenantId, (Instant, String)>>,
     connections: AtomicU64,
 }
@@ -58,6 +58,7 @@ impl RedisServer {
         let pinned = PinnedMemory::new(memory::state_budget());
         let subjects = Arc::new(SessionSubjects::new(subjects));
         let channels = Arc::default();
+
         Arc::new(Self {
             progress,
             access,
@@ -82,18 +83,19 @@ impl RedisServer {
         self.channels.clone()
     }
 
-    /// Starts serving key commands.
+    /// Provides the services of the started node, so that commands on keys can be served.
     pub fn open(&self, services: Arc<Services>) {
-        // Set only here.
+        // `set` can't fail: this is the only writer.
         let _ = self.services.set(services);
     }
 
-    /// Whether a call that another node has relayed contains scripts.
+    /// Returns whether a call that another node has relayed is a request to run Redis scripts.
     pub fn is_relayed(call: &[u8]) -> bool {
         relay::is_call(call)
     }
 
-    /// Runs the scripts that another node has relayed. `None`: none of them has run.
+    /// Runs the scripts that another node has relayed, and returns the encoded response. Returns
+    /// `None` if no script was run.
     pub fn run_relayed<'a>(&'a self, call: &'a [u8]) -> BoxFuture<'a, Option<Bytes>> {
         Box::pin(async move { relay::handle_call(&self.scripts, self.services.get()?, call).await })
     }
@@ -108,8 +110,8 @@ impl RedisServer {
         })
     }
 
-    /// Returns the node's services unless it is starting or draining. For commands that skip
-    /// admission.
+    /// Returns the node's services, or an error if the node is starting or draining. Commands that
+    /// bypass admission control use this check instead.
     pub(crate) fn serving(&self) -> Result<&Arc<Services>, RedisError> {
         let services = self.services()?;
         services.admission.check_not_draining().map_err(failure_to_error)?;

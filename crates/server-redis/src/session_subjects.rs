@@ -1,4 +1,5 @@
-//! Implements `redis_subjects`: attaches the rules that determine key owners to each command.
+//! Implements the setting `redis_subjects`, whose rules determine which subject owns a Redis key.
+//! The node attaches these rules to each command.
 
 use bytes::Bytes;
 use jeton_core::budget::{Budget, Work};
@@ -41,11 +42,14 @@ impl SessionSubjects {
         if rules.is_empty() {
             return;
         }
-        // If the level can't be read, sending the rules is safe: a lower level refuses them.
+
+        // If the cluster level can't be read, assume the newest one. That is safe, because a
+        // cluster at a lower level refuses a command that carries rules.
         let level = node.view(|rows, _| level::in_force(rows)).unwrap_or(Level::KNOWN);
         for rule in &mut rules {
             rule.closes_names &= level >= Level::OF_CLOSED_NAMES;
         }
+
         if level < Level::OF_OWNER_RULES {
             resolve_owners(run, &rules);
         } else {
@@ -54,8 +58,8 @@ impl SessionSubjects {
     }
 }
 
-/// Extracts the owners from the values in the commands. This is needed during an upgrade, because
-/// older members can't parse values.
+/// Finds the owner in each value that the commands write, and adds it to `run.owners`. The
+/// receiving node does this during an upgrade, because older members can't parse values.
 fn resolve_owners(run: &mut RunKeys, rules: &[OwnerRule]) {
     let budget = Budget::new(Work::UNLIMITED);
     for (name, value) in run.steps.iter().flat_map(written_values) {
@@ -67,6 +71,7 @@ fn resolve_owners(run: &mut RunKeys, rules: &[OwnerRule]) {
     }
 }
 
+/// Returns the key name and the value that a command sets, if it sets a string or hash fields.
 fn written_values(step: &RedisCommand) -> Vec<(&Bytes, KeyValue)> {
     match step {
         RedisCommand::Text(TextCommand::Set(set)) => vec![(&set.name, set.value.clone().into())],
@@ -83,11 +88,13 @@ mod tests {
 
     use super::*;
 
+    /// Parses a Redis command, and returns the owners that are found in the values it writes.
     fn subjects(line: &[&str]) -> Vec<String> {
         let setting = SessionSubjects::new(&["passport.user".to_owned(), "userId".to_owned()]);
         let args: Vec<_> = line.iter().map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
         let step = RedisCommandSpec::find(line[0]).expect("a command").parse(&args[1..], 0);
-        let mut run = RunKeys { steps: vec![step.expect("it is right")], ..RunKeys::default() };
+        let mut run = RunKeys { steps: vec![step.expect("valid syntax")], ..RunKeys::default() };
+
         resolve_owners(&mut run, &setting.rules_for(&TenantId::new("acme").expect("a good name")));
         run.owners.into_iter().map(|(_, subject)| subject.to_string()).collect()
     }
@@ -99,6 +106,7 @@ mod tests {
         assert_eq!(subjects(&["set", "s", r#"{"userId":7}"#]), ["7"]);
         assert_eq!(subjects(&["hset", "s", "data", session]), ["alice"]);
         assert_eq!(subjects(&["hset", "s", "userId", "alice"]), ["alice"]);
+
         for other in ["", "alice", "{", r#"{"user":"alice"}"#, r#"{"userId":{"id":7}}"#] {
             assert!(subjects(&["set", "s", other]).is_empty(), "{other}");
         }

@@ -36,7 +36,8 @@ use crate::config::Config;
 use crate::process::clock;
 use crate::start_error::StartError;
 
-/// Settings that a running node reloads. The process that sets up logging reloads `log_filter`.
+/// The settings that the server can reload without a restart. `log_filter` is reloadable, too, but
+/// the code that sets up logging handles it.
 pub const RELOADABLE_SETTINGS: [&str; 2] = ["limits", "access_operators"];
 
 /// A server that is ready to run.
@@ -93,7 +94,7 @@ impl App {
         Self::build_on(Arc::new(RealDisk), config)
     }
 
-    /// Like [`App::build`], but on another disk, for tests.
+    /// Builds a server like [`App::build`], but stores its data on the given `disk`. Used by tests.
     ///
     /// # Errors
     /// See [`App::build`].
@@ -109,7 +110,7 @@ impl App {
         Self::build_with(seams, config)
     }
 
-    /// Like [`App::build`], but with other clocks or disks, for tests.
+    /// Builds a server like [`App::build`], but with the clock and disk in `seams`. Used by tests.
     ///
     /// # Errors
     /// See [`App::build`].
@@ -141,6 +142,7 @@ impl App {
         let client_keys = self.parts.client_keys.clone();
         let limits = Arc::clone(&self.parts.limits);
         let access = Arc::clone(&self.parts.access);
+
         move |config| {
             certificates.reload();
             token_keys.reload();
@@ -168,7 +170,7 @@ impl App {
     /// cluster stops at once.
     ///
     /// # Errors
-    /// [`RunError`] if the server ended before `stop` completed.
+    /// Returns a [`RunError`] if the server fails before `stop` completes.
     pub fn run<'a>(
         self,
         stop: impl Future<Output = ()> + Send + 'a,
@@ -176,7 +178,8 @@ impl App {
         self.run_until(Box::pin(stop))
     }
 
-    /// Not generic, so that the server is compiled in this crate and not in each caller's.
+    /// Implements [`App::run`] without generics, so that the server's code is compiled once in this
+    /// crate instead of in every calling crate.
     fn run_until(self, stop: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), RunError>> {
         Box::pin(self.serve(stop))
     }

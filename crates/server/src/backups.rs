@@ -1,13 +1,13 @@
 //! Automatic backups. The leader runs a round whenever a backup is due, and once a minute:
 //!
 //! 1. It lists its cluster's backups.
-//! 2. It makes a new one, unless a recent one opens with the current key.
-//! 3. It deletes old ones, **but only those older than a backup that it has read back and opened**.
-//! 4. It checks that it has the keys of the others.
+//! 2. It creates a backup, unless a recent one can be decrypted with the current key.
+//! 3. It deletes old backups, **but only those older than one that it has read back and verified**.
+//! 4. It checks that it has the keys to decrypt the remaining backups.
 //! 5. Once a day it restores a backup as a trial.
 //!
-//! Each round derives its problems from the stored backups, so a problem is reported until it is
-//! fixed, even across restarts and leader changes.
+//! Each round detects problems anew by examining the stored backups. A problem is therefore
+//! reported until it is fixed, even across restarts and leader changes.
 
 mod archive;
 mod bucket;
@@ -47,7 +47,7 @@ use steps::StepRunner;
 
 pub(crate) use settings::BackupSettings;
 
-/// How often a node checks whether it leads, and whether a round is due.
+/// How often a node checks whether it is the leader, and whether a backup round is due.
 const SCHEDULE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The default interval between rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(60);
@@ -55,9 +55,10 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 const TRIAL_RESTORE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The delay after a failed trial restore, and the maximum backoff after damaged uploads.
 const FAILURE_BACKOFF_MAX: Duration = Duration::from_secs(3600);
-/// Maximum number of backups on which a step may fail before it gives up.
+/// A step that deletes or reads several backups gives up after this many of them have failed.
 const FAILURES_MAX: usize = 3;
-/// Maximum key checks per round. Each check costs as much as one passphrase guess.
+/// The maximum number of backups whose key is checked in one round. A check is expensive, because
+/// it may have to derive a key from the passphrase.
 const KEY_CHECKS_MAX: usize = 8;
 
 /// The error message of a failed step.
@@ -78,15 +79,16 @@ pub(crate) struct Backups {
     passphrase_file: PathBuf,
     keys: BackupKeys,
     inventory: Inventory,
-    /// When the next trial is due, and the result of the last one.
+    /// The time when the next trial restore is due, and the result of the previous trial restore.
     trial: (Instant, Result<(), BackupError>),
-    /// The delay between rounds. It backs off while uploads are damaged, since a bucket may retain
-    /// every upload.
+    /// The delay between rounds. It doubles after each corrupt upload, so that retries don't fill a
+    /// bucket that retains every uploaded object.
     round_delay: Duration,
 }
 
 impl Backups {
-    /// Returns `None` if no destination is configured. An error names the invalid setting.
+    /// Creates the scheduler, or returns `None` if no destination is configured. An error contains
+    /// the name of the invalid setting and a message.
     pub(crate) fn new(
         settings: &BackupSettings,
         data_dir: &Path,
@@ -121,6 +123,7 @@ impl Backups {
         loop {
             let status = services.node.status();
             if status.leader != Some(status.node) {
+                // Only the leader reports backup problems. A new leader runs a round at once.
                 self.metrics.backup_troubles.lock().clear();
                 next = Instant::now();
             } else if Instant::now() >= next {
@@ -128,12 +131,15 @@ impl Backups {
                 let result = AssertUnwindSafe(self.run_round(&services.node)).catch_unwind().await;
                 let result =
                     result.unwrap_or_else(|_| Err("a step panicked: see its log".to_owned()));
+
+                // Run again when the next backup is due, but after `round_delay` at the latest.
                 let age =
                     result.as_ref().map_or(0, |name| SystemClock.wall().since(name.started_at).0);
                 let due_in = Duration::from_millis(self.interval.0.saturating_sub(age));
                 next = Instant::now() + due_in.min(self.round_delay);
                 self.report(result.err());
             }
+
             sleep(SCHEDULE_POLL_INTERVAL).await;
         }
     }
@@ -141,11 +147,13 @@ impl Backups {
     /// Runs one round, and returns the name of the newest backup.
     async fn run_round(&mut self, node: &Node) -> Result<BackupName, BackupError> {
         let listed = self.archive.list(node.cluster()).await;
+        // If the bucket no longer exists, the backups that were known are gone, too.
         if listed.as_ref().is_err_and(|error| bucket::is_missing(error)) {
             self.inventory = Inventory::default();
         }
         self.inventory.update(listed?);
         self.read_passphrase().await?;
+
         let recent = self.recent_backup(node).await;
         match &recent {
             Ok(name) => {
@@ -155,14 +163,18 @@ impl Backups {
             }
             Err(_) => self.find_readable_backup(node).await,
         }
+
         self.check_keys().await;
         recent
     }
 
+    /// Reloads the passphrase file. If the passphrase has changed, all backups must be checked
+    /// again.
     async fn read_passphrase(&mut self) -> Result<(), BackupError> {
         if self.passphrase_file.as_os_str().is_empty() {
             return Ok(());
         }
+
         let with_path =
             |reason: BackupError| format!("{}: {reason}", self.passphrase_file.display());
         let file = self.passphrase_file.clone();
@@ -170,6 +182,7 @@ impl Backups {
             self.steps.run_file_io(&self.passphrase_file, 0, move || text::read_bytes(&file));
         let bytes = read.await?.map_err(to_backup_error).map_err(with_path)?;
         let passphrase = TypedPassphrase::parse(&bytes).map_err(with_path)?;
+
         if passphrase != self.keys.passphrase {
             self.keys.passphrase = passphrase;
             self.inventory.forget_findings();
@@ -177,7 +190,8 @@ impl Backups {
         Ok(())
     }
 
-    /// Finds or makes a backup of the last `backup_every_s` that opens with the current key.
+    /// Returns a backup that is younger than `backup_every_s` and can be decrypted with the current
+    /// key. Creates such a backup if none exists.
     async fn recent_backup(&mut self, node: &Node) -> Result<BackupName, BackupError> {
         let now = SystemClock.wall();
         for name in self.inventory.newest_first() {
@@ -186,28 +200,35 @@ impl Backups {
             if !is_recent {
                 continue;
             }
+
             match self.read_back(node, name).await? {
                 finding if finding.opens_with_current_key() => return Ok(name),
-                // Make a new backup, since an operator would restore the newest one, which is
-                // damaged.
+                // An operator would restore the newest backup. This one is corrupt, so create a
+                // newer one even if an older one is intact.
                 Finding::Damaged { .. } => break,
                 _ => {}
             }
         }
+
+        // Names contain the time, so wait until the clock yields a name that is not taken.
         let mut name = BackupName::new(node.cluster(), SystemClock.wall());
         while self.inventory.finding(name).is_some() {
             sleep(SCHEDULE_POLL_INTERVAL).await;
             name = BackupName::new(node.cluster(), SystemClock.wall());
         }
+
         let finding = self.archive.add(node, name, &self.keys).await?;
-        // Without this listing, the next round reads the backup again.
+        // List again to learn the new backup's version. Otherwise the next round would treat the
+        // backup as changed, and read it again.
         if let Ok(listed) = self.archive.list(name.cluster).await {
             self.inventory.update(listed);
         }
         self.inventory.record(name, finding.clone());
+
         if finding.opens_with_current_key() {
             return Ok(name);
         }
+
         self.round_delay = (2 * self.round_delay).min(FAILURE_BACKOFF_MAX);
         // Delete the damaged backup, or the next leader would count it towards `backup_keep`.
         if self.keep > 0
@@ -225,6 +246,7 @@ impl Backups {
         {
             return Ok(cached.clone());
         }
+
         let finding = self.archive.read_back(node, name, &self.keys).await?;
         if !matches!(finding, Finding::Intact { .. }) {
             warn!("the backup {name} {finding}");
@@ -233,8 +255,8 @@ impl Backups {
         Ok(finding)
     }
 
-    /// Looks for a readable backup after a new one has failed, so that the operator learns whether
-    /// the older backups are lost, too.
+    /// Searches for an intact older backup after creating a new backup has failed, so that the
+    /// operator learns whether any usable backup is left.
     async fn find_readable_backup(&mut self, node: &Node) {
         let mut names = self.inventory.newest_first();
         names.retain(|name| self.inventory.finding(*name).is_some_and(Finding::may_open));
@@ -248,6 +270,7 @@ impl Backups {
         }
     }
 
+    /// Deletes the backups that exceed `backup_keep` and are older than the `verified` backup.
     async fn delete_old(&mut self, opened: BackupName) {
         let mut failures = Vec::new();
         for name in self.inventory.superseded(opened, self.keep) {
@@ -259,25 +282,30 @@ impl Backups {
                 break;
             }
         }
+
         let advice = "let the node delete there, or set backup_keep = 0 and let the storage's own \
                       rules delete: old backups contain the data of erased users";
         let problem = failures.first().map(|reason| format!("old backups pile up: {reason}"));
         self.steps.report(TroubleKind::BackupNotDeleted, problem, advice);
     }
 
+    /// Restores the backup `name` into a scratch directory, if a trial restore is due.
     async fn try_to_restore(&mut self, node: &Node, name: BackupName) {
         if Instant::now() < self.trial.0 {
             return;
         }
+
         let result = self.archive.try_to_restore(node, name, &self.keys).await;
         if result.is_ok() {
             self.metrics.backup_trial_ms.store(SystemClock.wall().0, Ordering::Relaxed);
         }
+
         let next = Instant::now()
             + if result.is_ok() { TRIAL_RESTORE_INTERVAL } else { FAILURE_BACKOFF_MAX };
         self.trial = (next, result.map_err(|reason| format!("{name} can't be restored: {reason}")));
     }
 
+    /// Checks that this node has the keys of the backups that it has not read yet.
     async fn check_keys(&mut self) {
         for name in self.inventory.unread().into_iter().take(KEY_CHECKS_MAX) {
             let finding = self.archive.check_key(name, &self.keys).await;
@@ -285,8 +313,10 @@ impl Backups {
             if let Ok(damage @ Finding::Damaged { .. }) = &finding {
                 warn!("the backup {name} {damage}");
             }
+
             let is_unreadable = finding.is_err();
-            // A lifecycle rule may have moved this backup to cold storage. Check the others first.
+            // An unreadable backup may have been moved to cold storage by a lifecycle rule. Record
+            // the time of the attempt, so that the next round checks other backups first.
             self.inventory.record(name, finding.unwrap_or(Finding::Unread(Some(Instant::now()))));
             if is_unreadable {
                 return;
@@ -294,21 +324,26 @@ impl Backups {
         }
     }
 
+    /// Updates the backup metrics and the reported problems after a round.
     fn report(&self, failure: Option<BackupError>) {
+        // While rounds fail, the storage may have lost backups, so old verifications expire.
         let max_age = match failure {
             Some(_) => 2 * Duration::from_millis(self.interval.0).max(ROUND_INTERVAL),
             None => Duration::MAX,
         };
         self.steps.report_failure(failure.or(self.trial.1.clone().err()));
+
         let newest_verified = self.inventory.newest_verified(max_age);
         self.metrics.backup_ms.fetch_max(
             newest_verified.map_or(UnixMs(0), |name| name.started_at).0,
             Ordering::Relaxed,
         );
+
         let problem =
             newest_verified.is_none().then(|| "it knows of no backup that opens".to_owned());
-        let advice = "make one by hand (jeton backup create), and mend the automatic ones";
+        let advice = "make one by hand (jeton backup create), and fix the automatic ones";
         self.steps.report(TroubleKind::BackupMissing, problem, advice);
+
         let advice = "add their keys to the end of encryption_keys on all nodes, or move these \
                       backups elsewhere together with their keys";
         self.steps.report(TroubleKind::BackupKeyMissing, self.inventory.missing_keys(), advice);

@@ -35,13 +35,15 @@ struct PortTls {
 }
 
 impl Certificates {
-    /// Reads the files of both ports. An error names the port's setting.
+    /// Loads the certificates of both ports. An error includes the name of the affected port's TLS
+    /// setting.
     pub(crate) fn open(settings: TlsSettings) -> Result<Self, (&'static str, TlsError)> {
         let open_port = |key, callers, mode, files| {
             let open = || Port::open(mode, settings.min_version, callers, files);
             let port = (mode != Mode::Off).then(open).transpose().map_err(|error| (key, error))?;
             Ok(PortTls { key, port, stale: AtomicBool::new(false) })
         };
+
         Ok(Self(Arc::new([
             open_port("client_tls", Callers::Clients, settings.client_mode, settings.client_files)?,
             open_port("peer_tls", Callers::Members, settings.peer_mode, settings.peer_files)?,
@@ -70,6 +72,7 @@ impl Certificates {
                 }
                 Err(error) => {
                     let error = error_chain(&error);
+                    // Log only the first of several consecutive failures.
                     if !tls.stale.swap(true, Ordering::AcqRel) {
                         error!(
                             port = tls.key,

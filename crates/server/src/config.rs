@@ -204,7 +204,7 @@ settings! {
     /// file is deleted, and a line of the audit log reports this.
     audit_log_files: usize = 0;
 
-    /// Whether a node refuses what it would have to log, while it can't write its audit log.
+    /// Whether a node refuses calls that must be audited while it can't write its audit log.
     /// Default false: the node continues, and reports how many lines are missing.
     audit_log_required: bool = false;
 
@@ -275,9 +275,9 @@ settings! {
     /// election_min_ms.
     election_max_ms: Option<u64> = None;
 
-    /// How much this node should lead. Of the voters with the highest priority, the one that is
-    /// nearest to the others leads. Default 1, 0 to 100. With 0, this node stays the leader only if
-    /// no other voter is fit.
+    /// This node's priority for becoming the leader. Among the voters with the highest priority,
+    /// the one nearest to the other nodes leads. Default 1, 0 to 100. With 0, this node stays the
+    /// leader only if no other voter can take over.
     leader_priority: u32 = 1;
 
     /// How far this node's clock may differ from the median of all nodes, in milliseconds. Beyond
@@ -323,22 +323,22 @@ settings! {
     /// kind = "resource_server" with audience = "https://api": only access tokens for that audience
     /// are active to this client.
     /// kind = "public": the client has no secret, and may revoke its own tokens.
-    /// keys = "/etc/jeton/web.json": the client signs who it is (private_key_jwt), and this file is
+    /// keys = "/etc/jeton/web.json": the client signs a JWT (private_key_jwt), and this file is
     /// the JWK set with its public keys. It is reread every 30 s, and at SIGHUP.
     /// certificate = "web.acme.example": the client shows a TLS certificate with this DNS name or
     /// URI (tls_client_auth), from one of client_tls_authorities.
     gateway_clients: Vec<GatewayClient> = Vec::new();
 
-    /// Public keys that verify a tenant's signed access tokens (JWT), so that these two paths
-    /// accept them: { tenant = "acme", file = "/etc/jeton/acme.json", issuer = "https://acme" }.
-    /// Default []. The file contains the JWK set that the authorization server publishes. It is
-    /// reread every 30 s, and at SIGHUP. issuer: the tokens' iss; any if left out.
+    /// Public keys that verify a tenant's signed access tokens (JWT), so that /oauth2/revoke and
+    /// /oauth2/introspect accept them: { tenant = "acme", file = "/etc/jeton/acme.json", issuer =
+    /// "https://acme" }. Default []. The file contains the JWK set that the authorization server
+    /// publishes. It is reread every 30 s, and at SIGHUP. issuer: the tokens' iss; any if left out.
     access_token_keys: Vec<TokenKeys> = Vec::new();
 
-    /// Identity providers whose `sub` of a user is that user's subject in a tenant: { tenant =
-    /// "acme", issuer = "https://acme.okta.com" }. Global Token Revocation logs out no user of
-    /// other issuers, except the tenant's own. Default []: a tenant's only provider counts. See
-    /// docs/reference/signals.md.
+    /// Identity providers whose `sub` claims are used as subjects in a tenant: { tenant = "acme",
+    /// issuer = "https://acme.okta.com" }. Global Token Revocation logs out only users of these
+    /// issuers and of the tenant's own issuer. Default []: another issuer is accepted only if the
+    /// caller is the tenant's only identity provider. See docs/reference/signals.md.
     subject_issuers: Vec<SubjectIssuer> = Vec::new();
 
     /// Further origins whose web pages may call this node while access_control is off, such as
@@ -414,7 +414,7 @@ settings! {
     /// Length of a log segment, in bytes. Default 67108864 (64 MiB), 1048576 to 1073741824.
     log_segment_bytes: u64 = 64 * MIB;
 
-    /// How often the leader makes all nodes note the digest of their state, in milliseconds.
+    /// How often the leader makes all nodes record a digest of their state, in milliseconds.
     /// Default 1000. 0: never.
     digest_every_ms: u64 = 1_000;
 
@@ -462,6 +462,7 @@ impl Config {
             "# Settings of a Jeton server. Every key is optional; these are the defaults.\n\
              # JETON_<KEY> in the environment wins over this file, and a flag over both.\n",
         );
+
         for key in KEYS {
             file.push('\n');
             if key.name == FIRST_ADVANCED_KEY {
@@ -470,10 +471,13 @@ impl Config {
                      you have\n# measured what that does.\n\n",
                 );
             }
+
             for line in key.doc {
                 file.push_str(&format!("#{line}\n"));
             }
-            // Comment out derived values: setting them would override the setting they derive from.
+
+            // Comment out a value that is derived from another setting, such as `heartbeat_ms`. If
+            // the file set it, changing `timing` would no longer affect it.
             let unset = defaults.shown(key.name).is_none_or(|value| value.is_empty());
             let value = resolved.shown(key.name).unwrap_or_default();
             file.push_str(&format!("{}{} = {value}\n", if unset { "# " } else { "" }, key.name));

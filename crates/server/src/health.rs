@@ -25,7 +25,8 @@ use crate::certificates::checks;
 
 /// How often the node's status is checked.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long an outage must last before a warning is logged. Startups and elections are shorter.
+/// How long an outage must last before a warning is logged. A normal startup or election ends
+/// sooner, so it causes no warning.
 const OUTAGE_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// The service names that health checks accept. The empty name means the whole server.
@@ -82,6 +83,7 @@ fn log_problem_changes(status: &Status, logged: &mut BTreeSet<&'static str>) {
             warn!(problem, todo, "{trouble}");
         }
     }
+
     logged.retain(|problem| {
         let persists = local.iter().any(|trouble| trouble.kind.name() == *problem);
         if !persists {
@@ -95,17 +97,19 @@ fn log_problem_changes(status: &Status, logged: &mut BTreeSet<&'static str>) {
 #[derive(Default)]
 struct Outage {
     since: Option<Instant>,
-    /// The problem kind of the last warning.
+    /// The kind of problem that was last logged as a warning during this outage.
     warned: Option<&'static str>,
 }
 
 impl Outage {
-    /// Returns whether to log a warning now. A lasting outage logs once per problem kind.
+    /// Returns whether to log a warning now. `blocker` is the reason why the node doesn't serve, if
+    /// any. A lasting outage is logged once, and again whenever the kind of problem changes.
     fn should_warn(&mut self, blocker: Option<&Problem>) -> bool {
         let Some(problem) = blocker else {
             *self = Self::default();
             return false;
         };
+
         let persists =
             self.since.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_WARNING_DELAY;
         persists && self.warned.replace(problem.kind()) != Some(problem.kind())
@@ -123,9 +127,12 @@ pub(crate) async fn monitor(
     let mut outage = Outage::default();
     let mut logged: BTreeSet<&str> = BTreeSet::new();
     let mut ticks = tokio::time::interval(HEALTH_POLL_INTERVAL);
+
     loop {
         ticks.tick().await;
         let status = services.status();
+
+        // Pass the problems that the server detects to the node, which includes them in its status.
         if let Some(protection) = services.metrics.protection.get() {
             let now = SystemClock.wall();
             let mut troubles =
@@ -135,17 +142,21 @@ pub(crate) async fn monitor(
             services.node.set_troubles(troubles);
         }
         log_problem_changes(&status, &mut logged);
+
         let blocker = status.why_not_ready();
         if outage.should_warn(blocker)
             && let Some(why) = blocker
         {
             warn!(%why, todo = why.advice(), "this node still does not serve");
         }
-        // Compare the kind, since the text may change all the time.
+
+        // Publish readiness only when the kind of problem changes. The problem's text may change on
+        // every poll.
         let kind = blocker.map(Problem::kind);
         if last_kind == Some(kind) {
             continue;
         }
+
         match blocker {
             None => info!("this node serves"),
             Some(why) => info!(%why, "this node does not serve"),
@@ -164,15 +175,17 @@ mod tests {
     async fn only_a_lasting_outage_logs_a_warning() {
         let mut outage = Outage::default();
         assert!(!outage.should_warn(Some(&Problem::NoLeader)));
+
         tokio::time::advance(OUTAGE_WARNING_DELAY / 2).await;
         assert!(!outage.should_warn(None));
-        assert!(!outage.should_warn(Some(&Problem::CatchingUp)), "it served in between");
+        assert!(!outage.should_warn(Some(&Problem::CatchingUp)), "a new outage began");
+
         tokio::time::advance(OUTAGE_WARNING_DELAY).await;
         assert!(
             outage.should_warn(Some(&Problem::NoLeader)),
             "another reason, but the same outage"
         );
-        assert!(!outage.should_warn(Some(&Problem::NoLeader)), "once is enough");
+        assert!(!outage.should_warn(Some(&Problem::NoLeader)), "it was already logged");
         assert!(outage.should_warn(Some(&Problem::NoMajority)));
     }
 }

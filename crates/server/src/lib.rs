@@ -6,8 +6,8 @@
 //!                         └─▶ jeton-server-redis ─┘
 //! ```
 //!
-//! [`Config`] configures an [`App`], which is built, run and drained. This crate never contains
-//! rules of the state machine, bytes on disk or the peers' protocol.
+//! [`Config`] configures an [`App`], which is built, run and drained. The state machine's rules,
+//! the storage formats and the peer protocol belong to other crates.
 
 // Features. Each has its own settings, and is independent of the others.
 mod backups;

@@ -44,7 +44,8 @@ pub(crate) struct Port {
 }
 
 impl Port {
-    /// Fails if a request is meant for another cluster, whose member once had this address.
+    /// Fails if the request's `Jeton-Cluster` header names another cluster. This happens when this
+    /// node has taken over an address from a member of that cluster.
     pub(crate) fn check_cluster(&self, request: &Request<Body>) -> Result<(), Failure> {
         let is_this_cluster = |id: &[u8]| id.eq_ignore_ascii_case(self.cluster.as_bytes());
         if request
@@ -55,6 +56,7 @@ impl Port {
         {
             return Ok(());
         }
+
         let message = "this node belongs to another cluster than the header Jeton-Cluster names: \
                      use another node";
         Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, message))
@@ -106,7 +108,8 @@ pub(crate) fn deadline(request: &Request<Body>) -> Instant {
     if is_grpc(request) {
         deadline::from_headers_capped(headers, Duration::from_millis(DEADLINE_MS_MAX))
     } else {
-        // A malformed deadline is refused later.
+        // If the deadline header is malformed, use the default here. The handler refuses the
+        // request later.
         let default_timeout = Duration::from_millis(json::DEADLINE_MS_DEFAULT);
         Instant::now() + json::request_timeout(headers).unwrap_or(default_timeout)
     }

@@ -33,7 +33,7 @@ pub enum StartError {
     /// A key for the data directory can't be read.
     #[error(transparent)]
     EncryptionKey(#[from] KeyError),
-    /// A file of keys can't be used.
+    /// A file with public keys for verifying JWTs is unreadable or invalid.
     #[error("access_token_keys can't be used")]
     TokenKeys(#[from] KeysError),
     /// The audit log can't be written.
@@ -72,8 +72,8 @@ pub enum StartError {
         #[source]
         source: io::Error,
     },
-    /// The node did not start: its data directory is in use or another cluster's, the log is
-    /// damaged, …
+    /// The Raft node did not start, for example because its data directory is locked or belongs to
+    /// another cluster, or because its log is corrupt.
     #[error("the node did not start")]
     Node(#[from] jeton_raft::StartError),
 }

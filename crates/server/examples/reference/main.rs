@@ -23,15 +23,17 @@ fn main() -> ExitCode {
         Some("operations") => return write_operations(),
         Some("monitoring") => return write_monitoring(),
         _ => {
-            eprintln!("say which: metrics, openapi, operations or monitoring");
+            eprintln!("expected an argument: metrics, openapi, operations or monitoring");
+            // 64 is `EX_USAGE` in sysexits.h.
             return ExitCode::from(64);
         }
     };
+
     print!("{page}");
     ExitCode::SUCCESS
 }
 
-#[allow(clippy::disallowed_methods)] // a tool for developers has no seams
+#[allow(clippy::disallowed_methods)] // this tool never runs on a simulated disk
 fn write_monitoring() -> ExitCode {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let pages = [
@@ -39,6 +41,7 @@ fn write_monitoring() -> ExitCode {
         (monitoring::RULES, monitoring::rules()),
         (monitoring::ALERTS_PAGE, monitoring::alerts()),
     ];
+
     for (file, page) in pages {
         if let Err(error) = std::fs::write(root.join(file), page) {
             eprintln!("{file}: {error}");
@@ -55,6 +58,7 @@ fn write_operations() -> ExitCode {
         eprintln!("{}", faults.join("\n"));
         return ExitCode::FAILURE;
     }
+
     match write_pages() {
         Ok(count) => {
             eprintln!("{count} pages");
@@ -67,13 +71,15 @@ fn write_operations() -> ExitCode {
     }
 }
 
-#[allow(clippy::disallowed_methods)] // a tool for developers has no seams
+#[allow(clippy::disallowed_methods)] // this tool never runs on a simulated disk
 fn write_pages() -> io::Result<usize> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let responses_dir = root.join(operations::FOLDER).join("answers");
     let pages = operations::pages(&|name| {
         std::fs::read_to_string(responses_dir.join(format!("{name}.json"))).ok()
     });
+
+    // Delete the pages of operations that no longer exist.
     let folder = root.join("docs/reference/operations");
     std::fs::create_dir_all(&folder)?;
     for entry in std::fs::read_dir(&folder)? {
@@ -82,6 +88,7 @@ fn write_pages() -> io::Result<usize> {
             std::fs::remove_file(entry.path())?;
         }
     }
+
     for (name, page) in &pages {
         std::fs::write(folder.join(name), page)?;
     }

@@ -56,7 +56,7 @@ const OVERVIEW: [[&str; 5]; 9] = [
     ["Connections", "timeseries", "short", "jeton_client_connections@", "{{instance}}"],
 ];
 
-/// Grafana's unit for a time, in milliseconds since 1970, as "2 hours ago".
+/// The Grafana unit that displays a Unix time in milliseconds as an age, such as "2 hours ago".
 const RELATIVE_TIME_UNIT: &str = "dateTimeFromNow";
 
 /// The dashboard rows: a title, and the name prefixes of the row's metrics without `jeton_`.
@@ -186,8 +186,9 @@ const ALERTS: [Alert; 16] = [
     ),
     (
         "JetonLimited",
-        // `increase` misses a new series. The one-day window keeps a series from counting as new
-        // after missed scrapes.
+        // `increase` misses the first sample of a new series, so the second part matches series
+        // that didn't exist 15 minutes ago. It looks back a whole day, so that a few missed scrapes
+        // don't make an old series appear new.
         "sum by (job, limit) (increase(jeton_limited_total[15m])) > 0 \
          or sum by (job, limit) \
          (jeton_limited_total unless last_over_time(jeton_limited_total[1d] offset 15m)) > 0",
@@ -214,6 +215,7 @@ const ALERTS: [Alert; 16] = [
     ),
 ];
 
+/// Returns the index of the entry in `ROWS` that the metric belongs to.
 fn row_index(metric: &Metric) -> usize {
     let short_name = metric.name.trim_start_matches("jeton_");
     let row = ROWS
@@ -228,6 +230,7 @@ fn metric_queries(metric: &Metric) -> Vec<(String, String)> {
     let format_legend = |labels: &[&str]| -> String {
         labels.iter().map(|label| format!("{{{{{label}}}}} ")).collect::<String>().trim().to_owned()
     };
+
     match metric.kind {
         Type::Gauge => {
             // Grafana wants times in milliseconds.
@@ -278,6 +281,7 @@ fn panel(title: &str, kind: &str, unit: &str, queries: Vec<(String, String)>) ->
             |((expr, legend), name)| json!({ "refId": name, "expr": expr, "legendFormat": legend }),
         )
         .collect();
+
     json!({
         "type": kind,
         "title": title,
@@ -294,6 +298,7 @@ fn metric_panel(metric: &Metric) -> Value {
         _ if is_timestamp(metric) => ("stat", RELATIVE_TIME_UNIT),
         _ => ("timeseries", "short"),
     };
+
     let title = metric.name.trim_start_matches("jeton_").trim_end_matches("_total");
     let mut panel = panel(&title.replace('_', " "), kind, unit, metric_queries(metric));
     panel["description"] = json!(metric.help_text());
@@ -325,13 +330,16 @@ pub fn dashboard() -> String {
         })
         .collect();
     lay_out_panels(&mut panels, 1, 0);
+
     let mut id = panels.len() + 1;
     let mut top = panels.len().div_ceil(COLUMNS) * PANEL_HEIGHT;
+    // Below the overview, add one collapsed row for each group of metrics.
     for (row, (title, _)) in ROWS.iter().enumerate() {
         let metrics = METRICS.iter().filter(|metric| row_index(metric) == row);
         let mut row_panels: Vec<_> = metrics.map(metric_panel).collect();
         lay_out_panels(&mut row_panels, id + 1, top + 1);
         let next = id + 1 + row_panels.len();
+
         // Grafana runs no queries for a collapsed row until a user expands it.
         panels.push(json!({
             "id": id, "type": "row", "title": title, "collapsed": true, "panels": row_panels,
@@ -339,11 +347,14 @@ pub fn dashboard() -> String {
         }));
         (id, top) = (next, top + 1);
     }
+
+    // These dashboard variables let the user choose the data source and the cluster.
     let source = json!({ "name": "source", "type": "datasource", "query": "prometheus" });
     let cluster = json!({
         "name": "cluster", "type": "query", "query": "label_values(jeton_ready, job)",
         "datasource": { "type": "prometheus", "uid": "${source}" }, "refresh": 1,
     });
+
     let dashboard = json!({
         "uid": "jeton",
         "title": "Jeton",
@@ -361,6 +372,7 @@ pub fn rules() -> String {
     let mut page = "# Made by `cargo run --example reference -- monitoring`.\n\
                     groups:\n  - name: jeton\n    rules:\n"
         .to_owned();
+
     for (name, expr, duration, severity, summary) in ALERTS {
         // A JSON string is also a valid YAML string.
         let expr = json!(expr);
@@ -381,6 +393,7 @@ pub fn alerts() -> String {
          `job` are one cluster.\n\n\
          | alert | says | when |\n|---|---|---|\n"
     );
+
     for (name, expr, duration, severity, summary) in ALERTS {
         let summary = summary.replace("{{ $labels.", "`").replace(" }}", "`");
         let duration = if duration == "0m" { String::new() } else { format!(", for {duration}") };
@@ -396,6 +409,7 @@ pub fn unknown_names() -> Vec<String> {
         |text: &'static str| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let names = ALERTS.iter().flat_map(|alert| identifiers(alert.1));
     let names = names.filter(|word| word.starts_with("jeton_"));
+
     let unknown = names.filter(|word| {
         let base_name = word.trim_end_matches("_bucket");
         !METRICS.iter().any(|metric| metric.name == base_name)

@@ -26,7 +26,7 @@ pub use entry::Entry;
 
 /// The directory of the TOML files, relative to the repository root.
 pub const FOLDER: &str = "crates/server/examples/reference/operations";
-/// The command that generates the pages again.
+/// The command that regenerates the pages.
 pub const COMMAND: &str = "cargo run --example reference -- operations";
 
 /// An operation of the public API.
@@ -48,6 +48,7 @@ pub struct Operation {
 pub fn operations() -> Vec<Operation> {
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("the build wrote these descriptors");
     let mut entries = entry::parse_all();
+
     let mut operations = Vec::new();
     for service in pool.services() {
         let Some(package) = service.package_name().strip_prefix("jeton.") else { continue };
@@ -60,8 +61,9 @@ pub fn operations() -> Vec<Operation> {
             operations.push(Operation { name, path, entry, method });
         }
     }
+
     let unused: Vec<&String> = entries.keys().collect();
-    assert!(unused.is_empty(), "{FOLDER} describes what no .proto file declares: {unused:?}");
+    assert!(unused.is_empty(), "{FOLDER} has operations that are in no .proto file: {unused:?}");
     operations
 }
 
@@ -83,6 +85,7 @@ pub fn pages(read_response: &dyn Fn(&str) -> Option<String>) -> BTreeMap<String,
             page::render(operation, response.as_deref(), &operations),
         );
     }
+
     pages.insert("README.md".to_owned(), page::index(&operations));
     pages.insert("refusal.md".to_owned(), page::refusal(&operations));
     pages

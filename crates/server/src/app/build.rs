@@ -26,15 +26,19 @@ use crate::config::{self, Config};
 use crate::start_error::StartError;
 
 impl App {
+    /// Builds the server. In a simulation, `simulated` supplies the client connections, and no
+    /// ports are bound.
     pub(super) async fn open(
         seams: Seams,
         simulated: Option<Incoming>,
         config: Config,
     ) -> Result<Self, StartError> {
-        // Simulations would fail validation: they use small files and no consensus threads.
+        // Skip validation in simulations. Their settings, such as tiny files and zero consensus
+        // threads, are invalid for a real node.
         if simulated.is_none() {
             config.check()?;
         }
+
         let clock = Arc::clone(&seams.clock);
         let (certificates, token_keys, client_keys) = match simulated {
             Some(_) => read_keys(&config)?,
@@ -45,9 +49,11 @@ impl App {
                 read.map_err(jeton_raft::StartError::Thread)??
             }
         };
+
         let client_error = |error| StartError::listen(config.client_listen, "client_listen", error);
         let peer_error = |error| StartError::listen(config.peer_listen, "peer_listen", error);
-        // A port in use is reported before anything is opened.
+        // Bind both ports first, so that a port conflict is reported before the data directory is
+        // opened.
         let mut client_addr = config.client_listen;
         let mut peer_addr = config.peer_listen;
         let mut socket = None;
@@ -61,6 +67,7 @@ impl App {
             peer_addr = listener.local_addr().map_err(peer_error)?;
             peers = Some(listener);
         }
+
         let mut node_config = config.node(client_addr, peer_addr);
         if !config.encryption_keys.is_empty() {
             node_config.encryption_keys =
@@ -77,6 +84,8 @@ impl App {
                 faults: vec![config::Fault { key, problem }],
             },
         )?;
+
+        // Export these counters from the start, so that alerts see their first increase.
         metrics.events.register(&["integrity", "reuse"]);
         let log = EventLog(metrics.events.clone());
         // The login history needs a thread, which simulations don't have.
@@ -87,6 +96,7 @@ impl App {
             Arc::new(History::new(&config.data_dir, days, clock, lost))
         });
         let events = Arc::new(EventFanout { log, history, ..EventFanout::default() });
+
         let seams = Seams {
             events: Some(events.clone()),
             peer_listener: peers,
@@ -94,25 +104,29 @@ impl App {
             ..seams
         };
         let starting = Node::begin(node_config, seams).await?;
-        // From here on this process owns the data directory.
+
+        // The data directory is now locked by this process, so it is safe to delete files in it.
         if simulated.is_none() {
             Backups::remove_temporary_files(&config.data_dir);
             if config.login_history_days == 0 {
                 History::remove(&config.data_dir);
             }
         }
+
         let audit = open_audit_log(&config, starting.disk().as_ref(), &metrics, &clock)?;
         let lost = Arc::clone(&metrics.spans_lost);
         let spans = collector.map(|target| SpanExporter::new(target, Arc::clone(&clock), lost));
         let operators = config.access_control.then(|| config.access_operators.clone());
         let access = Access::new(operators, Arc::clone(&clock), audit);
+
         let incoming = match (simulated, socket) {
             (Some(connections), _) => accept::Incoming::Simulated(connections),
             (None, socket) => {
-                let socket = socket.expect("it was bound above");
+                let socket = socket.expect("the socket is bound unless this is a simulation");
                 accept::Incoming::Tcp(accept::listen(socket).map_err(client_error)?)
             }
         };
+
         info!(client = %client_addr, peer = %peer_addr, "starting");
         for warning in config.short_timer_warnings() {
             warn!("{warning}");
@@ -121,14 +135,17 @@ impl App {
         for (what, message) in &missing {
             warn!(what, "not protected: {message}");
         }
+
         let monitored = certificates.clone();
         let served_certificates = Box::new(move || monitored.in_use().collect());
         // Neither `set` can fail: this is the only writer.
         let _ = metrics.protection.set(Protection { missing, served_certificates });
         let _ = metrics.settings.set(config.without_secrets());
+
         let limited = Arc::clone(&metrics.limited);
         let near = Arc::clone(&metrics.near_limit);
         let limits = Arc::new(Limits::new(&config.limits, limited, near));
+
         let parts = Components {
             config,
             clock,
@@ -157,8 +174,8 @@ fn read_keys(config: &Config) -> Result<(Certificates, TokenVerifier, TokenVerif
     Ok((certificates, token_keys, TokenVerifier::open(&keys)?))
 }
 
-/// Returns the configured trace collector. Invalid OpenTelemetry variables only cause a warning,
-/// because platforms set them for all programs.
+/// Returns the configured trace collector. Invalid OpenTelemetry environment variables cause only a
+/// warning, because hosting platforms often set them for every program, not just for Jeton.
 fn trace_collector(config: &Config) -> Option<Collector> {
     let url = &config.trace_collector;
     let authorities = &config.outgoing_tls_authorities;
@@ -177,6 +194,7 @@ fn open_audit_log(
     if file.as_os_str().is_empty() {
         return Ok(Audit::disabled(clock));
     }
+
     let required = config.audit_log_required;
     let limits = audit::FileLimits {
         file_bytes: config.audit_log_bytes,
@@ -184,6 +202,8 @@ fn open_audit_log(
         encrypt: config.audit_log_encrypted,
     };
     let counters = Arc::clone(&metrics.audit);
+
+    // While this guard exists, a hanging start can report which file it is waiting for.
     let _wait = Wait::for_file(file);
     Audit::open(file, data_disk, &config.data_dir, limits, required, counters, clock)
         .map_err(|source| StartError::Audit { file: file.clone(), source })

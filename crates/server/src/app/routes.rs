@@ -34,12 +34,14 @@ pub(super) fn open(
     let bytes_max = config.message_bytes_max;
     let outstanding_max = config.pipeline_outstanding_max;
     let memory_budget = Arc::new(RequestMemory::new(memory::state_budget() / 2, bytes_max));
+
     let pipelines = Pipelines {
         dispatcher: dispatcher.clone(),
         outstanding_max,
         message_bytes_max: bytes_max,
         memory_budget: memory_budget.clone(),
     };
+
     let size_limited = MethodTable::new(services, Some(bytes_max))
         .register(grpc::wait_for_all::methods)
         .register(grpc::admin::tenants::methods);
@@ -52,17 +54,21 @@ pub(super) fn open(
         .register(|table| signals::admin::methods(table, Arc::clone(transmitter)))
         .register(grpc::browse::methods)
         .register(grpc::subjects::methods);
+
     let watches = WatchServiceServer::new(Watches(services.clone()));
     let streams = [
         LocalService::named(health),
         pipelines.into_service(),
         LocalService::named(watches.max_decoding_message_size(SMALL_REQUEST_BYTES)),
     ];
+
     let grpc = GrpcRoutes::new(dispatcher, bytes_max, &memory_budget)
         .with_services(streams)
         .with_services(config.reflection.then(grpc::reflection::reflection))
         .with_services(size_limited.services())
         .with_services(others.services());
+
+    // The JSON API calls the gRPC routes within this process.
     let local_routes = grpc.clone();
     let in_process = LocalService::from_fn(move |request| local_routes.handle(request));
     let api = JsonApi {
@@ -71,6 +77,7 @@ pub(super) fn open(
         json_bytes_max: bytes_max,
         memory_budget,
     };
+
     let others = endpoints::routes(endpoints).merge(signals::http::routes(Arc::clone(transmitter)));
     Port {
         cluster: cluster.to_string().into(),

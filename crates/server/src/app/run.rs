@@ -45,11 +45,12 @@ use crate::port::web_pages::OriginPolicy;
 use crate::process::open_files;
 use crate::start_error::StartError;
 
-/// Total bytes that unauthenticated callers may send.
+/// The maximum number of bytes that all callers together may send before they are authenticated.
 const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
 /// Timeout for closing connections after all calls have ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval for polling startup progress. A faster startup logs no progress.
+/// The interval for polling startup progress. If the node starts within one interval, no progress
+/// is logged.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a draining server checks whether it is done.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -59,10 +60,13 @@ impl App {
         let Self { starting, incoming, not_ready_reason, parts, .. } = self;
         let Components { config, metrics, access, certificates, .. } = &parts;
         let (close, closing) = watch::channel(false);
+
+        // Health checks report NOT_SERVING until the node has started.
         let reporter = HealthReporter::new();
         let health_service = HealthService::from_health_reporter(reporter.clone());
         let health_service = HealthServer::new(HealthChecks(health_service));
         health::report(&reporter, false).await;
+
         let progress = starting.progress();
         let disk = Arc::clone(starting.disk());
         let gate = Gate {
@@ -78,6 +82,8 @@ impl App {
             routes: Arc::default(),
         };
         let open = Arc::clone(&gate.routes);
+
+        // Accept connections already, so that callers can ask what the startup is waiting for.
         let limit = Arc::new(connection_limit(config));
         // `set` can't fail: this is the only writer.
         let _ = metrics.limit.set(Arc::clone(&limit));
@@ -92,17 +98,22 @@ impl App {
                 accept::accept_simulated(connections, limit).right_stream()
             }
         };
+
         let subjects = &config.redis_subjects;
         let redis =
             RedisServer::new(starting.progress(), Arc::clone(access), closing.clone(), subjects);
         parts.events.subscribers.get_or_init(|| redis.subscribers());
         let connections = detect_protocol(connections, Arc::clone(&redis));
+
         certificates.start_reloading();
         parts.token_keys.reload_periodically();
         parts.client_keys.reload_periodically();
+
         let server_task =
             serve(config.calls_per_connection_max, connections, gate.service(), closing.clone());
         let mut server_task = tokio::spawn(server_task);
+
+        // Wait until the node has joined its cluster and recovered its state.
         let node = tokio::select! {
             biased;
             () = &mut stop => {
@@ -115,6 +126,7 @@ impl App {
             never = log_startup_progress(&progress, &not_ready_reason) => match never {},
         };
         info!(node = node.id(), cluster = %node.cluster(), "started");
+
         let drain_timeout = Duration::from_millis(config.drain_ms);
         let events = Arc::clone(&parts.events);
         let services = parts.services(node, account, closing);
@@ -123,6 +135,7 @@ impl App {
         tasks.spawn(Arc::clone(&access.audit).run_reporter(services.node.clone()));
         let transmitter = parts.open_port(&services, &open, &redis, health_service);
         redis.open(Arc::clone(&services));
+
         let mut healthy = services.node.health();
         tasks.spawn(health::monitor(
             Arc::clone(&services),
@@ -132,6 +145,7 @@ impl App {
         ));
         parts.start_tasks(&mut tasks, &services, transmitter, disk);
 
+        // Serve until the server is asked to stop, or until the port or the node fails.
         let failure = tokio::select! {
             biased;
             () = &mut stop => None,
@@ -141,13 +155,18 @@ impl App {
                 Some(RunError::Node { reason })
             }
         };
+
         tasks.abort_all();
         health::report(&reporter, false).await;
+
+        // After a failure, shut down without draining.
         if let Some(error) = failure {
             services.access.audit.close(&services.node).await;
             services.node.shutdown().await;
             return Err(error);
         }
+
+        // Drain: refuse new requests, and let the outstanding ones finish.
         info!("stopping: new requests are refused");
         services.admission.drain();
         events.lock_waiters.close();
@@ -155,6 +174,7 @@ impl App {
         if left > 0 {
             warn!(left, "some requests did not finish in time: their outcome is unknown");
         }
+
         close_port(&close, &mut server_task).await;
         services.access.audit.close(&services.node).await;
         if let Some(history) = &services.history
@@ -203,22 +223,26 @@ impl Components {
         let config = &self.config;
         let lock_waiters = Arc::clone(&self.events.lock_waiters);
         let dispatcher = Dispatcher::new(Arc::clone(services), lock_waiters, self.spans.clone());
+
         let http_client = HttpClient::new(&config.receiver_hosts, &config.outgoing_tls_authorities);
         let token_keys = self.token_keys.clone();
         let ttl = Duration::from_secs(config.status_list_ttl_s);
         let transmitter =
             Transmitter::new(Arc::clone(&dispatcher), token_keys.clone(), http_client, ttl);
+
         services.node.set_relay_handler(Box::new(RelayedCalls {
             dispatcher: Arc::downgrade(&dispatcher),
             transmitter: Arc::downgrade(&transmitter),
             port: Arc::downgrade(port),
             redis: Arc::downgrade(redis),
         }));
+
         let configured = config.gateway_clients.clone();
         let keys = self.client_keys.clone();
         let clients = Clients::new(configured, keys, Arc::clone(&self.clock));
         let subject_issuers = config.subject_issuers.clone();
         let endpoints = Endpoints { dispatcher, clients, token_keys, subject_issuers };
+
         // `set` can't fail: this is the only writer.
         let _ = port.set(routes::open(config, endpoints, &transmitter, health));
         transmitter
@@ -237,6 +261,7 @@ impl Components {
         tasks.spawn(PushDelivery::run(transmitter));
         tasks.spawn(LoginCounts::run(node.clone(), Arc::clone(&self.metrics.logins)));
         tasks.spawn(Traffic::run(Arc::clone(&self.metrics), Arc::clone(&self.clock)));
+
         if let Some(spans) = self.spans {
             tasks.spawn(spans.run(node.clone()));
         }
@@ -261,7 +286,9 @@ fn connection_limit(config: &Config) -> ConnectionLimit {
              {files} files: raise its hard limit (ulimit -Hn, LimitNOFILE)"
         );
     }
-    // Without access control, a first request of the largest size must fit.
+
+    // Without access control, a connection's first request still counts as unidentified. The limit
+    // must therefore allow a request of the maximum size.
     let first_bytes = config.message_bytes_max.saturating_mul(2);
     ConnectionLimit::new(&ConnectionSizes {
         connections_max,
@@ -308,12 +335,12 @@ async fn close_port(
     }
 }
 
-/// Waits until the node has failed.
+/// Waits until the node has failed, and returns the reason.
 async fn wait_for_failure(health: &mut watch::Receiver<NodeHealth>) -> Arc<str> {
     let failed = health.wait_for(|health| matches!(health, NodeHealth::Failed(_))).await;
     match failed.map(|health| health.clone()) {
         Ok(NodeHealth::Failed(reason)) => reason,
-        // The node is gone without a reason. This does not happen, since `run` holds the node.
+        // The channel closes only if the node is dropped, which can't happen while the server runs.
         _ => std::future::pending().await,
     }
 }

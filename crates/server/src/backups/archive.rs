@@ -1,13 +1,15 @@
 //! Writes, reads and deletes the backups at a [`Destination`]. Each step has a deadline, and leaves
 //! enough disk space for the node's log and base files.
 //!
-//! A crash leaves
+//! What a crash leaves behind depends on when it happens:
 //!
-//! - during a backup into a folder: `NAME.partial` there. A later backup removes it after a day.
-//! - during work with a bucket, or a trial: [`SCRATCH_DIR`] in the data directory. The next start
-//!   removes it. The storage shows an object only once it is complete, but keeps the parts of an
-//!   unfinished upload until a rule of the bucket deletes them.
-//! - after an upload: a backup that was not read back. The next leader reads it before it counts.
+//! - During a backup into a folder, `NAME.partial` stays in that folder. A later backup removes it
+//!   after a day.
+//! - During an upload, a download or a trial restore, [`SCRATCH_DIR`] stays in the data directory.
+//!   The next start removes it. A bucket lists an object only once it is complete, but keeps the
+//!   parts of an unfinished upload until a lifecycle rule deletes them.
+//! - Right after an upload, the backup is unverified. The next leader verifies it before relying on
+//!   it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -49,7 +51,7 @@ const TRIAL_SPACE_FACTOR: u64 = 3;
 /// The chunks of a file, in order. An error ends the stream.
 type ChunkReceiver = mpsc::Receiver<io::Result<Bytes>>;
 
-/// The stored backups.
+/// Provides access to the backups that are stored in a folder or a bucket.
 pub(super) struct Archive {
     destination: Destination,
     data_dir: PathBuf,
@@ -74,6 +76,7 @@ impl Archive {
             }
             Destination::Folder(folder) => self.on_disk(folder, list).await?,
         };
+
         let named = all
             .into_iter()
             .filter_map(|(name, version)| Some((BackupName::parse(&name)?, version)));
@@ -99,6 +102,8 @@ impl Archive {
     ) -> Result<Finding, BackupError> {
         let (created, finding) = match &self.destination {
             Destination::Folder(folder) => {
+                // `create_backup` verifies the file in its final location, so no second read is
+                // needed.
                 let created = self.create_backup(node, folder, name, keys).await?;
                 (created, Finding::Intact { checked_at: Instant::now(), with_current_key: true })
             }
@@ -111,6 +116,8 @@ impl Archive {
                     Ok(created)
                 };
                 let created = self.with_scratch(upload).await?;
+
+                // Download the backup again, to check that the bucket returns what was uploaded.
                 let made_at = created.header.made_at;
                 (
                     created,
@@ -119,6 +126,7 @@ impl Archive {
                 )
             }
         };
+
         if finding.opens_with_current_key() {
             let key = created.key.map(tracing::field::display);
             info!(%name, bytes = created.bytes, key, "made a backup");
@@ -133,8 +141,8 @@ impl Archive {
         name: BackupName,
         keys: &BackupKeys,
     ) -> Result<Finding, BackupError> {
-        // A backup is named before it is made, so content older than the name belongs to another
-        // backup.
+        // The time in a backup's name is taken before the backup is created. If the content is
+        // older than that time, the file must be a copy of a different backup.
         let matches_name = move |backup: &VerifiedBackup| {
             backup.header.cluster == name.cluster && backup.header.made_at >= name.started_at
         };
@@ -155,17 +163,20 @@ impl Archive {
             }
             Destination::Folder(folder) => self.on_disk(&folder.join(&name), read_header).await?,
         };
+
         let check = move || keys.find(&header).err().unwrap_or(Finding::HasKey);
         self.steps.run_file_io(Path::new(&name), 0, check).await
     }
 
-    /// Restores a backup like an operator would, and removes the result.
+    /// Restores a backup into the scratch directory as an operator would, then deletes the restored
+    /// data.
     pub(super) async fn try_to_restore(
         &self,
         node: &Node,
         name: BackupName,
         keys: &BackupKeys,
     ) -> Result<(), BackupError> {
+        // The restored node is never started, so its addresses don't matter.
         let plan = Restore {
             data_dir: self.scratch.join("trial"),
             peer_addr: "localhost:7402".to_owned(),
@@ -175,10 +186,12 @@ impl Archive {
             proof_lifetime: DEFAULT_PROOF_LIFETIME,
             encryption_keys: keys.node_keys.clone(),
         };
+
         let trial = async {
             let (file, bytes) = self.fetch(node, name).await?;
             let log = 2 * LogOptions::default().segment_bytes;
             self.check_free_space(node, &self.scratch, TRIAL_SPACE_FACTOR * bytes + log).await?;
+
             let source = file.clone();
             let keys = keys.clone();
             let restore = move || {
@@ -187,6 +200,7 @@ impl Archive {
             };
             self.steps.run_file_io(&file, TRIAL_SPACE_FACTOR * bytes, restore).await?
         };
+
         let restored = self.with_scratch(trial).await?;
         info!(%name, rows = restored.backup.survey.rows, "restored a backup as a trial");
         Ok(())
@@ -200,14 +214,18 @@ impl Archive {
         name: BackupName,
         keys: &BackupKeys,
     ) -> Result<VerifiedBackup, BackupError> {
+        // Wait for a read barrier, so that the backup contains every acknowledged write.
         let caught_up = catch_up(node, Instant::now() + READ_BARRIER_TIMEOUT).await;
         caught_up.map_err(|failure| failure.message.into_owned())?;
         self.on_disk(dir, move |dir| prepare_dir(dir, name)).await?;
+
+        // Without a passphrase, the backup is encrypted with the node's key.
         let with_own_key = keys.passphrase.forms().next().is_none();
         let backup = node.backup(with_own_key).await.map_err(to_backup_error)?;
         let file = dir.join(name.to_string());
         let bytes = backup.bytes;
         self.check_free_space(node, dir, bytes).await?;
+
         let chunks = backup.stream().map_err(to_backup_error)?;
         let target = file.clone();
         let keys = keys.clone();
@@ -219,6 +237,7 @@ impl Archive {
         self.steps.run_file_io(&file, bytes, write).await?
     }
 
+    /// Fetches and verifies a backup. `is_expected` checks that the content belongs to `name`.
     async fn verify(
         &self,
         node: &Node,
@@ -249,8 +268,11 @@ impl Archive {
                 return Ok((file, bytes));
             }
         };
+
         let (bytes, mut download) = self.steps.run_bucket_io(0, bucket.get(&name)).await?;
         self.check_free_space(node, &self.scratch, bytes).await?;
+
+        // This task receives the chunks, and a separate thread writes them to the file.
         let file = self.scratch.join(&name);
         let (sender, chunks) = mpsc::channel(4);
         let receive = async move {
@@ -316,7 +338,7 @@ fn check_space_with_reserve(
     let is_shared = dir.metadata()?.dev() == data_dir.metadata()?.dev();
     let beside = if is_shared { " beside the node's log" } else { "" };
     check_free_space(&RealDisk, dir, bytes.saturating_add(if is_shared { needed } else { 0 }))
-        .map_err(|error| io::Error::other(format!("a backup has no room{beside}: {error}")))
+        .map_err(|error| io::Error::other(format!("no space for a backup{beside}: {error}")))
 }
 
 /// Lists the files in a folder, each with its size and modification time.
@@ -325,6 +347,7 @@ fn list(folder: &Path) -> io::Result<Vec<(String, String)>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         listed => listed?,
     };
+
     let with_version = |name: String| {
         let version = folder
             .join(&name)
@@ -335,16 +358,17 @@ fn list(folder: &Path) -> io::Result<Vec<(String, String)>> {
     Ok(names.into_iter().map(with_version).collect())
 }
 
-/// Creates the directory for a new backup, and removes what earlier attempts have left.
+/// Creates the directory for a new backup, and removes old partial files of earlier attempts.
 fn prepare_dir(dir: &Path, new: BackupName) -> io::Result<()> {
     if !RealDisk.exists(dir)? {
         RealDisk.create_dir_all(dir)?;
         RealDisk.make_private(dir)?;
     }
+
     let day = DurationMs::from_secs(24 * 3600);
     for partial in RealDisk.list(dir)? {
         let name = partial.strip_suffix(".partial").and_then(BackupName::parse);
-        // Another leader may still be writing a more recent file.
+        // Keep partial files for a day, because a former leader may still be writing one.
         if name.is_some_and(|old| {
             old.cluster == new.cluster && new.started_at.since(old.started_at) > day
         }) {
@@ -354,6 +378,8 @@ fn prepare_dir(dir: &Path, new: BackupName) -> io::Result<()> {
     Ok(())
 }
 
+/// Writes a backup's chunks to `target`, encrypted with the passphrase if there is one, and
+/// verifies the file.
 fn write(
     mut chunks: ChunkReceiver,
     target: &Path,
@@ -365,17 +391,18 @@ fn write(
         let chunk = chunk.map_err(|error| format!("can't read the state: {error}"))?;
         incoming.write(&chunk).map_err(to_backup_error)?;
     }
+
     let verified = incoming.finish(&keys.node_keys).map_err(to_backup_error)?;
     verified.ok_or_else(|| format!("{} doesn't open with this node's keys", target.display()))
 }
 
-/// Saves a download to a file. Fails if it exceeds `bytes`.
+/// Saves a download to a file. Fails if the download is longer than `expected_bytes`.
 fn save(mut chunks: ChunkReceiver, target: &Path, bytes: u64) -> io::Result<()> {
     let file = RealDisk.create_new(target)?;
     let mut offset = 0;
     while let Some(chunk) = chunks.blocking_recv().transpose()? {
         if offset + chunk.len() as u64 > bytes {
-            return Err(io::Error::other("the storage sends more than the backup has"));
+            return Err(io::Error::other("the storage sent more bytes than the backup's size"));
         }
         file.write_at(&chunk, offset)?;
         offset += chunk.len() as u64;
@@ -397,8 +424,11 @@ mod tests {
     fn log_space_is_reserved_only_on_the_same_file_system() {
         let dir = &std::env::temp_dir();
         check_space_with_reserve(dir, 1, dir, 1).unwrap();
+
+        // `/dev` is on another file system, so the reserve doesn't apply.
         check_space_with_reserve(dir, 1, Path::new("/dev"), u64::MAX).unwrap();
+
         let error = check_space_with_reserve(dir, 1, dir, u64::MAX).unwrap_err();
-        assert!(error.to_string().contains("no room beside the node's log"), "{error}");
+        assert!(error.to_string().contains("a backup beside the node's log"), "{error}");
     }
 }

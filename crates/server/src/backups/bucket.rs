@@ -34,7 +34,7 @@ const PARTS_MAX: u64 = 10_000;
 /// Maximum number of pages in a listing. A page usually has 1,000 names.
 const PAGES_MAX: usize = 1_000;
 
-/// A bucket, and the folder in it.
+/// A client for the objects in one folder of a bucket.
 pub(super) struct Bucket {
     store: Box<dyn Store>,
     /// The bucket's URL, such as `s3://bucket`.
@@ -44,7 +44,8 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    /// Opens `location`, which is `bucket` or `bucket/folder`. An error names the invalid setting.
+    /// Creates a client for `location`, which is `bucket` or `bucket/folder`. An error contains the
+    /// name of the invalid setting and a message.
     pub(super) fn new(
         scheme: &str,
         location: &str,
@@ -57,6 +58,7 @@ impl Bucket {
         if name.is_empty() || !is_valid_name || Key::parse(folder).is_err() {
             return Err(("backup_to", clouds::INVALID_BUCKET_MESSAGE.to_owned()));
         }
+
         let store = Environment::from_process().open(scheme, name, settings)?;
         let folder = if folder.is_empty() { String::new() } else { format!("{folder}/") };
         Ok(Self { store, address: format!("{scheme}://{name}"), folder })
@@ -68,6 +70,7 @@ impl Bucket {
         let prefix = format!("{}{prefix}", self.folder);
         let mut names = Vec::new();
         let mut page_token = None;
+
         for _ in 0..PAGES_MAX {
             let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
             let page = self.store.list_paginated(Some(&prefix), options).await;
@@ -76,11 +79,13 @@ impl Bucket {
                 let name = object.location.as_ref().strip_prefix(&self.folder)?.to_owned();
                 Some((name, format!("{:?}", (object.size, object.last_modified, &object.e_tag))))
             }));
+
             page_token = page.page_token.filter(|token| !token.is_empty());
             if page_token.is_none() {
                 return Ok(names);
             }
         }
+
         Err(self.wrap_error("list", "", &format!("the listing has more than {PAGES_MAX} pages")))
     }
 
@@ -95,11 +100,14 @@ impl Bucket {
         let file = RealDisk.open_to_read(file)?;
         let bytes = file.len()?;
         let mut chunks = stream_file(file, bytes)?;
+
+        // Use larger parts if the file would otherwise need more than `PARTS_MAX`.
         let part_bytes = PART_BYTES.max(bytes / PARTS_MAX + 1);
         if bytes <= part_bytes {
             self.store.put(key, next_part(&mut chunks, bytes).await?.unwrap_or_default()).await?;
             return Ok(());
         }
+
         let mut upload = self.store.put_multipart(key).await?;
         let result = async {
             while let Some(part) = next_part(&mut chunks, part_bytes).await? {
@@ -109,7 +117,7 @@ impl Bucket {
         };
         let result = result.await;
         if result.is_err() {
-            // The first error is the one to report.
+            // Ignore a failure to abort, because the upload's own error is more useful.
             let _ = upload.abort().await;
         }
         result.map(drop)
@@ -124,6 +132,7 @@ impl Bucket {
         let object =
             self.store.get(&self.key(name)?).await.map_err(|error| download_error(&error))?;
         let bytes = object.meta.size;
+
         let chunks = tokio_stream::StreamExt::timeout(object.into_stream(), RESPONSE_TIMEOUT);
         let chunks = chunks.map(move |chunk| match chunk {
             Ok(chunk) => chunk.map_err(|error| download_error(&error)),
@@ -163,8 +172,8 @@ impl Bucket {
     }
 }
 
-/// Returns whether an error means that the bucket doesn't exist. `object_store` has no variant for
-/// that.
+/// Returns whether an error message means that the bucket doesn't exist. The text must be matched,
+/// because `object_store` has no error variant for this case.
 pub(super) fn is_missing(error: &str) -> bool {
     ["NoSuchBucket", "ContainerNotFound"].iter().any(|code| error.contains(code))
 }

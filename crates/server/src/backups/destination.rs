@@ -12,7 +12,8 @@ pub(super) enum Destination {
 }
 
 impl Destination {
-    /// Parses the configured destination, if any. An error names the invalid setting.
+    /// Parses `backup_to`, and returns `None` if it is empty. An error contains the name of the
+    /// invalid setting and a message.
     pub(super) fn from_settings(
         settings: &BackupSettings,
     ) -> Result<Option<Self>, (&'static str, String)> {
@@ -20,10 +21,12 @@ impl Destination {
         if to.is_empty() {
             return Ok(None);
         }
+
         if let Some((scheme, location)) = to.split_once("://") {
             return Bucket::new(scheme, location, settings)
                 .map(|bucket| Some(Self::Bucket(bucket)));
         }
+
         if !Path::new(to).is_absolute() {
             let problem = format!(
                 "is \"{to}\": write a folder's whole path, such as /var/backups/jeton, or \

@@ -14,14 +14,16 @@ use super::name::BackupName;
 pub(super) enum Finding {
     /// The backup has not been read. Contains the time of the last failed attempt.
     Unread(Option<Instant>),
-    /// Only its header was read. It needs no key, or one that this node has.
+    /// Only the header was read. The backup is unencrypted, or this node has its key.
     HasKey,
+    /// None of this node's keys decrypts the backup. Contains the required key's id, if known.
     NeedsKey(Option<KeyId>),
+    /// The backup is corrupt, or its content doesn't match its name.
     Damaged {
         checked_at: Instant,
         reason: String,
     },
-    /// Every row was read.
+    /// The whole backup was read and verified.
     Intact {
         checked_at: Instant,
         with_current_key: bool,
@@ -68,7 +70,7 @@ impl fmt::Display for Finding {
 /// The stored backups, each with a version that changes when the backup is overwritten.
 pub(super) type Listing = BTreeMap<BackupName, String>;
 
-/// The backups of the last listing.
+/// The backups that the latest listing returned, each with its verification result.
 #[derive(Default)]
 pub(super) struct Inventory {
     findings: BTreeMap<BackupName, Finding>,
@@ -130,14 +132,17 @@ impl Inventory {
         self.findings.iter().rfind(|(_, finding)| is_verified(finding)).map(|(name, _)| *name)
     }
 
-    /// Returns the backups that may be deleted now that `verified` is known to be intact, oldest
-    /// first. Damaged backups don't count towards `keep`. They are retained as long as their
-    /// neighbours, since the damage may have happened during the download.
+    /// Returns the backups that may be deleted, oldest first. The `keep` newest backups up to and
+    /// including the intact backup `verified` are retained, and so are all later backups.
+    ///
+    /// Corrupt backups don't count towards `keep`. They are not deleted early either, because the
+    /// stored copy may be intact, and only the download corrupt.
     pub(super) fn superseded(&self, verified: BackupName, keep: usize) -> Vec<BackupName> {
         let older = self.findings.range(..=verified).rev();
         let mut undamaged =
             older.filter(|(_, finding)| !matches!(finding, Finding::Damaged { .. }));
         let oldest_kept = keep.checked_sub(1).and_then(|nth| undamaged.nth(nth));
+
         oldest_kept
             .iter()
             .flat_map(|(oldest, _)| self.findings.range(..**oldest))
@@ -145,7 +150,7 @@ impl Inventory {
             .collect()
     }
 
-    /// Describes the backups that none of this node's keys opens.
+    /// Returns a problem description if there are backups that this node has no key for.
     pub(super) fn missing_keys(&self) -> Option<String> {
         let mut locked =
             self.findings.iter().filter(|(_, status)| matches!(status, Finding::NeedsKey(_)));
@@ -169,6 +174,8 @@ mod tests {
         inventory
             .record(name, Finding::Intact { checked_at: Instant::now(), with_current_key: true });
         assert_eq!(inventory.newest_verified(Duration::ZERO), None);
+
+        // The verification stays valid only while the listed version is unchanged.
         for (version, opens) in [("first", Some(name)), ("second", None)] {
             inventory.update([(name, version.to_owned())].into());
             assert_eq!(inventory.newest_verified(Duration::MAX), opens);
@@ -183,9 +190,10 @@ mod tests {
         for second in [3, 4] {
             inventory.record(name(second), Finding::damaged(String::new()));
         }
+
         assert_eq!(inventory.superseded(name(5), 1), [1, 2, 3, 4].map(name));
         assert_eq!(inventory.superseded(name(5), 2), [name(1)]);
         assert_eq!(inventory.superseded(name(5), 4), []);
-        assert_eq!(inventory.superseded(name(5), 0), [], "the bucket's rules delete");
+        assert_eq!(inventory.superseded(name(5), 0), [], "keep = 0 must delete nothing");
     }
 }

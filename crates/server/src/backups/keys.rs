@@ -30,6 +30,7 @@ impl BackupKeys {
         if !starts_sealed(header) {
             return Ok(None);
         }
+
         for key in self.passphrase.forms().chain(self.node_keys.all().map(AsRef::as_ref)) {
             match check_passphrase(header, key) {
                 Ok(()) => return Ok(Some(key)),
@@ -37,10 +38,12 @@ impl BackupKeys {
                 Err(damage) => return Err(Finding::damaged(to_backup_error(damage))),
             }
         }
+
         Err(Finding::NeedsKey(KeyId::from_header(header)))
     }
 
-    /// Reads every row of a backup. Reports it as damaged if `is_expected` rejects it.
+    /// Verifies a backup by reading every row. A backup whose content fails the `is_expected` check
+    /// is reported as damaged.
     pub(super) fn verify(
         &self,
         file: &Path,
@@ -51,6 +54,7 @@ impl BackupKeys {
             Ok(key) => key,
             Err(finding) => return Ok(finding),
         };
+
         match offline::verify(file, key) {
             Ok(verified) if is_expected(&verified) => Ok(Finding::Intact {
                 checked_at: Instant::now(),

@@ -36,6 +36,7 @@ impl BackupName {
             .ok()?
             .and_utc()
             .timestamp_millis();
+
         Some(Self {
             cluster: hex::decode_array(cluster).map(ClusterId)?,
             started_at: UnixMs(started_at.try_into().ok()?),
@@ -67,6 +68,7 @@ mod tests {
         let text = name.to_string();
         assert_eq!(text, "jeton-07070707070707070707070707070707-20261223T042640Z.backup");
         assert_eq!(BackupName::parse(&text), Some(name));
+
         for other in
             ["monday.backup", "jeton-x-20261223T042640Z.backup", &format!("{text}.partial")]
         {

@@ -1,7 +1,7 @@
 //! Work without a running node: verifying and restoring backups, and inspecting a data directory.
 //!
-//! The consensus crate does the work, since it knows a node's directory. This module reexports it
-//! for programs that depend only on the server.
+//! `jeton-raft` implements these operations, because it defines the layout of a data directory.
+//! This module re-exports them for programs that depend only on the server crate.
 
 pub use jeton_raft::offline::{
     BackupDownload, BackupPipe, OfflineError, OperatorKeys, Passphrase, RecoveryReport, Restore,

@@ -8,8 +8,8 @@ const PASSPHRASE_BYTES_MAX: usize = 1024;
 /// Maximum size of a passphrase file. It allows for UTF-16, a byte-order mark and a line ending.
 pub const FILE_BYTES_MAX: usize = 2 * (PASSPHRASE_BYTES_MAX + 3);
 
-/// A passphrase as a person would type it. Older releases treated a byte-order mark at the
-/// beginning of the file as a part of the passphrase. So if there is one, that form is tried, too.
+/// A passphrase from a text file, without byte-order mark or line ending. Older releases treated a
+/// byte-order mark as part of the passphrase, so that form is kept, too, to decrypt their backups.
 #[derive(Default, Clone, PartialEq, Eq)]
 pub struct TypedPassphrase {
     typed: Option<Passphrase>,
@@ -22,8 +22,10 @@ impl TypedPassphrase {
     /// # Errors
     /// Fails if the passphrase is empty, too long, or can't be decoded.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+        // The byte-order marks of UTF-8, UTF-16LE and UTF-16BE.
         let boms = [&[0xef, 0xbb, 0xbf][..], &[0xff, 0xfe], &[0xfe, 0xff]];
         let has_bom = boms.iter().any(|mark| bytes.starts_with(mark));
+
         let parse_line = |bytes: &[u8]| {
             let line = without_line_end(bytes);
             if line.len() > PASSPHRASE_BYTES_MAX {
@@ -31,9 +33,11 @@ impl TypedPassphrase {
             }
             Passphrase::new(line.to_vec()).ok_or_else(|| "it is empty".to_owned())
         };
+
         if !has_bom {
             return Ok(Self { typed: Some(parse_line(bytes)?), with_bom: None });
         }
+
         let text = text::decode(bytes).map_err(|error| error.to_string())?;
         Ok(Self { typed: Some(parse_line(text.as_bytes())?), with_bom: parse_line(bytes).ok() })
     }
@@ -48,7 +52,8 @@ impl TypedPassphrase {
         self.typed.iter().chain(&self.with_bom)
     }
 
-    /// Opens a backup, trying both forms of the passphrase. Without one, tries the keys of a node.
+    /// Calls `open` with the passphrase, and retries with its legacy form if it is rejected. If
+    /// there is no passphrase, tries the node's `keys` instead.
     pub fn open<T>(
         &self,
         keys: &OperatorKeys,
@@ -77,6 +82,7 @@ mod tests {
         for empty in [&b""[..], b"\r\n", b"\xef\xbb\xbf", b"\xff\xfe\n\0"] {
             assert!(TypedPassphrase::parse(empty).err().unwrap().contains("empty"), "{empty:?}");
         }
+
         assert!(
             TypedPassphrase::parse(&[b'x'; PASSPHRASE_BYTES_MAX + 1])
                 .err()

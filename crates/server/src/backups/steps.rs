@@ -16,14 +16,15 @@ use tracing::{info, warn};
 use super::bucket::BYTES_PER_SECOND_MIN;
 use super::{BackupError, to_backup_error};
 
-/// The name of the backup threads. Only a few threads with the same name may be stuck at a time.
+/// The name of the threads that do backup I/O. `run_detached` limits how many threads with one name
+/// may be blocked at a time.
 pub(super) const BACKUP_THREAD_NAME: &str = "backups";
-/// Interval for logging a running step. It is also a step's expected duration, excluding transfer
-/// time.
+/// How often a step that is still running is logged. A step is also expected to finish within this
+/// interval, plus the time to transfer its bytes.
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// A step times out after this multiple of its expected duration.
 const STEP_TIMEOUT_FACTOR: u32 = 4;
-const FAILURE_ADVICE: &str = "check that the storage answers and has room, the credentials in the \
+const FAILURE_ADVICE: &str = "check that the storage is up and not full, the credentials in the \
                       node's environment, and the settings that begin with backup_: the node keeps \
                       trying";
 
@@ -78,14 +79,16 @@ impl StepRunner {
         let expected = PROGRESS_LOG_INTERVAL + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
         let started = Instant::now();
         let mut step = pin!(step);
+
         loop {
             if let Ok(result) = timeout(PROGRESS_LOG_INTERVAL, &mut step).await {
                 return result.map_err(to_backup_error);
             }
+
             let waited = started.elapsed();
             let seconds = started.elapsed().as_secs();
             if waited >= expected * STEP_TIMEOUT_FACTOR {
-                return Err(format!("{storage} did not answer within {seconds} s"));
+                return Err(format!("{storage} timed out after {seconds} s"));
             } else if waited >= expected {
                 warn!(
                     todo = FAILURE_ADVICE,
@@ -111,17 +114,20 @@ mod tests {
         let problem = || {
             steps.metrics.backup_troubles.lock().first().map(|trouble| trouble.description.clone())
         };
+
+        // A transfer of 1 GiB may take ten minutes without being reported.
         let slow = async {
             sleep(20 * PROGRESS_LOG_INTERVAL).await;
             Ok(())
         };
         assert_eq!((steps.run_bucket_io(1 << 30, slow).await, problem()), (Ok(()), None));
 
+        // A request without data is reported after 30 s, and times out after 120 s.
         let hangs = steps.run_bucket_io(0, std::future::pending::<io::Result<()>>());
         let (timed_out, ()) = tokio::join!(hangs, async {
             sleep(PROGRESS_LOG_INTERVAL + Duration::from_secs(1)).await;
             assert!(problem().unwrap().ends_with("waited 30 s for the bucket in backup_to"));
         });
-        assert_eq!(timed_out.unwrap_err(), "the bucket in backup_to did not answer within 120 s");
+        assert_eq!(timed_out.unwrap_err(), "the bucket in backup_to timed out after 120 s");
     }
 }

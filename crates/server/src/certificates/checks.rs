@@ -9,10 +9,10 @@ use jeton_raft::{Status, Trouble, TroubleKind};
 use jeton_server_base::metrics::ServedCertificate;
 use jeton_tls::Certificate;
 
-/// The earliest time before its expiry at which a certificate is reported.
+/// A certificate's expiry is reported at most this long in advance.
 const EXPIRY_WARNING_WINDOW: Duration = Duration::from_secs(14 * 24 * 3600);
-/// A certificate is reported only in the last tenth of its lifetime, because one-day certificates
-/// are renewed every few hours.
+/// Limits the expiry warning to the last tenth of a certificate's lifetime. Otherwise a short-lived
+/// certificate that is renewed on schedule would cause a permanent warning.
 const EXPIRY_WARNING_DIVISOR: u32 = 10;
 const RENEWAL_ADVICE: &str = "replace its files: the node reads them within 30 s";
 
@@ -24,6 +24,7 @@ pub(crate) fn find_problems(
 ) -> Vec<Trouble> {
     let local = status.members.iter().find(|member| member.id == status.node);
     let address = local.map_or("", |local| local.member.client_addr.as_str());
+
     let expiring =
         served.iter().filter_map(|(port, certificate, _)| check_expiry(port, certificate, now));
     let client_certificates = served.iter().filter(|(port, ..)| *port == "client_tls");
@@ -43,6 +44,7 @@ fn check_expiry(port: &str, certificate: &Certificate, now: UnixMs) -> Option<Tr
             format!("its certificate for {port} has expired: no client can connect any more");
         return Some(Trouble::new(TroubleKind::CertificateEnded, message, RENEWAL_ADVICE));
     }
+
     let lifetime = Duration::from_secs(not_after.saturating_sub(not_before));
     (remaining < EXPIRY_WARNING_WINDOW.min(lifetime / EXPIRY_WARNING_DIVISOR)).then(|| {
         let message =
@@ -88,8 +90,10 @@ mod tests {
             check_expiry("peer_tls", &certificate(days), UnixMs(now * 1_000))
                 .map(|trouble| trouble.kind)
         };
+
         assert_eq!(kind(365, 350 * DAY), None);
         assert_eq!(kind(365, 352 * DAY), Some(TroubleKind::CertificateEnds));
+
         assert_eq!(kind(1, DAY / 2), None);
         assert_eq!(kind(1, DAY - 3600), Some(TroubleKind::CertificateEnds));
         assert_eq!(kind(1, DAY), Some(TroubleKind::CertificateEnded));

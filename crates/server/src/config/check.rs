@@ -28,6 +28,7 @@ pub struct Fault {
     pub problem: String,
 }
 
+/// Collects validation errors, so that all of them can be reported at once.
 #[derive(Default)]
 pub(super) struct Faults(Vec<Fault>);
 
@@ -60,6 +61,7 @@ impl Config {
         self.check_sizes(&mut faults);
         self.check_addresses(&mut faults);
         self.check_protection(&mut faults);
+
         if self.data_dir.as_os_str().is_empty() {
             faults.add("data_dir", "is empty: name a directory");
         }
@@ -71,6 +73,7 @@ impl Config {
             "web_origins",
             self.web_origins.iter().filter_map(|origin| web_pages::problem(origin)),
         );
+
         for range in &self.trusted_proxies {
             if let Err(problem) = range.trim().parse::<IpRange>() {
                 faults.add("trusted_proxies", format!("names \"{range}\", which is {problem}"));
@@ -86,21 +89,26 @@ impl Config {
                 faults.add("redis_subjects", format!("names \"{entry}\", which {problem}"));
             }
         }
+
         let hosts =
             self.receiver_hosts.iter().filter_map(|host| http_client::host_pattern_error(host));
         faults.add_all("receiver_hosts", hosts);
+
         faults.check_range("backup_every_s", self.backup_every_s, 1, 31 * 86_400);
         faults.check_range("backup_keep", self.backup_keep as u64, 0, 1_000_000);
         if let Some((key, problem)) = self.backups().problem() {
             faults.add(key, problem);
         }
+
         faults.add_all("trace_collector", collector::url_error(&self.trace_collector));
         faults.check_range("login_history_days", self.login_history_days, 0, 366);
         faults.check_range("status_list_ttl_s", self.status_list_ttl_s, 1, 3_600);
         faults.add_all("log_filter", crate::process::logging::problem(&self.log_filter));
+
         if faults.0.is_empty() { Ok(()) } else { Err(ConfigError::Invalid { faults: faults.0 }) }
     }
 
+    /// Checks the settings for TLS, encryption and access control.
     fn check_protection(&self, faults: &mut Faults) {
         let missing = "is not set: TLS needs a certificate, its key, and for peers the authorities";
         let files = [
@@ -115,6 +123,7 @@ impl Config {
                 faults.add(key, missing);
             }
         }
+
         if self.audit_log_encrypted && !super::encryption_keys::is_enabled(&self.encryption_keys) {
             let problem = "is on, but encryption_keys has no key at its beginning: the key of the \
                            lines would be in clear beside them";
@@ -130,6 +139,7 @@ impl Config {
                            there, or turn this off";
             faults.add("encryption_required", problem);
         }
+
         let is_loopback = self.client_listen.ip().is_loopback();
         if self.access_control && self.client_tls == Mode::Off && !is_loopback {
             let problem = "is true, but client_tls is off, so callers can't prove their identity: \
@@ -157,6 +167,7 @@ impl Config {
         if self.state_memory_bytes != 0 {
             faults.check_range("state_memory_bytes", self.state_memory_bytes, 32 * MIB, u64::MAX);
         }
+
         faults.check_range("checkpoint_bytes", self.checkpoint_bytes, MIB, u64::MAX);
         let min = self.checkpoint_bytes.saturating_mul(2);
         if self.overlay_bytes_max < min {
@@ -166,9 +177,11 @@ impl Config {
             );
             faults.add("overlay_bytes_max", problem);
         }
+
         faults.check_range("audit_log_bytes", self.audit_log_bytes, 64 * 1024, u64::MAX);
         faults.check_range("base_bytes_min", self.base_bytes_min, MIB, u64::MAX);
         faults.check_range("log_segment_bytes", self.log_segment_bytes, MIB, 1024 * MIB);
+
         faults.check_range("consensus_threads", self.consensus_threads as u64, 1, 64);
         faults.check_range("connections_max", self.connections_max as u64, 1, 1_000_000);
         let calls = u64::from(self.calls_per_connection_max);
@@ -201,6 +214,7 @@ impl Config {
                 faults.add(key, problem);
             }
         }
+
         if self.client_listen == self.peer_listen && self.client_listen.port() != 0 {
             faults.add("peer_listen", "is the same as client_listen: choose another port");
         }
@@ -216,6 +230,7 @@ impl Config {
             );
             faults.add("other_clusters", problem);
         }
+
         let mut seen = BTreeSet::new();
         for address in &self.join {
             if let Some(problem) = seed_problem(address) {
@@ -225,10 +240,13 @@ impl Config {
                 faults.add("join", format!("names \"{address}\" twice: remove one"));
             }
         }
-        // An existing member uses `join` only to discover other members.
+
+        // The remaining checks apply only to a new node with a fixed list of peers. An existing
+        // member uses `join` just to find the other members.
         if uses_dns_discovery(self.bootstrap_expect, &self.join) || is_member_dir(&self.data_dir) {
             return;
         }
+
         if self.bootstrap_expect > 1 && seen.len() != self.bootstrap_expect {
             let problem = format!(
                 "names {} peers although bootstrap_expect is {}: name all of them, this node too",
@@ -237,6 +255,7 @@ impl Config {
             );
             faults.add("join", problem);
         }
+
         let own_address = advertised(&self.peer_advertise, self.peer_listen);
         if self.bootstrap_expect > 1 && !seen.contains(&own_address) {
             let problem = format!(

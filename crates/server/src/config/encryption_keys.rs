@@ -21,7 +21,7 @@ const OFF: &str = "off";
 /// Minimum key length. Shorter keys could be guessed.
 const KEY_BYTES_MIN: usize = 32;
 const KEY_BYTES_MAX: usize = 1024;
-/// Limit for a key command's output. The longest key fits in any encoding.
+/// The size limit for a key command's output. It allows for the longest key in any text encoding.
 const OUTPUT_BYTES_MAX: usize = 4 * KEY_BYTES_MAX;
 /// Timeout for a key command, which may wait for a slow service or for user input.
 const KEY_COMMAND_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -35,8 +35,8 @@ const OUTPUT_EOF_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct KeyError {
     source_name: String,
     reason: String,
-    /// The key could not be read. A later attempt may succeed, for example if a key service is
-    /// back.
+    /// Whether the key could not be read, as opposed to being invalid. A later attempt may then
+    /// succeed, for example once a key service is available again.
     pub(crate) is_read_error: bool,
 }
 
@@ -92,6 +92,9 @@ async fn run_command(line: &str) -> io::Result<Zeroizing<Vec<u8>>> {
     command.arg("-c").arg(line).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn()?;
     let mut output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+
+    // Read until the command has exited and its stdout is closed. The buffer is allocated up front,
+    // because growing it would leave copies of the key in memory.
     let mut printed = Zeroizing::new(Vec::with_capacity(OUTPUT_BYTES_MAX));
     let mut is_open = true;
     let mut is_running = true;
@@ -123,9 +126,9 @@ pub(super) fn is_enabled(entries: &[String]) -> bool {
 pub(super) fn problems(entries: &[String]) -> impl Iterator<Item = String> {
     entries.iter().enumerate().filter_map(|(index, entry)| match entry.as_str() {
         OFF if index == 0 => None,
-        OFF => Some(format!("has \"{OFF}\" behind a key: put it first, or remove it")),
+        OFF => Some(format!("has \"{OFF}\" after a key: put it first, or remove it")),
         entry if KeySource::parse(entry).is_some() => None,
-        // Don't echo the entry: it may be a pasted key.
+        // Don't quote the entry, because the operator may have pasted the key itself.
         _ => Some(format!(
             "has an entry {} that is not \"file:PATH\", \"env:NAME\", \"command:COMMAND\" or \
              \"{OFF}\"",
@@ -137,11 +140,13 @@ pub(super) fn problems(entries: &[String]) -> impl Iterator<Item = String> {
 /// Reads the keys, the current one first.
 ///
 /// # Errors
-/// [`KeyError`] names the entry, and what to do.
+/// Returns a [`KeyError`] if a key can't be read or is invalid. It names the entry and suggests a
+/// fix.
 pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
     let mut keys = OperatorKeys::default();
     for (index, entry) in entries.iter().enumerate().filter(|(_, entry)| *entry != OFF) {
-        // An invalid entry may be a pasted key, and a command may contain a secret.
+        // Name the source for error messages. Commands and invalid entries are identified only by
+        // number, because their text may contain a secret.
         let source_name = match KeySource::parse(entry) {
             Some(KeySource::File(_) | KeySource::Variable(_)) => format!("key \"{entry}\""),
             Some(KeySource::Command(_)) => format!("command of entry {}", index + 1),
@@ -152,6 +157,7 @@ pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
             reason,
             is_read_error: false,
         };
+
         let source = KeySource::parse(entry).ok_or_else(|| {
             key_error("write \"file:PATH\", \"env:NAME\" or \"command:COMMAND\"".to_owned())
         })?;
@@ -159,6 +165,7 @@ pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
             |error: io::Error| KeyError { is_read_error: true, ..key_error(error.to_string()) };
         let bytes = source.read(&source_name).await.map_err(read_error)?;
         let key = Arc::new(parse_key(&bytes).map_err(key_error)?);
+
         match index {
             0 => keys.current = Some(key),
             _ => keys.earlier.push(key),
@@ -172,6 +179,7 @@ fn parse_key(bytes: &[u8]) -> Result<Passphrase, String> {
     let text = text::decode(bytes).map_err(|error| error.to_string())?;
     let line = text.strip_suffix('\n').unwrap_or(&text);
     let line = line.strip_suffix('\r').unwrap_or(line);
+
     match line.len() {
         0 => Err("it is empty".to_owned()),
         len @ 1..KEY_BYTES_MIN => Err(format!(
@@ -200,6 +208,7 @@ mod tests {
         let mut options = std::fs::OpenOptions::new();
         let mut written = options.write(true).create(true).open(&file).unwrap();
         io::Write::write_all(&mut written, format!("{KEY}\r\n").as_bytes()).unwrap();
+
         let sources = [format!("file:{}", file.display()), format!("command:printf %s {KEY}")];
         for source in sources {
             let bytes = KeySource::parse(&source).unwrap().read("key").await.unwrap();
@@ -207,6 +216,8 @@ mod tests {
             let keys = read(&[source.clone(), source]).await.unwrap();
             assert_eq!((keys.current.is_some(), keys.earlier.len()), (true, 1));
         }
+
+        // With "off" first, no key is current. `PATH` may be too short or too long for a key.
         let keys = read(&list(&["off", "env:PATH"])).await;
         assert!(keys.is_err() || keys.unwrap().current.is_none());
     }
@@ -214,7 +225,7 @@ mod tests {
     #[tokio::test]
     async fn background_process_of_a_key_command_is_not_awaited() {
         let dir = tempfile::tempdir().unwrap();
-        // The agent keeps stdout open until the directory is removed.
+        // This background process keeps stdout open until the directory is removed.
         let agent = format!("while [ -d {} ]; do sleep 0.1; done &", dir.path().display());
         for line in [format!("{agent} echo {KEY}"), format!("(sleep 0.1; echo {KEY}) & {agent}")] {
             assert_eq!(run_command(&line).await.unwrap().trim_ascii(), KEY.as_bytes());
@@ -245,6 +256,8 @@ mod tests {
             assert!(error.contains(message), "{entry}: {error}");
             assert!(!error.contains("echo short"), "a command may contain a secret: {error}");
         }
+
+        // A key that is pasted as an entry is not quoted either.
         let error = read(&list(&[KEY])).await.unwrap_err().to_string();
         assert!(error.contains("entry 1") && !error.contains(KEY), "{error}");
         let found: Vec<String> = problems(&list(&["off", "file:/a", KEY, "off"])).collect();

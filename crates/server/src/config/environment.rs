@@ -29,21 +29,25 @@ pub fn value_problem(value: &str) -> Option<&'static str> {
     }
 }
 
-/// Reports unknown variables that resemble a node setting or one of the full names in `others`.
+/// Returns an error message for each unknown name in `names` that resembles a known variable. Known
+/// variables are the node's settings and the names in `others`.
 #[must_use]
 pub fn misspelled<'n>(names: impl IntoIterator<Item = &'n str>, others: &[&str]) -> Vec<String> {
     let settings: Vec<String> = KEYS.iter().map(|key| Config::env_name(key.name)).collect();
     let known: Vec<&str> =
         settings.iter().map(String::as_str).chain(others.iter().copied()).collect();
+
     let problems = names.into_iter().filter_map(|name| {
         // A byte-order mark at the head of an env file becomes part of the first name.
         let normalized =
             name.trim_start_matches('\u{feff}').trim().replace('-', "_").to_ascii_uppercase();
         let key = normalized.strip_prefix(PREFIX).filter(|_| !known.contains(&name))?;
         let key = key.to_ascii_lowercase();
+
         let unprefixed = known.iter().filter_map(|known| known.strip_prefix(PREFIX));
         let unprefixed: Vec<String> = unprefixed.map(str::to_ascii_lowercase).collect();
         let suggestion = nearest(&key, unprefixed.iter().map(String::as_str))?;
+
         let name = name.escape_debug();
         let suggestion = Config::env_name(suggestion);
         Some(format!("the environment variable {name} is not known: did you mean {suggestion}?"))
@@ -69,9 +73,10 @@ mod tests {
             (" /data", "blank"),
             ("/d\u{fffd}ta", "UTF-8"),
         ] {
-            let problem = value_problem(value).unwrap_or_else(|| panic!("{value:?} is taken"));
+            let problem = value_problem(value).unwrap_or_else(|| panic!("{value:?} was accepted"));
             assert!(problem.contains(expected), "{value:?}: {problem}");
         }
+
         for good in ["", "/data", "/my data", "[{ id = \"a\" }]", "info,jeton_raft=debug", "a#b"] {
             assert_eq!(value_problem(good), None, "{good:?}");
         }
@@ -90,10 +95,11 @@ mod tests {
             ("JETON_LOG_LEVEL", "JETON_LOG_FILTER"),
             ("JETON_LISTEN", "JETON_CLIENT_LISTEN"),
         ] {
-            let problem = suggestion(name).unwrap_or_else(|| panic!("{name} is passed over"));
+            let problem = suggestion(name).unwrap_or_else(|| panic!("{name} was not reported"));
             assert!(problem.ends_with(&format!("did you mean {known}?")), "{problem}");
         }
-        // The last ones are set by Kubernetes for a service that is called jeton.
+
+        // Kubernetes sets the last three variables if there is a service named `jeton`.
         for other in ["JETON_DATA_DIR", "JETON_TENANT", "JETON_IMAGE", "JETON_VERSION", "PATH"]
             .into_iter()
             .chain(["JETON_PORT", "JETON_SERVICE_HOST", "JETON_PORT_7401_TCP_ADDR"])

@@ -6,7 +6,8 @@ use super::{Config, KEYS, SettingError};
 /// The result of merging all configuration layers, including any errors.
 #[derive(Debug, Default)]
 pub struct ConfigReport {
-    /// The effective settings. A rejected value leaves the value of the lower layer in place.
+    /// The effective settings. If a value can't be parsed, its setting keeps the value from a
+    /// source of lower precedence, or the default.
     pub config: Config,
     /// All errors, in layer order.
     pub faults: Vec<ConfigError>,
@@ -59,7 +60,9 @@ impl ConfigReport {
         let sources = KEYS.iter().map(|key| {
             let origins = self.assignments.iter().filter(|(name, _)| *name == key.name);
             let mut overruled: Vec<Origin> = origins.map(|(_, origin)| origin.clone()).collect();
+            // The last assignment is in effect, and has overridden the earlier ones.
             let origin = overruled.pop();
+
             let value = match key.name {
                 "gateway_clients" => super::gateway::without_hashes(&self.config.gateway_clients),
                 name => effective.shown(name).unwrap_or_default(),
@@ -77,6 +80,7 @@ impl ConfigReport {
             warnings
                 .push("chaos_clock_offset_file shifts this node's clock: for tests only".into());
         }
+
         if self.config.access_control && self.config.access_operators.is_empty() {
             let message = "access_control is on without access_operators: if no identity has the \
                          role operator yet, nobody can create one";

@@ -39,6 +39,7 @@ impl Config {
         let clients =
             [&self.client_tls_certificate, &self.client_tls_key, &self.client_tls_authorities];
         let peers = [&self.peer_tls_certificate, &self.peer_tls_key, &self.peer_tls_authorities];
+
         TlsSettings {
             min_version: self.tls_oldest,
             client_mode: self.client_tls,
@@ -52,6 +53,7 @@ impl Config {
     pub(crate) fn node(&self, client_addr: SocketAddr, peer_addr: SocketAddr) -> NodeConfig {
         let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let mut node = NodeConfig::new(self.data_dir.clone(), self.peer_listen);
+
         node.peer_addr = advertised(&self.peer_advertise, peer_addr);
         node.client_addr = advertised(&self.client_advertise, client_addr);
         node.bootstrap_expect = self.bootstrap_expect;
@@ -59,9 +61,11 @@ impl Config {
         let others = self.other_clusters.iter();
         node.other_clusters = others.filter_map(|id| cluster_id(id)).collect();
         node.skip_commands = self.skip_commands.iter().filter_map(|id| id.parse().ok()).collect();
+
         node.timers = self.timers();
         node.leader_priority = self.leader_priority;
         node.clock_skew_max = Duration::from_millis(self.clock_skew_max_ms);
+
         node.state_engine = self.state_engine;
         node.state_memory_bytes = match self.state_memory_bytes {
             0 => memory::state_budget(),
@@ -71,6 +75,7 @@ impl Config {
         node.overlay_bytes_max = bytes(self.overlay_bytes_max);
         node.base_bytes_min = self.base_bytes_min;
         node.segment_bytes = self.log_segment_bytes;
+
         node.digest_interval = Duration::from_millis(self.digest_every_ms);
         node.sweep_interval = Duration::from_millis(self.sweep_every_ms);
         node.revocation_step_rows = self.revocation_step_rows;

@@ -60,6 +60,7 @@ impl Entry for GatewayClient {
             Some(text) => Reach::named(&text.0)
                 .ok_or_else(|| format!("has a {key} that is not \"own\", \"any\" or \"none\"")),
         };
+
         let hash = fields.secret_sha256.map(|text| {
             let hash = hex::decode_array(&text.0).map(SecretHash);
             hash.ok_or("has no secret_sha256 of 64 hexadecimal digits")
@@ -67,6 +68,8 @@ impl Entry for GatewayClient {
         let keys = fields.keys.map(|path| PathBuf::from(path.0));
         let certificate = fields.certificate.map(|name| name.0).filter(|name| !name.is_empty());
         let has_other_credentials = keys.is_some() || certificate.is_some();
+
+        // A public client must have no credentials. Any other client needs at least one kind.
         let secret_sha256 = match (hash.transpose()?, &kind) {
             (_, ClientKind::Public) if has_other_credentials => {
                 return Err("is public and has keys or a certificate: leave them out".into());
@@ -83,11 +86,13 @@ impl Entry for GatewayClient {
             }
             (hash, _) => hash,
         };
+
         let (default_revoke, default_introspect) = match &kind {
             ClientKind::Confidential => (Reach::None, Reach::None),
             ClientKind::Public => (Reach::Own, Reach::None),
             ClientKind::ResourceServer { .. } => (Reach::None, Reach::Any),
         };
+
         Ok(Self {
             id: fields.id.0,
             tenant: fields.tenant.0,
@@ -114,6 +119,7 @@ fn format_client(client: &GatewayClient, hash: &dyn Fn(&SecretHash) -> String) -
     };
     let hash = client.secret_sha256.as_ref().map(hash);
     let keys = client.keys.as_ref().map(|keys| keys.to_string_lossy());
+
     let fields = [
         ("id", Some(&*client.id)),
         ("tenant", Some(&*client.tenant)),
@@ -126,6 +132,7 @@ fn format_client(client: &GatewayClient, hash: &dyn Fn(&SecretHash) -> String) -
         ("keys", keys.as_deref()),
         ("certificate", client.certificate.as_deref()),
     ];
+
     let pairs =
         fields.into_iter().filter_map(|(key, text)| Some(format!("{key} = {}", quoted(text?))));
     format!("{{ {} }}", pairs.collect::<Vec<_>>().join(", "))
@@ -144,6 +151,7 @@ pub(super) fn problems(clients: &[GatewayClient]) -> Vec<String> {
     if clients.len() > CLIENTS_MAX {
         problems.push(format!("has {} entries: the limit is {CLIENTS_MAX}", clients.len()));
     }
+
     for (index, client) in clients.iter().enumerate() {
         let mut report = |message: String| problems.push(format!("entry {}: {message}", index + 1));
         if let Err(error) = jeton_wire::check::tenant(&client.tenant) {
@@ -155,6 +163,7 @@ pub(super) fn problems(clients: &[GatewayClient]) -> Vec<String> {
         if let Some(Err(error)) = client.access_token_kind.as_deref().map(RecordKind::new) {
             report(format!("access_token_kind {error}"));
         }
+
         if client.revoke == Reach::None && client.introspect == Reach::None {
             report("may do nothing: set revoke or introspect to \"own\" or \"any\"".to_owned());
         }
@@ -169,11 +178,14 @@ pub(super) fn problems(clients: &[GatewayClient]) -> Vec<String> {
                        access_token_kind, too";
             report(message.to_owned());
         }
+
         let earlier = &clients[..index];
         if earlier.iter().any(|other| other.id == client.id && other.tenant == client.tenant) {
             report("has the same id and tenant as an earlier entry".to_owned());
         }
-        // If the path has no tenant, the id and secret must identify the tenant.
+
+        // A request to `/oauth2/…` names no tenant, so the combination of client id and secret must
+        // be unique across tenants.
         let has_same_credentials = |other: &GatewayClient| {
             other.id == client.id && other.secret_sha256 == client.secret_sha256
         };
@@ -205,12 +217,12 @@ mod tests {
              revoke = \"own\", introspect = \"none\" }}, {{ id = \"b\", tenant = \"acme\", \
              secret_sha256 = \"{HASH}\", introspect = \"any\", access_token_kind = \"a\\\"t\" }}]"
         );
-        let clients = parse(&text).expect("good");
+        let clients = parse(&text).expect("valid");
         assert_eq!((clients[0].revoke, clients[0].introspect), (Reach::Own, Reach::None));
         assert_eq!(clients[0].access_token_kind, None);
         assert_eq!(clients[1].access_token_kind.as_deref(), Some("a\"t"));
-        assert_eq!(parse(&clients.to_toml()).expect("good"), clients);
-        assert_eq!(parse("[]").expect("none"), []);
+        assert_eq!(parse(&clients.to_toml()).expect("valid"), clients);
+        assert_eq!(parse("[]").expect("an empty list is valid"), []);
         assert!(!format!("{clients:?}").contains("e3b0"), "hashes are not printed");
     }
 
@@ -219,15 +231,16 @@ mod tests {
         let text = "[{ id = \"app\", tenant = \"acme\", kind = \"public\" }, { id = \"api\", \
                     tenant = \"acme\", certificate = \"api.acme\", kind = \"resource_server\", \
                     audience = \"https://api\", access_token_kind = \"at\" }]";
-        let clients = parse(text).expect("good");
+        let clients = parse(text).expect("valid");
         assert_eq!(problems(&clients), [""; 0]);
         assert_eq!((clients[0].revoke, clients[0].introspect), (Reach::Own, Reach::None));
         assert_eq!((clients[1].revoke, clients[1].introspect), (Reach::None, Reach::Any));
-        assert_eq!(parse(&clients.to_toml()).expect("good"), clients);
+        assert_eq!(parse(&clients.to_toml()).expect("valid"), clients);
+
         let overprivileged =
             "[{ id = \"a\", tenant = \"t\", kind = \"public\", revoke = \"any\" }]";
         assert!(
-            problems(&parse(overprivileged).expect("read")).concat().contains("its own tokens")
+            problems(&parse(overprivileged).expect("valid")).concat().contains("its own tokens")
         );
     }
 
@@ -250,6 +263,8 @@ mod tests {
             let error = parse(text).expect_err(text).to_string();
             assert!(error.contains(expected) && !error.contains("hunter2"), "{text}: {error}");
         }
+
+        // Rust's integer parser accepts "+1", but it is not a pair of hexadecimal digits.
         let signs =
             format!("[{{ id = \"a\", tenant = \"t\", secret_sha256 = \"{}\" }}]", "+1".repeat(32));
         assert!(parse(&signs).is_err());
@@ -265,8 +280,9 @@ mod tests {
         };
         let other = HASH.replace('e', "0");
         let validate = |entries: &[String]| {
-            problems(&parse(&format!("[{}]", entries.join(","))).expect("good")).join("; ")
+            problems(&parse(&format!("[{}]", entries.join(","))).expect("valid")).join("; ")
         };
+
         assert_eq!(
             validate(&[entry("a", "t", HASH), entry("a", "u", &other), entry("b", "t", HASH)]),
             ""
@@ -278,6 +294,7 @@ mod tests {
         assert!(
             validate(&[entry("a", "t", HASH), entry("a", "u", HASH)]).contains("secret of another")
         );
+
         assert!(validate(&[entry("", "t", HASH)]).contains("entry 1: client"));
         let without_permissions =
             format!("{{ id = \"a\", tenant = \"t\", secret_sha256 = \"{HASH}\" }}");

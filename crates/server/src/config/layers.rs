@@ -42,7 +42,7 @@ pub enum ConfigError {
         source: Box<toml::de::Error>,
     },
     /// A key that does not exist.
-    #[error("unknown key `{key}` in {origin}: {}", advice(key))]
+    #[error("unknown key `{key}` in {origin}: {}", unknown_key_advice(key))]
     UnknownKey {
         /// The key.
         key: String,
@@ -70,7 +70,7 @@ pub enum ConfigError {
         why: &'static str,
     },
     /// Some values are out of bounds or conflict with each other.
-    #[error("the configuration is invalid: {}", list(faults))]
+    #[error("the configuration is invalid: {}", format_faults(faults))]
     Invalid {
         /// All validation errors. Never empty.
         faults: Vec<Fault>,
@@ -127,11 +127,13 @@ pub(super) fn nearest<'k>(key: &str, known: impl IntoIterator<Item = &'k str>) -
         Some(target) if target == known => (0, known),
         _ => (strsim::levenshtein(key, known), known),
     });
+
     let (distance, known) = ranked.min()?;
+    // A name is similar enough if at most a third of its characters differ.
     (distance <= known.len() / 3).then_some(known)
 }
 
-/// The configuration sources. Later fields override earlier ones.
+/// The sources of the configuration. Flags override the environment, which overrides the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Layers {
     /// A TOML file: its name for messages, and its text.
@@ -144,10 +146,11 @@ pub struct Layers {
 }
 
 impl Layers {
-    /// Reads the file at `path` as the lowest layer.
+    /// Reads the configuration file at `path`. The environment and flags override its values.
     ///
     /// # Errors
-    /// [`ConfigError::Read`] and [`ConfigError::Text`].
+    /// Returns [`ConfigError::Read`] if the file can't be read, and [`ConfigError::Text`] if it
+    /// can't be decoded.
     pub fn with_file(mut self, path: &Path) -> Result<Self, ConfigError> {
         let read_error = |source| ConfigError::Read { path: path.to_owned(), source };
         let bytes = text::read_bytes(path).map_err(read_error)?;
@@ -189,6 +192,7 @@ impl Layers {
         if let Some((path, text)) = &self.file {
             apply_file(&mut report, path, text);
         }
+
         for known in KEYS {
             let name = Config::env_name(known.name);
             if let Some((_, text)) = self.environment.iter().find(|(found, _)| *found == name) {
@@ -202,10 +206,12 @@ impl Layers {
                 }
             }
         }
+
         for (flag, text) in &self.flags {
             let key = flag.replace('-', "_");
             apply_text(&mut report, &key, text, Origin::Flag(flag.replace('_', "-")));
         }
+
         // Constraints between settings can be checked only if every value was parsed.
         if report.faults.is_empty()
             && let Err(fault) = report.config.check()
@@ -216,7 +222,8 @@ impl Layers {
     }
 }
 
-/// Checks a setting's environment value for artifacts of an env file.
+/// Returns an error message if a setting's environment value has stray quotes, a comment, or a
+/// similar mistake that is common in env files.
 fn env_value_problem(key: &str, text: &str) -> Option<&'static str> {
     match key {
         // These values are TOML, and may span several lines.
@@ -237,6 +244,7 @@ fn apply_file(report: &mut ConfigReport, path: &Path, text: &str) {
             return;
         }
     };
+
     for (key, value) in &table {
         let result = report.config.set_toml(key, value);
         report.record(key, result, Origin::File(path.to_owned()));

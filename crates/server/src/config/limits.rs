@@ -23,7 +23,8 @@ pub struct LimitFields {
     connections: Option<Count>,
 }
 
-/// The value of a limit. Its parse error is worded for operators.
+/// A positive limit. This wrapper replaces serde's parse error with one that states the valid
+/// range.
 struct Count(NonZeroU32);
 
 impl<'de> Deserialize<'de> for Count {
@@ -52,9 +53,11 @@ impl Entry for Limit {
                 return Err("names both an identity and a tenant: write two entries".into());
             }
         };
+
         let per_second = fields.per_second.map(|count| count.0.get());
         let in_flight = fields.in_flight.map(|count| count.0.get());
         let connections = fields.connections.map(|count| count.0.get());
+
         if matches!(target, LimitTarget::Tenant(_)) && connections.is_some() {
             return Err("limits the connections of a tenant: that works for identities only".into());
         }
@@ -70,6 +73,7 @@ impl Entry for Limit {
             LimitTarget::Tenant(name) => ("tenant", name),
         };
         let name = Value::String(name.as_deref().unwrap_or(WILDCARD).to_owned());
+
         let limits = [
             ("per_second", self.per_second),
             ("in_flight", self.in_flight),
@@ -101,11 +105,12 @@ mod tests {
     fn limits_round_trip_through_toml() {
         let text = "[{ identity = \"*\", per_second = 500, in_flight = 64, connections = 8 }, \
                     { tenant = \"a b\", in_flight = 9 }]";
-        let limits = Vec::<Limit>::from_text(text).expect("good");
+        let limits = Vec::<Limit>::from_text(text).expect("valid limits");
         assert_eq!(limits[0].target, LimitTarget::Identity(None));
         assert_eq!(limits[1].target, LimitTarget::Tenant(Some("a b".to_owned())));
         assert_eq!(Setting::to_toml(&limits), text);
         assert_eq!(problems(&limits).count(), 0);
+
         let twice = [limits.clone(), limits].concat();
         assert_eq!(problems(&twice).count(), 2);
     }

@@ -1,5 +1,5 @@
-//! Finds missing protections: what anyone who reaches the node may do or read. They are reported at
-//! the start, in the status and as a metric, but never prevent the node from running.
+//! Detects ports that are reachable from the network without TLS or access control. The node
+//! reports them at startup, in its status and as a metric, but runs anyway.
 
 use std::net::SocketAddr;
 
@@ -11,20 +11,24 @@ use super::Config;
 pub(crate) fn unprotected(config: &Config) -> Vec<(&'static str, &'static str)> {
     let is_exposed = |address: SocketAddr| !address.ip().is_loopback();
     let mut missing = Vec::new();
+
     if is_exposed(config.client_listen) && config.client_tls != Mode::Require {
         let message = "clients may connect without TLS: anyone on the network path can read and \
                      change their traffic (set client_tls)";
         missing.push(("client_tls", message));
     }
+
     if is_exposed(config.peer_listen) && config.peer_tls != Mode::Require {
         let message = "peers may connect without TLS: anyone who reaches this port can take part \
                      in the cluster (set peer_tls)";
         missing.push(("peer_tls", message));
     }
+
     if is_exposed(config.client_listen) && !config.access_control {
         let message = "anyone who reaches the client port may do everything: rotate, revoke, read, \
                      and remove members (set access_control)";
         missing.push(("access_control", message));
     }
+
     missing
 }

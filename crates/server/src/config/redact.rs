@@ -18,6 +18,7 @@ impl Config {
             }
         }
         effective.trace_collector = redact_url(&effective.trace_collector);
+
         let line = |name| {
             let value = match name {
                 "gateway_clients" => gateway::without_hashes(&effective.gateway_clients),
@@ -38,6 +39,7 @@ fn without_credentials(text: &str) -> String {
         Some((_, host)) => format!("…@{host}"),
         None => authority.to_owned(),
     };
+
     format!("{before}://{authority}{}", without_credentials(after))
 }
 
@@ -47,6 +49,7 @@ mod tests {
 
     #[test]
     fn secrets_in_settings_are_redacted() {
+        // "5ec4e7" marks every secret. It is hexadecimal, so that it can appear in a hash.
         let hash = "5ec4e7".repeat(11)[..64].to_owned();
         let clients = format!(r#"[{{ id = "web", tenant = "acme", secret_sha256 = "{hash}" }}]"#);
         let flags = [
@@ -57,9 +60,11 @@ mod tests {
             ("audit-log", "/var/log/jeton/audit.jsonl"),
         ];
         let flags = flags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
+
         let explained = Layers { flags: flags.collect(), ..Layers::default() }.explain();
         let redacted = explained.config.without_secrets();
         assert!(!redacted.contains("5ec4e7"), "{redacted}");
+
         for line in [
             r#"encryption_keys = ["command:…", "file:/etc/jeton/disk.key"]"#,
             r#"backup_s3_endpoint = "https://…@s3.example:9000/x""#,

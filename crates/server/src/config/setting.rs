@@ -167,7 +167,8 @@ pub trait Entry: Sized {
     /// Validates the fields of one table.
     ///
     /// # Errors
-    /// The problem, worded to follow "entry 1". It never repeats a value, which may be a secret.
+    /// Returns a phrase such as "sets no limit", which the caller appends to "entry N". The phrase
+    /// must not quote a value, because the value may be a secret.
     fn from_fields(fields: Self::Fields) -> Result<Self, String>;
 
     /// Formats the entry as an inline TOML table.
@@ -190,7 +191,7 @@ impl Text {
     }
 }
 
-/// Parses the table with this `number`, counted from 1.
+/// Parses one table of an array. `number` is its 1-based index, for error messages.
 fn parse_entry<T: Entry>(number: usize, table: &Table) -> Result<T, SettingError> {
     let fields = table.clone().try_into().map_err(|error: toml::de::Error| {
         format!("is invalid: {}", error.to_string().trim().replace(char::is_control, " "))
@@ -214,6 +215,8 @@ impl<T: Entry> Setting for Vec<T> {
     /// Parses an array in TOML syntax.
     fn from_text(text: &str) -> Result<Self, SettingError> {
         let invalid = || SettingError { want: T::EXPECTED, found: "not a TOML array".to_owned() };
+        // An array alone is not a TOML document, so assign it to a key. The text must not add
+        // further keys.
         let file: Table = toml::from_str(&format!("entries = {text}")).map_err(|_| invalid())?;
         match file.get("entries") {
             Some(value) if file.len() == 1 => Self::from_toml(value),

@@ -1,4 +1,5 @@
-//! The Raft timers. `timing` selects a preset for all three, and each can be overridden.
+//! The Raft timers: the heartbeat interval, and the minimum and maximum election timeout. The
+//! setting `timing` selects a preset, and each timer can be overridden.
 
 use std::time::Duration;
 
@@ -57,11 +58,13 @@ impl Config {
         let heartbeat = millis(heartbeat);
         let election_min = millis(election_min);
         let election_max = millis(election_max);
-        // Tells the operator when a value comes from the preset.
+
+        // Returns a note for error messages if the value comes from the preset.
         let source = |configured: Option<u64>| match configured {
             Some(_) => String::new(),
-            None => format!(" (as timing = \"{}\" has it)", self.timing),
+            None => format!(" (from timing = \"{}\")", self.timing),
         };
+
         faults.check_range("heartbeat_ms", heartbeat, 10, 10_000);
         let min = heartbeat.saturating_mul(3);
         if election_min < min {
@@ -70,6 +73,7 @@ impl Config {
                 format!("is {election_min}{source}: it must be at least three heartbeats, {min}");
             faults.add("election_min_ms", problem);
         }
+
         if election_max <= election_min {
             let problem = format!(
                 "is {election_max}{}: it must be above election_min_ms, {election_min}{}",
@@ -86,12 +90,14 @@ impl Config {
         if self.timing == Timing::Local {
             return Vec::new();
         }
+
         let preset = Self { timing: self.timing, ..Self::default() }.with_timers_set();
         let timers = [
             ("heartbeat_ms", self.heartbeat_ms, preset.heartbeat_ms),
             ("election_min_ms", self.election_min_ms, preset.election_min_ms),
             ("election_max_ms", self.election_max_ms, preset.election_max_ms),
         ];
+
         let too_short = timers.into_iter().filter_map(|(key, configured, preset)| {
             let configured = configured?;
             let preset = preset?;

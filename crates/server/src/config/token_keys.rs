@@ -53,19 +53,22 @@ mod tests {
     #[test]
     fn token_keys_round_trip_through_toml() {
         let text = "[{ tenant = \"a b\", file = \"/etc/keys.json\" }]";
-        let keys = Vec::<TokenKeys>::from_text(text).expect("good");
+        let keys = Vec::<TokenKeys>::from_text(text).expect("valid entries");
         assert_eq!((&*keys[0].tenant, keys[0].file.to_str()), ("a b", Some("/etc/keys.json")));
         assert_eq!(Setting::to_toml(&keys), text);
+
         let text = "[{ tenant = \"a\", file = \"f\", issuer = \"https://a\" }]";
-        let keys = Vec::<TokenKeys>::from_text(text).expect("good");
+        let keys = Vec::<TokenKeys>::from_text(text).expect("valid entries");
         assert_eq!(keys[0].issuer.as_deref(), Some("https://a"));
         assert_eq!(Setting::to_toml(&keys), text);
+
         for text in ["[{ tenant = \"a\" }]", "[{ tenant = \"\", file = \"f\" }]", "[1]", "true"] {
             assert!(Vec::<TokenKeys>::from_text(text).is_err(), "{text}");
         }
+
         let with_unknown_field = "[{ tenant = \"a\", file = \"f\", url = \"u\" }]";
         let error =
-            Vec::<TokenKeys>::from_text(with_unknown_field).expect_err("another key").to_string();
+            Vec::<TokenKeys>::from_text(with_unknown_field).expect_err("unknown key").to_string();
         assert!(error.contains("entry 1 is invalid: unknown field `url`"), "{error}");
     }
 }

@@ -1,17 +1,17 @@
 //! The middleware of the client port. Every gRPC or HTTP request passes these steps in order:
 //!
-//! 1. **Caller**: its certificate, the key in a header ([`access`]), and its address, which a proxy
-//!    may report.
-//! 2. **Connections**: a caller that identifies itself gets a slot for its connection
-//!    ([`probation`]). If none is free, only a few calls are served at once. The others wait until
+//! 1. **Caller**: the gate determines the caller's certificate, API key ([`access`]) and address. A
+//!    trusted proxy may report the address.
+//! 2. **Connections**: an identified caller gets a slot for its connection ([`probation`]). If no
+//!    slot is free, only a few kinds of calls are served immediately. All other calls wait until
 //!    another connection closes.
-//! 3. **Web pages**: without access control, requests of foreign web pages are refused
+//! 3. **Web pages**: without access control, cross-origin requests from browsers are refused
 //!    ([`OriginPolicy`]).
-//! 4. **Start**: a node that has not started reports its status, accepts the request to form a
-//!    cluster, and refuses everything else. A started one refuses requests for another cluster.
+//! 4. **Start**: a node that is still starting reports its status, accepts the request to form a
+//!    cluster, and refuses everything else. A started node refuses requests for another cluster.
 //! 5. **Deadline**: a call whose deadline has passed is refused ([`deadline`]).
-//! 6. **Access**: a caller that may call the method in no tenant is refused before its message is
-//!    read.
+//! 6. **Access**: if the caller isn't permitted to call the method in any tenant, the call is
+//!    refused before its body is read.
 //! 7. **Backpressure**: callers that don't read their responses get no more listing pages.
 //! 8. **Handler**: the protocol decodes the message, and submits each operation for admission.
 //!
@@ -41,7 +41,7 @@ use crate::port::{self, Port};
 
 /// Prefix of the health service's paths.
 const HEALTH_PATH_PREFIX: &str = "/grpc.health.v1.Health/";
-/// Prefix of the paths of the service that reports the cluster's status, and forms it.
+/// The path prefix of `ClusterService`, which reports the status and forms a new cluster.
 const CLUSTER_PATH_PREFIX: &str = "/jeton.admin.v1.ClusterService/";
 
 /// The steps that every HTTP request passes before it is routed.
@@ -78,25 +78,30 @@ impl Gate {
                 return Box::pin(probation::handle(self.clone(), slot, request));
             }
         }
+
         self.handle_within_limit(request)
     }
 
-    /// Runs the steps that follow the connection limit.
+    /// Handles a request that has passed the connection limit: steps 3 to 8 in the module
+    /// documentation.
     fn handle_within_limit(&self, request: Request<Body>) -> ResponseFuture {
         if !self.access.is_enabled()
             && let Err(failure) = self.origin_policy.check(&request)
         {
             return refuse(&request, failure);
         }
+
         let Some(port) = self.routes.get() else { return self.handle_before_start(request) };
         if let Err(failure) = port.check_cluster(&request) {
             return refuse(&request, failure);
         }
+
         if port::is_grpc(&request) && deadline::has_expired(request.headers()) {
             return refuse(&request, deadline::expired());
         }
+
         let caller = access::caller(request.extensions());
-        // Other paths check their callers themselves.
+        // A path that is not an API method passes here, because its handler does the access check.
         let admitted = port::method(&request).is_none_or(|method| {
             self.access.check(&method, &caller, None).is_ok()
                 && self.access.can_identify_locally(&caller)
@@ -120,14 +125,16 @@ impl Gate {
             let response = port::before_start(&self.progress, &request);
             return Box::pin(async { Ok(response) });
         }
+
         if deadline::has_expired(request.headers()) {
             return refuse(&request, deadline::expired());
         }
+
         let path = request.uri().path();
         let caller = access::caller(request.extensions());
         if let Err(failure) = self.access.check(path, &caller, None) {
-            // Identities are unavailable during startup, so callers with credentials get "not
-            // started" instead of a denial.
+            // Credentials can't be checked before the node has loaded the identities. A caller with
+            // credentials therefore gets "not started" instead of a denial.
             let failure = if caller.is_anonymous() {
                 self.access.audit_refusal(path, &caller, None, failure)
             } else {
@@ -135,6 +142,7 @@ impl Gate {
             };
             return refuse(&request, failure);
         }
+
         if path.starts_with(HEALTH_PATH_PREFIX) {
             return self.health.handle(request);
         }
@@ -153,8 +161,8 @@ fn refuse(request: &Request<Body>, failure: Failure) -> ResponseFuture {
     Box::pin(async { Ok(response) })
 }
 
-/// Rechecks an unknown or unauthorized caller after catching up, since this node's state may lag.
-/// Handles the request if the caller is allowed.
+/// Waits until this node has caught up with the leader, and then checks the caller's access again,
+/// because its identity or role may be new. Handles the request if access is granted.
 async fn handle_after_catch_up(
     port: Port,
     access: Arc<Access>,
@@ -168,6 +176,8 @@ async fn handle_after_catch_up(
         return Ok(port.refuse(&request, failure));
     }
     drop(method);
+
+    // The time spent catching up counts towards the request's deadline.
     request.extensions_mut().insert(ReceivedAt(received));
     handle_with_backpressure(&port, request).await
 }
@@ -180,10 +190,12 @@ fn handle_with_backpressure(port: &Port, request: Request<Body>) -> ResponseFutu
     {
         return port.handle(request);
     }
+
     let unread = limit::unread(request.extensions());
     if unread_responses::is_page(path) {
         return Box::pin(handle_listing(port.clone(), unread, request));
     }
+
     let response = port.handle(request);
     Box::pin(async move { Ok(response.await?.map(|body| unread.count_until_read(body, None))) })
 }

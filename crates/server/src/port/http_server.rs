@@ -22,11 +22,13 @@ const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// Limit for the headers of a call, in bytes.
 const HEADER_BYTES_MAX: u32 = 16 * 1024;
-/// Streams that a peer may reset before they were accepted (rapid reset, CVE-2023-44487).
+/// The maximum number of streams that a peer may reset before the server has accepted them. It
+/// limits rapid reset attacks (CVE-2023-44487).
 const PENDING_RESETS_MAX: usize = 64;
 
 /// Serves gRPC and HTTP. Each connection gets its own tonic server, because tonic sends `GOAWAY`
-/// only on shutdown, and a connection that fails its probation needs one, too.
+/// only when a server shuts down. This lets the node gracefully close a single connection, such as
+/// one whose caller never authenticates.
 pub(crate) async fn serve(
     calls_per_connection_max: u32,
     incoming: impl Stream<Item = io::Result<Connection>> + Send + 'static,
@@ -42,14 +44,15 @@ pub(crate) async fn serve(
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
-        // Calls have their own deadlines. This one ends calls whose body never arrives.
+        // This timeout is for calls whose body never arrives. Other calls have their own deadlines.
         .timeout(Duration::from_millis(DEADLINE_MS_MAX));
+
     let mut incoming = Box::pin(incoming);
     let mut servers = JoinSet::new();
     loop {
         let connection = tokio::select! {
             biased;
-            // If the sender is gone, nobody can request a stop any more: stop, too.
+            // This arm also runs if the sender was dropped, since no stop could be requested later.
             _ = closing.wait_for(|closing| *closing) => break,
             Some(result) = servers.join_next() => {
                 result.unwrap_or(Ok(()))?;
@@ -59,6 +62,7 @@ pub(crate) async fn serve(
         };
         let Some(connection) = connection else { break };
         let Ok(connection) = connection else { continue };
+
         let slot = connection.connect_info();
         let mut closing = closing.clone();
         let shutdown = async move {
@@ -68,10 +72,13 @@ pub(crate) async fn serve(
                 () = slot.probation().shutdown_requested() => {}
             }
         };
+
+        // The stream must stay pending, because tonic shuts down when it ends.
         let single = stream::iter([io::Result::Ok(connection)]).chain(stream::pending());
         servers.spawn(server.clone().serve_with_incoming_shutdown(gate.clone(), single, shutdown));
     }
-    // This closes the port.
+
+    // Dropping the listener closes the port. Then wait for the open connections to finish.
     drop(incoming);
     while servers.join_next().await.is_some() {}
     Ok(())

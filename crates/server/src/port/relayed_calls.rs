@@ -1,5 +1,5 @@
-//! Serves the reads that lagging nodes relay, and runs relayed scripts. The relaying node checks
-//! its caller's permissions; this node only resolves identities.
+//! Serves the reads and Redis scripts that other nodes relay, for example because they lag. The
+//! relaying node checks the caller's permissions, and may ask this node to look up an identity.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -41,7 +41,8 @@ impl RelayHandler for RelayedCalls {
         let parts = self.dispatcher.upgrade().zip(self.transmitter.upgrade());
         let report = parts.map(|(dispatcher, transmitter)| {
             let mut report = cluster::report(dispatcher.services(), status).encode_to_vec();
-            // Concatenated protobuf messages parse as one, from which each reader takes its fields.
+            // Concatenated protobuf messages parse as one message. Each consumer decodes its own
+            // fields, and skips the rest.
             report.extend(local_checks::report(status).encode_to_vec());
             report.extend(transmitter.report());
             report
@@ -54,6 +55,7 @@ impl RelayHandler for RelayedCalls {
             let redis = self.redis.upgrade();
             return Box::pin(async move { redis?.run_relayed(&request).await });
         }
+
         let dispatcher = self.dispatcher.upgrade();
         let port = self.port.upgrade();
         Box::pin(async move {
@@ -61,6 +63,7 @@ impl RelayHandler for RelayedCalls {
             let mut extensions = Extensions::new();
             // A relayed call counts towards its tenant's limits, but not towards any identity's.
             extensions.insert(Arc::new(Caller::relay()));
+
             if let Some((path, message)) = relay::decode_request(&request) {
                 let services = dispatcher.services();
                 let response = match path {
@@ -81,6 +84,8 @@ impl RelayHandler for RelayedCalls {
                 };
                 return Some(relay::encode_response(response));
             }
+
+            // A request without a method path is a single read operation.
             let operation = relayed::decode_request(request)?;
             let queue = dispatcher.queue(1, &extensions);
             let results =

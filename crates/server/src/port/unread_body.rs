@@ -1,7 +1,8 @@
 //! Receives the rest of a short HTTP/2 request that was refused before its body was read.
 //!
-//! Otherwise a reset of the stream follows the response. RFC 9113 §8.1 allows that, but curl and
-//! other clients then discard the response. The body is never kept, and the wait is limited.
+//! If the body stayed unread, the server would reset the stream after the response. RFC 9113 §8.1
+//! allows that, but curl and other clients then discard the response. The body is not buffered, and
+//! draining it has a timeout.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -32,14 +33,16 @@ pub(crate) fn discard_after(
     if request.version() != Version::HTTP_2 || is_grpc(&request) || request.body().is_end_stream() {
         return handler(request);
     }
+
     let (owner, mut returned) = oneshot::channel();
     let pending = handler(request.map(|body| Body::new(LentBody { body, owner: Some(owner) })));
+
     Box::pin(async move {
         let response = pending.await?;
         if !response.status().is_success()
             && let Ok(body) = returned.try_recv()
         {
-            // After the timeout, the stream is reset.
+            // If the body doesn't arrive in time, respond anyway and let the stream be reset.
             let _ = timeout(DISCARD_TIMEOUT, discard(body)).await;
         }
         Ok(response)
@@ -55,7 +58,8 @@ async fn discard(mut body: Body) {
     }
 }
 
-/// A body that goes back to its owner if it is dropped before its end.
+/// A request body that is sent back through `owner` if the handler drops it without reading all of
+/// it.
 struct LentBody {
     body: Body,
     owner: Option<oneshot::Sender<Body>>,
@@ -84,7 +88,8 @@ impl http_body::Body for LentBody {
 impl Drop for LentBody {
     fn drop(&mut self) {
         if let Some(owner) = self.owner.take().filter(|_| !self.body.is_end_stream()) {
-            // The response may have been sent already.
+            // Sending fails if the response has already been sent. The body is then no longer
+            // needed.
             let _ = owner.send(std::mem::take(&mut self.body));
         }
     }
@@ -111,6 +116,7 @@ mod tests {
                 Ok::<_, Status>(Frame::data(Bytes::from_static(b"{}")))
             }));
             let request = Request::post("/").version(Version::HTTP_2).body(Body::new(body));
+
             let started = Instant::now();
             assert_eq!(discard_after(request.unwrap(), refuse).await.unwrap().status(), 401);
             assert_eq!(started.elapsed(), delay.min(DISCARD_TIMEOUT));

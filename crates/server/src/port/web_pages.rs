@@ -7,8 +7,9 @@
 //! | of a browser, without `Origin` | `Host` is a name of this node, or of such an origin |
 //! | of any other program | always, whatever its `Host` |
 //!
-//! An `Origin` that equals `Host` proves nothing: the page's owner can let its name resolve to this
-//! node (DNS rebinding). Addresses, `localhost` and the advertised name can't be used for that.
+//! It is not enough that `Origin` equals `Host`, because a page's owner can make the page's host
+//! name resolve to this node (DNS rebinding). IP addresses, `localhost` and the advertised name are
+//! safe, because the page's owner doesn't control them.
 
 use std::net::IpAddr;
 
@@ -39,13 +40,14 @@ impl OriginPolicy {
         Self { advertised: advertised.parse().ok(), origins }
     }
 
-    /// Fails if a foreign page may have sent this request.
+    /// Fails if a web page from an untrusted origin may have sent this request.
     pub(crate) fn check<B>(&self, request: &Request<B>) -> Result<(), Failure> {
         let headers = request.headers();
         let origin = headers.get(ORIGIN).map(|value| String::from_utf8_lossy(value.as_bytes()));
         if (origin.is_none() && !is_from_browser(headers)) || is_exempt_path(request.uri().path()) {
             return Ok(());
         }
+
         let host = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
         let host = host.as_ref().or(request.uri().authority());
         let page = match origin {
@@ -54,6 +56,7 @@ impl OriginPolicy {
             None if host.is_some_and(|host| self.accepts_host(host)) => return Ok(()),
             None => format!("http://{}", host.map_or("", Authority::as_str)),
         };
+
         let page: String = page.chars().take(QUOTED_ORIGIN_CHARS_MAX).collect();
         let message = format!(
             "web pages of {page} may not call this node, because it has no access control: add \
@@ -63,7 +66,7 @@ impl OriginPolicy {
     }
 
     fn accepts_origin(&self, origin: &str, host: Option<&Authority>, headers: &HeaderMap) -> bool {
-        // A proxy may have replaced `Host`.
+        // A proxy may have replaced `Host`, so also accept the browser's own same-origin header.
         let is_same_origin = headers.get(FETCH_SITE).is_some_and(|site| site == "same-origin");
         let is_own_page = |page: Authority| {
             self.is_trusted_host(page.host())
@@ -108,14 +111,17 @@ fn normalized(origin: &str) -> String {
     origin.strip_suffix(default_port).unwrap_or(&origin).to_owned()
 }
 
-/// The host and port of an origin. `null`, the origin of sandboxes and local files, has none.
+/// Returns the host and port of an origin. Returns `None` for `null`, which browsers send for
+/// sandboxed pages and local files.
 fn authority(origin: &str) -> Option<Authority> {
     origin.strip_prefix("http://").or(origin.strip_prefix("https://"))?.parse().ok()
 }
 
-/// Detects a browser request that lacks `Origin`, such as a same-origin `GET`. Browsers send
-/// `Sec-Fetch-Site` only over TLS or to `localhost`, and a page can disable `Referer`. PowerShell
-/// and some monitors also identify as Mozilla, but send no `Accept-Language`.
+/// Returns whether a request without `Origin`, such as a same-origin `GET`, comes from a browser.
+///
+/// No single header is reliable: browsers send `Sec-Fetch-Site` only over TLS or to `localhost`,
+/// and a page can disable `Referer`. A Mozilla user agent counts only together with
+/// `Accept-Language`, because PowerShell and some monitoring tools use that user agent, too.
 fn is_from_browser(headers: &HeaderMap) -> bool {
     let is_mozilla = |agent: &[u8]| agent.starts_with(b"Mozilla/");
     headers.contains_key(FETCH_SITE)

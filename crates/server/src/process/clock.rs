@@ -15,6 +15,7 @@ pub(crate) fn from_offset_file(offset_file: &Path) -> Arc<dyn Clock> {
     if offset_file.as_os_str().is_empty() {
         return Arc::new(SystemClock);
     }
+
     let file = offset_file.to_owned();
     warn!(file = %file.display(), "chaos_clock_offset_file can shift this node's clock: use it in \
                                    tests only");
@@ -44,7 +45,7 @@ impl Clock for OffsetClock {
 mod tests {
     use super::*;
 
-    /// Whether a clock whose file has this content is off by `offset_ms`.
+    /// Returns whether an offset file with this `content` shifts the clock by `offset_ms`.
     fn is_off_by(offset_ms: i64, content: Option<&str>) -> bool {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("clock");
@@ -52,6 +53,7 @@ mod tests {
             std::fs::write(&file, content).unwrap();
         }
         let clock = from_offset_file(&file);
+
         let shift = |time: UnixMs| UnixMs(time.0.saturating_add_signed(offset_ms));
         let before = shift(SystemClock.wall());
         let actual = clock.wall();

@@ -34,7 +34,8 @@ const OPENRAFT_NOISE_FILTER: &str = "openraft=warn,openraft::core::heartbeat=err
                           openraft::replication=error,\
                           openraft::engine::handler::replication_handler=error";
 
-/// While a node stops, openraft logs errors since its own tasks and its peers' are gone.
+/// Silences openraft during shutdown, when it would log errors about tasks and peers that have
+/// already stopped.
 const OPENRAFT_SHUTDOWN_FILTER: &str = "openraft=off";
 
 /// The default value of `log_filter`.
@@ -72,12 +73,14 @@ pub(crate) fn problem(text: &str) -> Option<String> {
     const LEVELS: &str = "error, warn, info, debug, trace or off";
     // Libraries that write log lines; our own modules begin with `jeton`.
     const LIBRARIES: [&str; 7] = ["axum", "hyper", "mio", "openraft", "tokio", "tonic", "tower"];
+
     if let Err(LoggingError::Filter(error)) = filter(text, OPENRAFT_NOISE_FILTER) {
         return Some(format!(
             "is not a valid filter ({error}): try \"info\" or \"info,jeton_raft=debug\"; levels \
              are {LEVELS}"
         ));
     }
+
     let is_unknown_level = |part: &&str| {
         let is_word = part.chars().all(|c| c.is_ascii_alphabetic());
         let is_module = part.starts_with("jeton") || LIBRARIES.contains(part);
@@ -118,11 +121,11 @@ impl FilterHandle {
         Ok(())
     }
 
-    /// Silences openraft while the node stops, since its errors mean nothing then. Lines that the
-    /// filter requests are still logged.
+    /// Silences openraft during shutdown, when its errors are expected. Has no effect if the
+    /// configured filter mentions openraft.
     pub fn silence_for_shutdown(&self) {
         let quiet = filter(&self.filter.lock(), OPENRAFT_SHUTDOWN_FILTER);
-        // A failure only makes the log noisier.
+        // Ignore errors: at worst, openraft's messages still appear in the log.
         let _ = quiet.map(|filter| (self.replace)(filter));
     }
 }
@@ -144,6 +147,7 @@ fn record_warning(line: &[u8]) {
     let (lines, bytes) = &mut *RECENT_WARNINGS.lock();
     *bytes += line.len();
     lines.push_back(line);
+
     while *bytes > RECENT_WARNINGS_BYTES_MAX
         && let Some(oldest) = lines.pop_front()
     {
@@ -190,7 +194,7 @@ impl io::Write for LogLine {
     }
 }
 
-/// Sends log lines to standard error, once per process. Binaries call this; tests need not.
+/// Installs the global logger, which writes to standard error. Call it once per process.
 ///
 /// # Errors
 /// Fails if the filter is invalid, or logging is already set up.
@@ -198,8 +202,10 @@ pub fn init(log_filter: &str, format: LogFormat) -> Result<FilterHandle, Logging
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter(log_filter, OPENRAFT_NOISE_FILTER)?)
         .with_writer(LogWriter);
-    // If stderr is closed, reporting the write error there would kill the logging thread.
+    // Don't report failed writes. The report would go to stderr, too, and panic if stderr is
+    // closed.
     let builder = builder.log_internal_errors(false);
+
     let replace: Box<ReplaceFilter> = match format {
         LogFormat::Text => {
             let builder = builder.with_ansi(false).with_filter_reloading();
@@ -214,6 +220,7 @@ pub fn init(log_filter: &str, format: LogFormat) -> Result<FilterHandle, Logging
             Box::new(move |filter| handle.reload(filter))
         }
     };
+
     Ok(FilterHandle { replace, filter: Mutex::new(log_filter.to_owned()) })
 }
 
@@ -228,6 +235,7 @@ mod tests {
             assert!(expanded.contains("openraft::replication=error"), "{expanded}");
             assert!(EnvFilter::try_new(&expanded).is_ok(), "{expanded}");
         }
+
         assert_eq!(
             directives("info,openraft=debug", OPENRAFT_SHUTDOWN_FILTER),
             "info,openraft=debug"
@@ -235,21 +243,22 @@ mod tests {
         assert_eq!(
             directives("info, openraft=debug ,", OPENRAFT_NOISE_FILTER),
             "info,openraft=debug",
-            "as people type it"
+            "whitespace and trailing commas are ignored"
         );
         assert_eq!(
             directives(" ", OPENRAFT_NOISE_FILTER),
             directives("info", OPENRAFT_NOISE_FILTER),
-            "nothing is not silence"
+            "an empty filter means the default"
         );
     }
 
     #[test]
     fn unknown_log_level_is_reported() {
         for silent in ["warning", "info,verbose", "ERR", "jeton_raft=warning", "debug,=x"] {
-            let error = problem(silent).unwrap_or_else(|| panic!("{silent} is taken"));
+            let error = problem(silent).unwrap_or_else(|| panic!("{silent} was accepted"));
             assert!(error.contains("error, warn, info"), "{silent}: {error}");
         }
+
         for good in ["", "info", "WARN", "off", "info, jeton_raft=debug", "jeton_raft", "h2::proto"]
         {
             assert_eq!(problem(good), None, "{good}");

@@ -9,10 +9,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Descriptors reserved for the log, base files, peers, calls to receivers, and excess connections.
 const RESERVED_DESCRIPTORS: usize = 384;
 
-/// Raises the soft limit to the hard one. Returns how many files may be open.
+/// Raises the soft limit on open files to the hard limit, and returns the resulting limit.
 pub(crate) fn raise_limit() -> usize {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    // If that isn't allowed, the old limit remains.
+    // Ignore a failure: the old limit then remains, and is returned below.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let current = getrlimit(Resource::Nofile).current;
     current.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
@@ -24,8 +24,8 @@ pub(crate) fn connections_max(wanted: usize, files: usize) -> usize {
     wanted.min(files.saturating_sub(RESERVED_DESCRIPTORS).max(files / 4)).max(1)
 }
 
-/// Returns how many connections are allowed beyond the limit, for probes and unauthenticated
-/// callers. The same number may additionally be closing.
+/// Returns how many connections are accepted beyond the limit, for health checks and
+/// unauthenticated callers. As many connections again may be in the process of closing.
 pub(crate) fn excess_connections_max(files: usize) -> usize {
     (files / 16).clamp(4, 64)
 }
@@ -40,6 +40,8 @@ mod tests {
         assert_eq!(connections_max(4_096, 1_024), 640);
         assert_eq!(connections_max(4_096, 256), 64);
         assert_eq!(connections_max(100, 1_024), 100);
+
+        // A quarter of the descriptors stays free, even with all excess and closing connections.
         for files in [128, 256, 512, 1_024, 1 << 20] {
             assert!(
                 connections_max(4_096, files) + 2 * excess_connections_max(files)

@@ -1,4 +1,4 @@
-//! Access tokens: revoked by `jti`, and checked by their claims.
+//! Tests revoking access tokens by `jti`, and checking them by their claims.
 
 use jeton_wire::pb::v1;
 use v1::access::Verdict;
@@ -24,15 +24,16 @@ fn client_claims() -> v1::AccessClaims {
 
 async fn check(rig: &Rig, tokens: Vec<v1::AccessClaims>) -> v1::CheckAccessResponse {
     let request = v1::CheckAccessRequest { tenant: TENANT.to_owned(), tokens, consistency: None };
-    rig.revocations().check_access(with_deadline(request)).await.expect("an answer").into_inner()
+    rig.revocations().check_access(with_deadline(request)).await.expect("a response").into_inner()
 }
 
+/// Returns for each token the basis on which it was denied, or `None` if it is active.
 fn denial_bases(response: v1::CheckAccessResponse) -> Vec<Option<Basis>> {
     let verdicts = response.answers.into_iter().map(|access| access.verdict.expect("a verdict"));
     verdicts
         .map(|verdict| match verdict {
             Verdict::Active(active) => {
-                assert!(active, "what is not active is denied");
+                assert!(active, "an inactive token must have the verdict `Denied`");
                 None
             }
             Verdict::Denied(denied) => Some(denied.basis()),
@@ -61,29 +62,36 @@ async fn batch_check_evaluates_each_access_token_separately() {
             family_claims.clone(),
         ]
     };
+
+    // At first, all five tokens are active.
     let response = check(&rig, tokens(0)).await;
-    let before = response.read.expect("a mark").position;
+    let before = response.read.expect("read metadata").position;
     assert_eq!(denial_bases(response), [None; 5]);
 
+    // Revoke the token "a" by its `jti`, and then all of Alice's logins.
     let denied = rig
         .revocations()
         .revoke_access_token(with_deadline(revoke_request("a", 20)))
         .await
-        .expect("an answer");
+        .expect("a response");
     let revoked = Outcome::Result(v1::RevocationResult::Revoked.into());
     assert_eq!(denied.into_inner().outcome, Some(revoked));
+
     let cut = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: name(21),
         subject: "alice".to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    rig.revocations().revoke_where(with_deadline(cut)).await.expect("an answer");
+    rig.revocations().revoke_where(with_deadline(cut)).await.expect("a response");
+
+    // Only the token "b" is still active. `Unspecified` stands for that here.
     let found = denial_bases(check(&rig, tokens(before)).await);
     let want = [Basis::Jti, Basis::Unspecified, Basis::Position, Basis::Iat, Basis::Family];
     let want = want.map(|basis| (basis != Basis::Unspecified).then_some(basis));
     assert_eq!(found, want);
-    // The maximum batch size.
+
+    // A batch of the maximum size is accepted.
     let many = denial_bases(check(&rig, vec![with_jti("a"); 256]).await);
     assert_eq!(many, vec![Some(Basis::Jti); 256]);
     rig.stop().await;
@@ -92,7 +100,7 @@ async fn batch_check_evaluates_each_access_token_separately() {
 #[tokio::test(flavor = "multi_thread")]
 async fn access_check_honors_the_consistency_level_and_reports_its_age() {
     let rig = Rig::start().await;
-    let position = check(&rig, vec![client_claims()]).await.read.expect("a mark").position;
+    let position = check(&rig, vec![client_claims()]).await.read.expect("read metadata").position;
     for level in [Level::BoundedMaxAgeMs(60_000), Level::AtLeastPosition(position)] {
         let request = v1::CheckAccessRequest {
             tenant: TENANT.to_owned(),
@@ -103,12 +111,14 @@ async fn access_check_honors_the_consistency_level_and_reports_its_age() {
             .revocations()
             .check_access(with_deadline(request))
             .await
-            .expect("an answer")
+            .expect("a response")
             .into_inner();
-        let read = response.read.expect("a mark");
+        let read = response.read.expect("read metadata");
         assert!(read.position >= position);
         assert!(read.age_ms.is_some_and(|age| age <= 60_000), "{read:?}");
     }
+
+    // An unknown tenant causes one refusal for the whole batch.
     let request = v1::CheckAccessRequest {
         tenant: "nobody".to_owned(),
         tokens: vec![client_claims()],
@@ -118,7 +128,7 @@ async fn access_check_honors_the_consistency_level_and_reports_its_age() {
         .revocations()
         .check_access(with_deadline(request))
         .await
-        .expect("an answer")
+        .expect("a response")
         .into_inner();
     let refusal = response.refusal.expect("there is no such tenant");
     assert_eq!((refusal.code(), response.answers.len()), (v1::refusal::Code::TenantUnknown, 0));

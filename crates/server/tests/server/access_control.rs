@@ -45,7 +45,7 @@ const CALLERS: &[(char, &[(admin::Role, &str)])] = &[
 /// A caller without credentials.
 const ANONYMOUS: char = '-';
 
-/// The callers that may call each method in [`TENANT`].
+/// For each method, the letters of the [`CALLERS`] that may call it in [`TENANT`].
 const METHOD_PERMISSIONS: &[(&str, &str)] = &[
     ("jeton.v1.TokenService.Rotate", "a"),
     ("jeton.v1.TokenService.CreateFamily", "a"),
@@ -62,7 +62,7 @@ const METHOD_PERMISSIONS: &[(&str, &str)] = &[
     ("jeton.v1.RevocationService.Suspend", "a"),
     ("jeton.v1.RevocationService.Resume", "a"),
     ("jeton.v1.RevocationService.RequireReauthentication", "a"),
-    // This method has no tenant.
+    // This method takes no tenant, so the authorization server of any tenant may call it.
     ("jeton.v1.RevocationService.WaitForAll", "ax"),
     ("jeton.v1.RevocationService.GetRevocation", "aus"),
     ("jeton.v1.RevocationService.TrackAccessToken", "a"),
@@ -142,7 +142,8 @@ const METHOD_PERMISSIONS: &[(&str, &str)] = &[
     ("jeton.admin.v1.AuditService.CheckAuditLines", "uo"),
 ];
 
-/// The callers that may access the other HTTP paths. The OAuth endpoints have their own clients.
+/// For each HTTP path outside the API methods, the letters of the [`CALLERS`] that may access it.
+/// The OAuth endpoints are omitted, because they authenticate OAuth clients instead.
 const PATH_PERMISSIONS: &[(&str, &str)] = &[
     ("/livez", "arubokxs-"),
     ("/readyz", "arubokxs-"),
@@ -167,6 +168,8 @@ impl SecuredServer {
             ..Default::default()
         };
         rig.tenants().create_tenant(with_deadline(other)).await.expect("another tenant");
+
+        // Create the identities while access control is still off, then restart with it on.
         let mut keys = BTreeMap::new();
         for (number, (letter, roles)) in (1..).zip(CALLERS) {
             let key = ApiKey::random(&SeededEntropy::new(number)).expect("a key");
@@ -183,11 +186,13 @@ impl SecuredServer {
                 grants: roles.iter().map(grant).collect(),
                 ..Default::default()
             };
+
             let set = admin::SetIdentityRequest { identity: Some(identity) };
             let mut access = AccessServiceClient::new(rig.channel.clone());
             access.set_identity(with_deadline(set)).await.expect("an identity");
             keys.insert(*letter, key);
         }
+
         let dir = rig.stop().await;
         let mut config = config(dir.path());
         config.access_control = true;
@@ -226,6 +231,7 @@ impl SecuredServer {
         let mut stream = TcpStream::connect(self.rig.addr).await.expect("a connection");
         let head = format!("GET {path} HTTP/1.1\r\nHost: node\r\n{key}\r\n");
         stream.write_all(head.as_bytes()).await.expect("sent");
+
         let mut status_line = [0; 12];
         stream.read_exact(&mut status_line).await.expect("an answer");
         let status_line = String::from_utf8_lossy(&status_line).into_owned();
@@ -244,10 +250,13 @@ impl SecuredServer {
             (line["event.action"].as_str().expect("a name").to_owned(), caller.unwrap_or(ANONYMOUS))
         });
         let mut written: Vec<(String, char)> = written.collect();
+
         refused.sort();
         written.sort();
         let mismatch = written.iter().zip(&refused).find(|(written, refused)| written != refused);
         assert_eq!((mismatch, written.len()), (None, refused.len()));
+
+        // Neither a key nor its hash may appear in the log.
         let text = std::fs::read_to_string(self.rig.dir.path().join("audit.jsonl")).expect("a log");
         for key in self.keys.values() {
             let hash = jeton_core::text::hex::encode(&key.hash().0);
@@ -283,9 +292,10 @@ async fn every_method_and_path_admits_only_permitted_roles() {
     let expected: BTreeMap<&str, &str> = METHOD_PERMISSIONS.iter().copied().collect();
     let mut visited = 0;
     let mut refused = Vec::new();
+
     for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
         let name = method.full_name().to_owned();
-        let permitted = expected.get(&*name).unwrap_or_else(|| panic!("{name} has no line here"));
+        let permitted = expected.get(&*name).unwrap_or_else(|| panic!("{name} is not listed"));
         visited += 1;
         for caller in all_callers() {
             let allowed = if method.is_client_streaming() || method.is_server_streaming() {
@@ -307,13 +317,15 @@ async fn every_method_and_path_admits_only_permitted_roles() {
                 );
                 !refused
             };
+
             assert_eq!(allowed, permitted.contains(caller), "{name} as {caller}");
             if !allowed {
                 refused.push((method.name().to_owned(), caller));
             }
         }
     }
-    assert_eq!(visited, METHOD_PERMISSIONS.len(), "a line here has no method");
+    assert_eq!(visited, METHOD_PERMISSIONS.len(), "the table lists a method that doesn't exist");
+
     for (path, permitted) in PATH_PERMISSIONS {
         for caller in all_callers() {
             let status = server.status(caller, path).await;
@@ -322,6 +334,7 @@ async fn every_method_and_path_admits_only_permitted_roles() {
                 permitted.contains(caller),
                 "{path} as {caller}"
             );
+
             if !permitted.contains(caller) {
                 // A watch that starts with a snapshot calls `SnapshotRevocations` first.
                 let method = if path.contains("snapshot=true") {
@@ -335,6 +348,7 @@ async fn every_method_and_path_admits_only_permitted_roles() {
             }
         }
     }
+
     // The OAuth endpoints authenticate OAuth clients, and reject API keys.
     for path in ["/oauth2/introspect", "/t/acme/oauth2/revoke"] {
         let header = server.header('a').expect("a key");
@@ -344,6 +358,7 @@ async fn every_method_and_path_admits_only_permitted_roles() {
         assert_eq!(response.json()["error"], "invalid_client", "{path}");
         refused.push((path.rsplit('/').next().expect("a path").to_owned(), 'a'));
     }
+
     server.assert_audited(refused).await;
     server.rig.stop().await;
 }
@@ -355,6 +370,7 @@ async fn support_role_can_revoke_only_by_subject() {
         let body = criteria.to_string();
         server.http('s', "POST", "/v1/RevocationService/RevokeWhere", &body).await
     };
+
     for dry in [true, false] {
         let one = revoke(json!({ "tenant": TENANT, "subject": "alice", "dryRun": dry })).await;
         assert_eq!(one.status, 200, "{one:?}");
@@ -372,6 +388,7 @@ async fn stream_status(server: &SecuredServer, caller: char, method: &str) -> Co
     let tenant = TENANT.to_owned();
     let code =
         |status: Result<(), Status>| status.map_or_else(|status| status.code(), |()| Code::Ok);
+
     match method {
         "Pipeline" => {
             let request = server.request_as(caller, tokio_stream::empty::<v1::PipelineRequest>());
@@ -418,18 +435,20 @@ async fn pipeline_codes(
     operations: &Value,
 ) -> BTreeMap<u64, Code> {
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("descriptors");
-    let message = pool.get_message_by_name("jeton.v1.PipelineRequest").expect("it is there");
+    let message = pool.get_message_by_name("jeton.v1.PipelineRequest").expect("a descriptor");
     let message = DynamicMessage::deserialize(message, json!({ "operations": operations }));
     let bytes = message.expect("operations").encode_to_vec();
     let message = v1::PipelineRequest::decode(&*bytes).expect("the same message");
+
     let request = server.request_as(caller, tokio_stream::iter([message]));
     let mut responses = PipelineServiceClient::new(server.rig.channel.clone())
         .pipeline(request)
         .await
-        .expect("every known caller may open one")
+        .expect("every known caller may open a pipeline")
         .into_inner();
+
     let mut codes = BTreeMap::new();
-    while let Some(response) = responses.message().await.expect("no end but the last") {
+    while let Some(response) = responses.message().await.expect("the pipeline doesn't fail") {
         for result in response.results {
             let code = match result.response {
                 Some(v1::operation_result::Response::Failure(failure)) => {
@@ -447,8 +466,9 @@ async fn pipeline_codes(
 async fn each_operation_in_a_pipeline_or_transaction_is_authorized_separately() {
     let server = SecuredServer::start().await;
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("descriptors");
+    // Returns the JSON name and the operation name of each case of a `oneof`.
     let fields = |message: &str, oneof: &str| -> Vec<(String, String)> {
-        let message = pool.get_message_by_name(message).expect("it is there");
+        let message = pool.get_message_by_name(message).expect("a descriptor");
         let oneof =
             message.oneofs().find(|candidate| candidate.name() == oneof).expect("its cases");
         let field = |field: prost_reflect::FieldDescriptor| {
@@ -457,8 +477,11 @@ async fn each_operation_in_a_pipeline_or_transaction_is_authorized_separately() 
         };
         oneof.fields().map(field).collect()
     };
+
     let operations = fields("jeton.v1.Operation", "request");
     assert!(operations.len() > 35, "{operations:?}");
+
+    // Build a batch with one operation of each type.
     let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
     let parent = format!("00-{trace}-00f067aa0ba902b7-01");
     let batch = (1_u64..).zip(&operations).map(|(tag, (field, _))| {
@@ -470,18 +493,21 @@ async fn each_operation_in_a_pipeline_or_transaction_is_authorized_separately() 
         Value::Object(operation)
     });
     let batch = Value::Array(batch.collect());
+
     // All operation types that a transaction may contain.
     let parts = fields("jeton.v1.TransactOperation", "operation");
     assert!(parts.len() > 10, "{parts:?}");
+
     for caller in all_callers().filter(|caller| *caller != ANONYMOUS) {
         let codes = pipeline_codes(&server, caller, &batch).await;
         assert_eq!(codes.len(), operations.len(), "{caller}: each was answered");
         for (tag, (_, name)) in (1..).zip(&operations) {
             let line =
                 METHOD_PERMISSIONS.iter().find(|(method, _)| method.ends_with(&format!(".{name}")));
-            let (_, permitted) = line.unwrap_or_else(|| panic!("{name} has no line here"));
+            let (_, permitted) = line.unwrap_or_else(|| panic!("{name} is not listed"));
             assert_eq!(!is_refusal(codes[&tag]), permitted.contains(caller), "{name} as {caller}");
         }
+
         for (part, name) in &parts {
             let transact = json!({ "tenant": TENANT, "then": [{ part: { "tenant": TENANT } }] });
             let operation = json!([{ "tag": "1", "deadlineMs": "5000", "transact": transact }]);
@@ -489,6 +515,8 @@ async fn each_operation_in_a_pipeline_or_transaction_is_authorized_separately() 
             assert_eq!(!is_refusal(code), caller == 'a', "{name} in a transaction as {caller}");
         }
     }
+
+    // The audit lines of refused operations carry the trace id.
     let traced = |line: &Value| is_refusal_line(&line) && line["trace.id"] == trace;
     audit::lines(&server.rig, |lines| lines.iter().any(traced)).await;
     server.rig.stop().await;
@@ -498,14 +526,17 @@ async fn each_operation_in_a_pipeline_or_transaction_is_authorized_separately() 
 async fn identity_removal_applies_immediately_even_to_open_streams() {
     let server = SecuredServer::start().await;
     let mut access = AccessServiceClient::new(server.rig.channel.clone());
+
+    // The resource server `r` opens a watch.
     let start =
         v1::watch_request::Request::Start(v1::WatchStart { tenant: TENANT.to_owned(), from: None });
     let (sender, receiver) = tokio::sync::mpsc::channel(8);
-    sender.send(v1::WatchRequest { request: Some(start) }).await.expect("room");
+    sender.send(v1::WatchRequest { request: Some(start) }).await.expect("sent");
     let request = server.request_as('r', tokio_stream::wrappers::ReceiverStream::new(receiver));
     let watching = WatchServiceClient::new(server.rig.channel.clone()).watch(request).await;
-    let mut watching = watching.expect("it may").into_inner();
-    watching.message().await.expect("it began");
+    let mut watching = watching.expect("the caller may watch").into_inner();
+    watching.message().await.expect("the watch has started");
+
     // Start calls whose bodies arrive only after the caller's identity is removed.
     let body = json!({ "tenant": TENANT }).to_string();
     let mut late = Vec::new();
@@ -525,24 +556,28 @@ async fn identity_removal_applies_immediately_even_to_open_streams() {
         late.push((path, body, call));
     }
 
+    // The operator removes the identity `r`.
     let all = server.request_as('o', admin::ListIdentitiesRequest {});
     let all = access.list_identities(all).await.expect("a list").into_inner().identities;
-    let known = all.iter().find(|identity| identity.name == "r").expect("it is there");
+    let known = all.iter().find(|identity| identity.name == "r").expect("the identity");
     assert!(known.keys[0].sha256.is_empty(), "hashes are not shown");
     let removal = admin::RemoveIdentityRequest { name: "r".to_owned(), version: known.version };
     access.remove_identity(server.request_as('o', removal)).await.expect("removed");
 
+    // New calls and the pending calls are refused.
     let caller = access.who_am_i(server.request_as('r', admin::WhoAmIRequest {})).await;
-    let failure = caller.expect_err("nobody is known by that key any more");
+    let failure = caller.expect_err("the key's identity was removed");
     assert_eq!(failure.code(), Code::Unauthenticated);
     assert!(failure.message().contains("no identity has this API key"), "{failure:?}");
+
     for (path, body, mut call) in late {
         call.write_all(body.as_bytes()).await.expect("sent");
         let mut response = [0; 12];
         call.read_exact(&mut response).await.expect("an answer");
         assert_eq!(&response, b"HTTP/1.1 401", "{path}");
     }
-    // The event that the watcher would receive next.
+
+    // Cause an event. The watch must fail instead of delivering it.
     let reauthenticate = v1::RequireReauthenticationRequest {
         tenant: TENANT.to_owned(),
         request: crate::rig::name(9),
@@ -551,7 +586,7 @@ async fn identity_removal_applies_immediately_even_to_open_streams() {
     };
     let reauthenticate = server.request_as('a', reauthenticate);
     server.rig.revocations().require_reauthentication(reauthenticate).await.expect("done");
-    let ended = watching.message().await.expect_err("it receives nothing more");
+    let ended = watching.message().await.expect_err("the watch must fail");
     assert_eq!(ended.code(), Code::Unauthenticated);
     server.rig.stop().await;
 }

@@ -29,7 +29,7 @@ enum Endpoint {
     GrpcPipeline,
     Json,
     JsonTransaction,
-    /// A method that is not a dispatched operation, so rate limits don't apply to it.
+    /// `EraseSubject`, which bypasses the dispatcher and is therefore not rate limited.
     Erasure,
     OAuthRevocation,
     GlobalRevocationByClient,
@@ -88,7 +88,8 @@ impl AdmissionOutcome {
     }
 }
 
-/// An identity and an OAuth client with equivalent permissions.
+/// A test caller. It has both an API key and an OAuth client with equivalent permissions, so that
+/// it can use every endpoint.
 struct Caller {
     name: &'static str,
     client: &'static str,
@@ -145,6 +146,7 @@ async fn start_node_with(seams: Seams, change: impl FnOnce(&mut Config)) -> (Rig
     let dir = tempfile::tempdir().expect("a directory");
     let plain = config(dir.path());
     let rig = crate::signals::start_in(dir, plain).await;
+
     for (caller, role) in [(Caller::allowed(), "AUTH_SERVER"), (Caller::forbidden(), "AUDITOR")] {
         let hash = encode_base64(&caller.key.hash().0);
         let grants = json!([{ "role": format!("ROLE_{role}"), "tenant": TENANT }]);
@@ -154,6 +156,7 @@ async fn start_node_with(seams: Seams, change: impl FnOnce(&mut Config)) -> (Rig
         let set = call(rig.addr, "/admin/v1/AccessService/SetIdentity", &body).await;
         assert_eq!(set.status, 200, "{}", set.body);
     }
+
     let body = json!({ "tenant": TENANT, "subject": "alice", "client": CLIENT, "mint": true });
     let created = call(rig.addr, "/v1/TokenService/CreateFamily", &body).await.json();
     let token = created["token"].as_str().expect("a token").to_owned();
@@ -163,6 +166,7 @@ async fn start_node_with(seams: Seams, change: impl FnOnce(&mut Config)) -> (Rig
     let created = call(rig.addr, "/v1/SessionService/CreateSession", &session).await.json();
     assert!(created["created"].is_object(), "{created}");
 
+    // Restart with the OAuth clients, an audit log and the test's own settings.
     let dir = rig.stop().await;
     let mut config = config(dir.path());
     let hash = hex::encode(&Sha256::digest("secret"));
@@ -172,6 +176,7 @@ async fn start_node_with(seams: Seams, change: impl FnOnce(&mut Config)) -> (Rig
     let clients = [client(CLIENT, "revoke = \"any\""), client("gateway", "introspect = \"any\"")];
     config.gateway_clients =
         Setting::from_text(&format!("[{}]", clients.join(", "))).expect("clients");
+
     config.audit_log = dir.path().join("audit.jsonl");
     change(&mut config);
     let app = App::build_with(seams, config).await.expect("a server");
@@ -194,6 +199,7 @@ async fn try_revoke(
     let by_key = format!("Bearer {}", caller.key.reveal());
     let by_secret =
         format!("Basic {}", encode_base64(format!("{}:secret", caller.client).as_bytes()));
+
     let post = async |path: &str, authorization: &str, content_type: &str, body: String| {
         let headers = [("authorization", authorization), ("content-type", content_type)];
         let response = request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
@@ -212,6 +218,7 @@ async fn try_revoke(
     let tenant = TENANT.to_owned();
     let name = v1::RequestName { id: bytes.to_vec().into(), age_ms: 0 };
     let family = json!({ "tenant": TENANT, "familyId": login.family });
+
     match endpoint {
         Endpoint::Grpc => {
             let request = Some(name);
@@ -290,10 +297,13 @@ async fn every_endpoint_audits_revocations_and_refused_callers() {
     let forbidden = Caller::forbidden();
     for (endpoint, action) in ENDPOINTS {
         let (rig, login) = start_node(|config| config.access_control = true).await;
+
+        // A caller without permission is refused, and the refusal is audited.
         let mut redis = forbidden.redis(&rig).await;
         let before = lines(&rig, |lines| lines.len() > 1).await.len();
         let outcome = try_revoke(&rig, endpoint, &forbidden, &login, &mut redis).await;
         assert_eq!(outcome, AdmissionOutcome::Forbidden, "{endpoint:?}");
+
         let refusal = lines(&rig, |lines| lines.len() > before).await.remove(before);
         let is_redis = matches!(endpoint, Endpoint::RedisFlush | Endpoint::RedisFlushBesideScript);
         // A Redis caller is anonymous after its failed `AUTH`, which the previous line records.
@@ -302,6 +312,7 @@ async fn every_endpoint_audits_revocations_and_refused_callers() {
         assert_eq!(refusal["source.ip"], "127.0.0.1", "{endpoint:?}");
         wait_for_audit_line(&rig, forbidden.name, |line| line["event.action"] == "redis").await;
 
+        // A permitted caller's revocation is audited, without the token.
         let mut redis = allowed.redis(&rig).await;
         assert_eq!(
             try_revoke(&rig, endpoint, &allowed, &login, &mut redis).await,
@@ -323,17 +334,23 @@ async fn every_endpoint_refuses_while_a_required_audit_log_fails() {
         config.audit_log_required = true;
     })
     .await;
+
+    // Every write to /dev/full fails. Wait until the node has noticed.
     let deadline = Instant::now() + TEST_TIMEOUT;
     while get(rig.addr, "/metrics").await.body.contains("audit_lines_total{result=\"lost\"} 0") {
         assert!(Instant::now() < deadline, "the first line was never lost");
     }
+
     let caller = Caller::allowed();
     let mut redis = caller.redis(&rig).await;
     assert_eq!(redis.execute(&["SET", "session", "alice"]).await, "OK");
+
     for (endpoint, _) in ENDPOINTS {
         let outcome = try_revoke(&rig, endpoint, &caller, &login, &mut redis).await;
         assert_eq!(outcome, AdmissionOutcome::AuditLogFails, "{endpoint:?}");
     }
+
+    // The refused calls had no effect.
     assert_eq!(redis.execute(&["GET", "session"]).await, "alice");
     let body = json!({ "tenant": TENANT, "client": CLIENT, "token": { "text": login.token } });
     let checked = call(rig.addr, "/v1/TokenService/Validate", &body).await.json();
@@ -341,7 +358,7 @@ async fn every_endpoint_refuses_while_a_required_audit_log_fails() {
     rig.stop().await;
 }
 
-/// A clock that simulates a machine suspend of the stored number of seconds.
+/// A clock that a test can advance by whole seconds, as if the machine had been suspended.
 #[derive(Default)]
 struct SuspendedClock(AtomicU64);
 
@@ -363,8 +380,11 @@ async fn every_endpoint_refuses_a_write_whose_deadline_passed_during_a_stall() {
     let stall = |seconds: u64| clock.0.fetch_add(seconds, Ordering::AcqRel);
     let caller = Caller::allowed();
     let mut redis = caller.redis(&rig).await;
+
+    // A stall that is shorter than the deadline doesn't affect a write.
     stall(1);
-    assert_eq!(redis.execute(&["SET", "session", "alice"]).await, "OK", "it has time left");
+    assert_eq!(redis.execute(&["SET", "session", "alice"]).await, "OK", "within the deadline");
+
     for (endpoint, _) in ENDPOINTS {
         stall(TEST_TIMEOUT.as_secs());
         assert_eq!(
@@ -373,11 +393,13 @@ async fn every_endpoint_refuses_a_write_whose_deadline_passed_during_a_stall() {
             "{endpoint:?}"
         );
     }
+
     stall(TEST_TIMEOUT.as_secs());
     let member = json!({ "nodeId": 9 });
     let removed = call(rig.addr, "/admin/v1/ClusterService/RemoveMember", &member).await;
     assert_eq!(AdmissionOutcome::from_error(&removed.body), AdmissionOutcome::DeadlineExceeded);
 
+    // Reads are still served, and show that the refused writes had no effect.
     let listed = call(rig.addr, "/admin/v1/TenantService/ListTenants", &json!({})).await;
     assert_eq!(listed.status, 200, "{}", listed.body);
     assert_eq!(redis.execute(&["GET", "session"]).await, "alice");
@@ -393,9 +415,11 @@ async fn every_endpoint_refuses_a_tenant_over_its_rate_limit() {
     let (rig, login) = start_node(|config| config.limits = limits).await;
     let caller = Caller::allowed();
     let mut redis = caller.redis(&rig).await;
+
     for (endpoint, _) in
         ENDPOINTS.into_iter().filter(|(endpoint, _)| *endpoint != Endpoint::Erasure)
     {
+        // Repeat the call until it exceeds the rate limit.
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             match try_revoke(&rig, endpoint, &caller, &login, &mut redis).await {
@@ -413,17 +437,20 @@ async fn every_endpoint_refuses_while_the_node_drains() {
     let (mut rig, login) = start_node(|config| config.drain_ms = 60_000).await;
     let caller = Caller::allowed();
     let mut redis = caller.redis(&rig).await;
-    // A read that waits for its deadline keeps the node draining.
+
+    // Start a read that blocks for a minute, so that the node can't finish draining.
     let message = v1::PipelineRequest { operations: vec![blocked_read(1, 60_000)] };
     let _waiting = rig.pipelines().pipeline(with_deadline(tokio_stream::iter([message]))).await;
     let deadline = Instant::now() + TEST_TIMEOUT;
     while !get(rig.addr, "/metrics").await.body.contains("\njeton_operations_outstanding 1\n") {
         assert!(Instant::now() < deadline, "the read never began");
     }
+
     rig.request_stop();
     while !get(rig.addr, "/readyz").await.body.contains("stop") {
         assert!(Instant::now() < deadline, "the node never began to drain");
     }
+
     for (endpoint, _) in ENDPOINTS {
         assert_eq!(
             try_revoke(&rig, endpoint, &caller, &login, &mut redis).await,
@@ -431,5 +458,5 @@ async fn every_endpoint_refuses_while_the_node_drains() {
             "{endpoint:?}"
         );
     }
-    assert!(!rig.status().await.ready, "operators still see why");
+    assert!(!rig.status().await.ready, "the status must report that the node is not ready");
 }

@@ -19,9 +19,9 @@ use crate::oauth::{
 use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config};
 use crate::signed::{Signer, write_jwks};
 
-/// The number of revocation methods that [`Fixture::end`] supports.
+/// The number of ways in which [`Fixture::end_login`] can revoke or suspend a login.
 const REVOCATION_METHODS: usize = 14;
-/// How many of the newest logins are ended and checked.
+/// How many of the newest logins are checked after each revocation.
 const RECENT_LOGINS: usize = 6;
 
 /// A login with one access token. Its ids are numeric, so claims can encode them as numbers.
@@ -74,14 +74,18 @@ impl Fixture {
         &self.logins[self.logins.len().saturating_sub(RECENT_LOGINS)..]
     }
 
+    /// Creates a random login. `parent` is the index of an earlier login whose family becomes the
+    /// parent of the new family.
     async fn log_in(&mut self, parent: Option<usize>) -> Result<(), Error> {
         let id = self.logins.len().to_string();
+        // Use only three values of each, so that one revocation affects several logins.
         let [mut subject, client, device] =
             [3, 3, 3].map(|limit| self.random_below(limit).to_string());
         let parent = parent.map(|index| &self.logins[index]);
         if let Some(parent) = parent {
             subject.clone_from(&parent.subject);
         }
+
         let session = NewSession::new(&id, &subject).device(&device);
         self.tenant.create_session(session, TEST_TIMEOUT).await?;
         let mut family = NewFamily::new(&subject, &client).session(&id).grant(&id);
@@ -89,6 +93,7 @@ impl Fixture {
         if let Some(parent) = parent {
             family = family.parent(parent.issued.family);
         }
+
         let mut login = Login {
             id,
             subject,
@@ -113,6 +118,7 @@ impl Fixture {
                 _ => json!(id.map(|digits| digits.parse::<u64>().expect("digits"))),
             }
         };
+
         let claims = login.claims();
         let mut members = json!({
             "jti": text_or_number(claims.jti),
@@ -124,11 +130,13 @@ impl Fixture {
             "jpos": text_or_number(Some(&login.issued.position.0.to_string())),
             "iat": login.issued_at.0 / 1_000,
         });
+        // The client may be named by either of two claims.
         members[["client_id", "azp"][self.random_below(2)]] = text_or_number(claims.client);
         self.signer.sign(members)
     }
 
-    /// Ends a login with the given method. Returns the target to resume if that was a suspension.
+    /// Revokes or suspends a login in the way that `method` selects. After a suspension, returns
+    /// the target that must be resumed.
     async fn end(&self, login: &Login, method: usize) -> Result<Option<Suspendable>, Error> {
         let tenant = &self.tenant;
         let revoke = async |cut| tenant.revoke_where(cut, TEST_TIMEOUT).await.map(|_| None);
@@ -136,6 +144,7 @@ impl Fixture {
             tenant.suspend(target.clone(), None, TEST_TIMEOUT).await.map(|_| Some(target))
         };
         let Login { id, subject, client, device, issued, .. } = login;
+
         match method {
             0 => revoke(Cut::of_subject(subject)).await,
             1 => revoke(Cut::of_client(client)).await,
@@ -163,12 +172,14 @@ impl Fixture {
         let checked =
             self.tenant.check_access(&claims, Consistency::Linearizable, TEST_TIMEOUT).await?;
         let view = self.fresh_view().await?;
+
         for (login, access) in self.recent().iter().zip(&checked.value) {
             let claims = login.claims();
             let is_active = *access == Access::Active;
             let introspected = post(&self.rig, INTROSPECT, API_AUTH, &login.form).await.json();
             assert_eq!(introspected["active"], is_active, "{step}: {claims:?} is {access:?}");
-            // A view needs these claims, because it has no rows of logins.
+
+            // A view can't look up a token's login, so the token must name its family and session.
             if login.has_family_claim && login.has_session_claim {
                 let admits = view.check_or_ask(&claims, TEST_TIMEOUT).await?.allows();
                 assert!(is_active || !admits, "{step}: a view admits {claims:?}, {access:?}");
@@ -199,6 +210,7 @@ async fn introspection_and_views_deny_tokens_that_check_access_denies() -> Resul
     let tenant = Client::connect(Config::new([rig.addr.to_string()])).await?.tenant(TENANT)?;
     let mut fixture =
         Fixture { rig, signer, tenant, random: SeededEntropy::new(0), logins: Vec::new() };
+
     let seeds = std::env::var("JETON_AGREEMENT_SEEDS");
     for seed in 0..seeds.map_or(2, |seeds| seeds.parse().expect("a number")) {
         fixture.random = SeededEntropy::new(seed);
@@ -206,9 +218,13 @@ async fn introspection_and_views_deny_tokens_that_check_access_denies() -> Resul
         let mut results = Vec::new();
         while !methods.is_empty() {
             let method = methods.swap_remove(fixture.random_below(methods.len()));
+
+            // Create two logins. In half of the cases, the second is a child of the first.
             let first = fixture.logins.len();
             fixture.log_in(None).await?;
             fixture.log_in((fixture.random_below(2) == 0).then_some(first)).await?;
+
+            // End the first login in two of three cases, and otherwise the second.
             let suspended =
                 fixture.end(&fixture.logins[first + fixture.random_below(3) / 2], method).await?;
             results.extend(fixture.compare(&format!("seed {seed}, way {method}")).await?);
@@ -216,8 +232,11 @@ async fn introspection_and_views_deny_tokens_that_check_access_denies() -> Resul
                 fixture.tenant.resume(target, TEST_TIMEOUT).await?;
             }
         }
+
+        // The run must have seen both active and denied tokens.
         assert!(results.contains(&true) && results.contains(&false), "seed {seed}");
     }
+
     drop(fixture.tenant);
     fixture.rig.stop().await;
     Ok(())

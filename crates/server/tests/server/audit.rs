@@ -21,13 +21,15 @@ pub async fn lines(rig: &Rig, is_complete: impl Fn(&[Value]) -> bool) -> Vec<Val
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let text = std::fs::read_to_string(&file).expect("a log");
+        // Ignore a last line that is still being written.
         let complete = text.rfind('\n').map_or("", |end| &text[..end]);
         let lines: Vec<Value> =
             complete.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
         if is_complete(&lines) {
             return lines;
         }
-        assert!(Instant::now() < deadline, "these are too few: {text}");
+
+        assert!(Instant::now() < deadline, "timed out waiting for audit lines: {text}");
         sleep(Duration::from_millis(10)).await;
     }
 }
@@ -41,7 +43,7 @@ async fn start_with_audit_log() -> Rig {
     rig
 }
 
-/// A caller may not choose its address: the node trusts only a configured proxy.
+/// `X-Forwarded-For` is honored only from a configured proxy, so a caller can't fake its address.
 #[tokio::test(flavor = "multi_thread")]
 async fn audit_line_records_the_address_behind_a_trusted_proxy() {
     for (proxies, expected_ip) in
@@ -52,11 +54,13 @@ async fn audit_line_records_the_address_behind_a_trusted_proxy() {
         config.audit_log = dir.path().join("audit.jsonl");
         config.trusted_proxies = proxies;
         let rig = Rig::start_with(dir, config).await;
+
         let headers = [("content-type", "application/json"), ("x-forwarded-for", "203.0.113.9")];
         let body = json!({ "tenant": "behind" }).to_string();
         let path = "/admin/v1/TenantService/CreateTenant";
         let response = request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
         assert_eq!(response.status, 200);
+
         let is_creation = |line: &Value| line["jeton.tenant"] == "behind";
         let entries = lines(&rig, |lines| lines.iter().any(is_creation)).await;
         let line = entries.into_iter().find(is_creation).expect("a line");
@@ -81,9 +85,10 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
     let expected = json!({ "tenant": TENANT, "requestId": "fa".repeat(16) });
     assert_eq!(
         creation["jeton.request"], expected,
-        "no field of bytes but the name of the request"
+        "the request id is the only bytes field that is logged"
     );
 
+    // A failed call is audited, too, with its trace id.
     let headers = [("content-type", "application/json")];
     let body = json!({ "tenant": "nobody", "settings": { "shadow": true } }).to_string();
     let path = "/admin/v1/TenantService/SetTenant";
@@ -92,6 +97,7 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
     let traced = [headers[0], ("traceparent", &*parent)];
     let response = request(rig.addr, "POST", path, &traced, body.as_bytes()).await;
     assert_ne!(response.status, 200);
+
     let entries = lines(&rig, |_| true).await;
     let failed = entries.last().expect("a line");
     assert_eq!(
@@ -101,14 +107,16 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
     assert_eq!(failed["jeton.request"]["settings"], json!({ "shadow": true }));
     assert_eq!((&failed["trace.id"], &creation["trace.id"]), (&json!(trace), &Value::Null));
 
+    // The credentials for a receiver are left out.
     let stream = json!({ "tenant": TENANT, "id": "rp", "poll": true });
     let body = json!({ "stream": stream, "authorization": "QmVhcmVyIHNlY3JldA==" }).to_string();
     let path = "/admin/v1/SignalService/SetStream";
     request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
     let entries = lines(&rig, |_| true).await;
     let set = entries.last().expect("a line");
-    assert_eq!(set["jeton.request"], json!({ "stream": stream }), "what a receiver is shown");
+    assert_eq!(set["jeton.request"], json!({ "stream": stream }), "no credentials are logged");
 
+    // A bulk revocation is audited with its reason and position.
     let revoke = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: Some(v1::RequestName { id: id(7), age_ms: 0 }),
@@ -117,13 +125,15 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
         ..Default::default()
     };
     rig.revocations().revoke_where(with_deadline(revoke)).await.expect("revoked");
+
     let is_revoked = |line: &Value| line["event.action"] == "RevokeWhere";
     let entries = lines(&rig, |lines| lines.iter().any(is_revoked)).await;
     let revoked = entries.iter().find(|line| is_revoked(line)).expect("a line");
     assert_eq!(revoked["jeton.request"]["reason"], "a \"stolen\" laptop");
     assert!(revoked["jeton.position"].is_string(), "{revoked}");
+
     let statuses = entries.iter().filter(|line| line["event.action"] == "GetStatus");
-    assert_eq!(statuses.count(), 0, "what everybody asks all the time is left out");
+    assert_eq!(statuses.count(), 0, "status requests are not audited");
     rig.stop().await;
 }
 
@@ -135,6 +145,7 @@ async fn full_audit_log_blocks_admin_calls_only_if_required() {
         config.audit_log = "/dev/full".into();
         config.audit_log_required = required;
         let rig = Rig::start_with(dir, config).await;
+
         let tenant = admin::CreateTenantRequest {
             tenant: TENANT.to_owned(),
             request_id: id(250),
@@ -142,12 +153,13 @@ async fn full_audit_log_blocks_admin_calls_only_if_required() {
         };
         let result = rig.tenants().create_tenant(with_deadline(tenant)).await;
         if required {
-            let status = result.expect_err("nothing may happen unseen");
+            let status = result.expect_err("a call that can't be audited is refused");
             assert_eq!(status.code(), Code::Unavailable);
             assert!(status.message().contains("audit log"), "{status}");
         } else {
             drop(result.expect("the log need not be written"))
         }
+
         let page = request(rig.addr, "GET", "/metrics", &[], b"").await.body;
         let lost = page.lines().find(|line| line.contains("audit_lines_total{result=\"lost\"}"));
         assert!(lost.is_some_and(|line| !line.ends_with(" 0")), "{lost:?}");
@@ -170,12 +182,14 @@ async fn call_is_audited_even_if_the_caller_disconnects() {
         let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         let mut stream = TcpStream::connect(rig.addr).await.expect("a connection");
         stream.write_all(request.as_bytes()).await.expect("sent");
+        // Disconnect after a varying delay, to interrupt the calls at different stages.
         sleep(Duration::from_millis(n % 7)).await;
     }
+
     let created = |line: &&Value| {
         line["event.action"] == "CreateTenant" && line["event.outcome"] == "success"
     };
-    // Some calls may still be in flight.
+    // Poll until each created tenant has an audit line, since some calls may still be in flight.
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let request = admin::ListTenantsRequest { page_size: 100, ..Default::default() };
@@ -187,7 +201,7 @@ async fn call_is_audited_even_if_the_caller_disconnects() {
         }
         assert!(
             Instant::now() < deadline,
-            "{} were made, and {logged} have lines",
+            "{} tenants exist, and {logged} have lines",
             listed.tenants.len()
         );
         sleep(Duration::from_millis(20)).await;
@@ -207,11 +221,13 @@ async fn wrong_client_secrets_are_throttled() {
     config.gateway_clients = Setting::from_text(&client).expect("a client");
     let rig = Rig::start_with(dir, config).await;
     rig.create_tenant().await;
+
     let headers = [("content-type", "application/x-www-form-urlencoded")];
     let guess = |n: usize| {
         let form = format!("token=x&client_id=web&client_secret=guess{n}");
         async move { request(rig.addr, "POST", "/oauth2/revoke", &headers, form.as_bytes()).await }
     };
+
     let started = Instant::now();
     let responses = futures::future::join_all((0..16).map(guess)).await;
     assert!(responses.iter().all(|response| response.json()["error"] == "invalid_client"));
@@ -232,18 +248,21 @@ async fn shutdown_flushes_a_burst_of_logouts_to_the_audit_log() {
             v1::RevokeFamilyRequest { tenant, request, family_id: id(1), ..Default::default() };
         operation(tag, v1::operation::Request::RevokeFamily(revoke))
     };
+
     let mut pipeline = Pipeline::open(&rig).await;
     let tags: Vec<u64> = (1..=LOGOUTS).collect();
     for tags in tags.chunks(250) {
         pipeline.send(tags.iter().copied().map(revoke).collect()).await;
         pipeline.responses(tags.len()).await;
     }
+
     let dir = rig.stop().await;
     let text = std::fs::read_to_string(dir.path().join("audit.jsonl")).expect("a log");
     let mut logged = 0;
     for line in text.lines().filter(|line| line.contains("RevokeFamily")) {
         let line: Value = serde_json::from_str(line).expect("JSON");
         assert!(line["source.ip"] == "127.0.0.1" && line["jeton.tenant"] == TENANT, "{line}");
+        // One line may summarize several calls.
         logged += line["jeton.count"].as_u64().unwrap_or(1);
     }
     assert_eq!(logged, LOGOUTS);

@@ -1,6 +1,6 @@
 //! Tests automatic backups.
 
-#![allow(clippy::disallowed_methods, reason = "a test writes what others have left there")]
+#![allow(clippy::disallowed_methods, reason = "these tests prepare real files")]
 
 use std::path::Path;
 
@@ -32,9 +32,11 @@ async fn wait_for_metric(rig: &Rig, metric: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_makes_a_backup_restores_it_as_a_trial_and_prunes_old_ones() {
+    // Start the node once to learn the cluster id, which backup names contain.
     let rig = Rig::start().await;
     let cluster = jeton_core::text::hex::encode(&rig.status().await.cluster_id);
     let dir = rig.stop().await;
+
     let folder = dir.path().join("backups");
     std::fs::create_dir_all(&folder).unwrap();
     let old = |year| format!("jeton-{cluster}-{year}0102T030405Z.backup");
@@ -57,11 +59,14 @@ async fn leader_makes_a_backup_restores_it_as_a_trial_and_prunes_old_ones() {
     let rig = Rig::start_with(dir, config).await;
     wait_for_metric(&rig, "jeton_backup_trial_time_seconds ").await;
     wait_for_metric(&rig, "jeton_backup_time_seconds ").await;
+
     let mut remaining = file_names(&folder);
     remaining.retain(|name| !others.contains(&&**name) && !ahead.contains(name));
     assert_eq!(remaining.len(), 2, "{remaining:?}");
-    assert_eq!(remaining[0], old(2022), "the newest of the old ones stays");
-    assert_eq!(file_names(&folder).len(), 6, "other files stay, and those of a wrong clock");
+    assert_eq!(remaining[0], old(2022), "the newest old backup is retained");
+    assert_eq!(file_names(&folder).len(), 6, "unrelated and future-dated files remain");
+
+    // The new backup can be decrypted with the passphrase, and contains the tenant.
     let passphrase = TypedPassphrase::parse(PASSPHRASE.as_bytes()).unwrap();
     let verified = passphrase
         .open(&offline::OperatorKeys::default(), |key| {
@@ -81,14 +86,16 @@ async fn backup_failure_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("file"), "").unwrap();
     let mut config = config(&dir.path().join("data"));
+    // The folder can't be created, because its parent is a file.
     config.backup_to = dir.path().join("file/backups").display().to_string();
     let rig = Rig::start_with(dir, config).await;
+
     let deadline = Instant::now() + TEST_TIMEOUT;
     let problem = loop {
         let problems = rig.status().await.problems;
         match problems.into_iter().find(|problem| problem.kind == "backup_failed") {
             Some(problem) => break problem,
-            None => assert!(Instant::now() < deadline, "it is reported in time"),
+            None => assert!(Instant::now() < deadline, "the failure was not reported"),
         }
         sleep(std::time::Duration::from_millis(20)).await;
     };
@@ -106,6 +113,7 @@ async fn hung_file_is_reported_without_blocking_the_node_or_later_backups() {
     config.backup_to = folder.display().to_string();
     config.backup_passphrase_file = pipe.clone();
     let rig = Rig::start_with(dir, config).await;
+
     // Opening the write end blocks until the node opens the pipe. Nothing is ever written.
     let open = move || std::fs::OpenOptions::new().write(true).open(&pipe).map(|file| (file, pipe));
     let (_writer, pipe) = tokio::task::spawn_blocking(open).await.unwrap().unwrap();
@@ -114,18 +122,24 @@ async fn hung_file_is_reported_without_blocking_the_node_or_later_backups() {
         tokio::time::advance(std::time::Duration::from_secs(seconds)).await;
         tokio::time::resume();
     };
+
+    // After 30 s, the blocked read is reported as a problem.
     advance(30).await;
     wait_for_metric(&rig, "jeton_problems{problem=\"backup_failed\",severity=\"warning\"} 1").await;
+
+    // Replace the pipe with a regular file, so that the next attempt can read it.
     std::fs::remove_file(&pipe).unwrap();
     std::fs::write(&pipe, PASSPHRASE).unwrap();
+
     // First the step times out, then the retry delay elapses.
     for seconds in [90, 60] {
         advance(seconds).await;
         assert_eq!(get(rig.addr, "/livez").await.status, 200);
     }
+
     let deadline = Instant::now() + TEST_TIMEOUT;
     while file_names(&folder).is_empty() {
-        assert!(Instant::now() < deadline, "the next backup begins");
+        assert!(Instant::now() < deadline, "no backup was started after the timeout");
         sleep(std::time::Duration::from_millis(20)).await;
     }
     rig.stop().await;

@@ -18,7 +18,7 @@ fn expect_failure(status: &Status, code: Code, reason: &str, expected: &str) {
     assert_eq!((status.code(), &*failure.reason), (code, reason), "{status:?}");
     assert!(
         status.message().contains(expected),
-        "{:?} does not say {expected:?}",
+        "{:?} does not contain {expected:?}",
         status.message()
     );
 }
@@ -43,7 +43,7 @@ async fn a_call_needs_a_deadline_that_has_not_passed() {
     let malformed = tokens
         .create_family(with_grpc_timeout(create_family_request(1), "soon"))
         .await
-        .expect_err("no timeout");
+        .expect_err("the timeout is malformed");
     expect_failure(
         &malformed,
         Code::InvalidArgument,
@@ -58,7 +58,7 @@ async fn a_call_needs_a_deadline_that_has_not_passed() {
     // None of the calls was executed.
     let lookup =
         v1::GetFamilyRequest { tenant: "acme".into(), family_id: id(1), ..Default::default() };
-    let lookup = tokens.get_family(with_deadline(lookup)).await.expect("an answer").into_inner();
+    let lookup = tokens.get_family(with_deadline(lookup)).await.expect("a response").into_inner();
     assert!(matches!(lookup.outcome, Some(v1::get_family_response::Outcome::Refusal(_))));
     rig.stop().await;
 }
@@ -67,7 +67,8 @@ async fn a_call_needs_a_deadline_that_has_not_passed() {
 async fn an_operation_in_a_pipeline_needs_a_deadline() {
     use tokio_stream::StreamExt as _;
     let rig = Rig::start().await;
-    // tonic's client won't send an expired unary call, so use a pipeline.
+
+    // This operation leaves `deadline_ms` at 0.
     let operation = v1::Operation {
         tag: 5,
         request: Some(v1::operation::Request::CreateFamily(create_family_request(1))),
@@ -76,7 +77,8 @@ async fn an_operation_in_a_pipeline_needs_a_deadline() {
     let message = v1::PipelineRequest { operations: vec![operation] };
     let stream = tokio_stream::iter([message]);
     let mut responses = rig.pipelines().pipeline(stream).await.expect("a stream").into_inner();
-    let response = responses.next().await.expect("an answer").expect("no failure of the stream");
+
+    let response = responses.next().await.expect("a response").expect("no failure of the stream");
     let Some(v1::operation_result::Response::Failure(failure)) =
         response.results[0].response.clone()
     else {
@@ -101,10 +103,11 @@ async fn invalid_fields_are_named_in_the_error() {
         ("request", "missing", |r| r.request = None),
         ("secret_digest", "exactly 16", |r| r.secret_digest = vec![0; 32].into()),
     ];
+
     for (field, expected, corrupt) in table {
         let mut request = create_family_request(1);
         corrupt(&mut request);
-        let status = tokens.create_family(with_deadline(request)).await.expect_err("it was spoilt");
+        let status = tokens.create_family(with_deadline(request)).await.expect_err("invalid field");
         expect_failure(&status, Code::InvalidArgument, "INVALID_REQUEST", expected);
         assert_eq!(Failure::from(&status).violations[0].field, field);
     }
@@ -126,6 +129,7 @@ async fn invalid_utf8_is_refused_as_invalid_argument() {
     let path = PathAndQuery::from_static("/jeton.v1.TokenService/CreateFamily");
     let codec = tonic_prost::ProstCodec::<RawCreateFamilyRequest, v1::CreateFamilyResponse>::new();
     let request = with_deadline(RawCreateFamilyRequest { tenant: vec![0xff, 0xfe] });
+
     let status = grpc.unary(request, path, codec).await.expect_err("not UTF-8");
     expect_failure(
         &status,
@@ -145,6 +149,8 @@ async fn a_message_beyond_the_limit_is_refused_before_it_is_read() {
     let status = rig.tokens().create_family(with_deadline(request)).await.expect_err("too large");
     assert_eq!(status.code(), Code::OutOfRange, "{status:?}");
     assert!(status.message().contains("4194304"), "{status:?}");
+
+    // The node still serves valid requests.
     rig.family(1).await;
     rig.stop().await;
 }
@@ -156,6 +162,7 @@ async fn a_call_to_an_unknown_service_is_refused() {
     grpc.ready().await.expect("a connection");
     let path = PathAndQuery::from_static("/jeton.v9.Oracle/Ask");
     let codec = tonic_prost::ProstCodec::<RawCreateFamilyRequest, RawCreateFamilyRequest>::new();
+
     let result =
         grpc.unary(with_deadline(RawCreateFamilyRequest { tenant: Vec::new() }), path, codec).await;
     let status = result.expect_err("no such service");
@@ -175,6 +182,8 @@ async fn garbage_bytes_close_only_their_own_connection() {
         let ended = timeout(TEST_TIMEOUT, raw.read_to_end(&mut response)).await;
         assert!(ended.is_ok(), "the connection was left open");
     }
+
+    // The node still serves other connections.
     rig.family(1).await;
     rig.stop().await;
 }

@@ -20,7 +20,7 @@ fn error_chain(error: &StartError) -> String {
 async fn expect_start_error(config: jeton_server::Config) -> StartError {
     match App::build(config).await {
         Err(error) => error,
-        Ok(_) => panic!("it started"),
+        Ok(_) => panic!("the server started unexpectedly"),
     }
 }
 
@@ -28,6 +28,7 @@ async fn expect_start_error(config: jeton_server::Config) -> StartError {
 async fn port_in_use_error_names_the_setting() {
     let taken = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let addr = taken.local_addr().expect("its address");
+
     for key in ["client_listen", "peer_listen"] {
         let dir = tempfile::tempdir().expect("a directory");
         let mut config = config(dir.path());
@@ -35,14 +36,16 @@ async fn port_in_use_error_names_the_setting() {
             "client_listen" => config.client_listen = addr,
             _ => config.peer_listen = addr,
         }
+
         let error = expect_start_error(config).await;
         let message = error_chain(&error);
         assert!(matches!(error, StartError::PortInUse { .. }), "{message}");
         assert!(message.contains(&addr.to_string()) && message.contains(key), "{message}");
         assert!(message.contains("choose another port"), "{message}");
         assert_eq!(error.exit_code(), 75);
+
         let empty = dir.path().read_dir().expect("the directory").next().is_none();
-        assert!(empty, "nothing was opened");
+        assert!(empty, "the data directory must be untouched");
     }
 }
 
@@ -72,6 +75,7 @@ async fn a_bad_setting_is_reported_before_anything_is_opened() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.heartbeat_ms = Some(1);
+
     let error = expect_start_error(config).await;
     assert!(matches!(error, StartError::Config(ConfigError::Invalid { .. })));
     assert!(error_chain(&error).contains("heartbeat_ms is 1"), "{}", error_chain(&error));

@@ -22,6 +22,7 @@ async fn log_in(rig: &Rig, subject: &str, client: &str) -> Value {
     call_ok(rig, "/v1/TokenService/CreateFamily", login).await["token"].take()
 }
 
+/// Returns the string `field` of each item in a JSON array.
 fn column(list: &Value, field: &str) -> Vec<String> {
     let items = list.as_array().expect("a list").iter();
     items.map(|item| item[field].as_str().expect("a text").to_owned()).collect()
@@ -36,6 +37,8 @@ async fn logins_are_listed_newest_first_and_subjects_are_found_by_prefix() {
     for (name, client) in names.iter().zip(["web", "tv", "mobile"].iter().cycle()) {
         log_in(&rig, name, client).await;
     }
+
+    // Read all pages of the listing.
     let mut listed = Vec::new();
     let mut token = json!("");
     while listed.is_empty() || token != "" {
@@ -47,6 +50,7 @@ async fn logins_are_listed_newest_first_and_subjects_are_found_by_prefix() {
     names.reverse();
     assert_eq!(listed, names);
 
+    // The search ignores case, and also finds a subject that has only a session.
     call_ok(
         &rig,
         "/v1/SessionService/CreateSession",
@@ -63,11 +67,15 @@ async fn logins_are_listed_newest_first_and_subjects_are_found_by_prefix() {
 async fn theft_event_names_its_subject_until_erasure() {
     let rig = Rig::start().await;
     let token = log_in(&rig, "alice", "app").await;
+
+    // There is no grace, so presenting the token a second time counts as theft.
     for ip in ["198.51.100.1", "203.0.113.7"] {
         let request =
             json!({ "client": "app", "token": { "text": token }, "origin": { "ip": ip } });
         call_ok(&rig, "/v1/TokenService/Rotate", request).await;
     }
+
+    // The events survive a restart.
     let rig = Rig::start_in(rig.stop().await).await;
     let thefts = json!({ "kind": "EVENT_KIND_THEFT" });
     let alice = json!({ "subject": "alice" });
@@ -78,6 +86,7 @@ async fn theft_event_names_its_subject_until_erasure() {
     assert_eq!(column(&timeline["events"], "kind"), kinds);
     assert_eq!(column(&timeline["events"], "ip"), ["", "198.51.100.1", "203.0.113.7"]);
 
+    // After the erasure, the theft is still listed, but without its subject.
     assert_eq!(
         call_ok(&rig, "/v1/SubjectService/EraseSubject", alice.clone()).await["nextPageToken"],
         ""
@@ -97,10 +106,12 @@ async fn listings_show_revocation_causes_and_no_duplicate_events() {
     for criteria in [json!({ "subject": "eve", "reason": "left" }), json!({ "ip": "10.0.0.0/8" })] {
         call_ok(&rig, "/v1/RevocationService/RevokeWhere", criteria).await;
     }
+
     let logins = browse(&rig, "ListLogins", json!({ "kind": "LOGIN_KIND_FAMILY" })).await;
     let states = ["LOGIN_STATE_REVOKED", "LOGIN_STATE_SUSPENDED", "LOGIN_STATE_ACTIVE"];
     assert_eq!(column(&logins["items"], "state"), states);
     assert_eq!(logins["items"][0]["cause"], "The user was logged out everywhere");
+
     let ended = browse(&rig, "ListEvents", json!({ "kind": "EVENT_KIND_REVOCATION" })).await;
     assert_eq!(column(&ended["events"], "ip"), ["10.0.0.0/8", ""]);
     assert_eq!(column(&ended["events"], "reason"), ["", "left"]);
@@ -119,6 +130,8 @@ async fn clients_of_a_deleted_tenant_do_not_fall_back_to_another_tenant() {
     };
     assert_eq!(create("default").await, 200);
     let token = log_in(&rig, "alice", "web").await;
+
+    // Deleting a tenant must be confirmed with `forever`.
     let delete = "/admin/v1/TenantService/DeleteTenant";
     assert_eq!(call(rig.addr, delete, &json!({ "tenant": TENANT })).await.status, 400);
     call_ok(&rig, delete, json!({ "forever": true })).await;
@@ -126,9 +139,12 @@ async fn clients_of_a_deleted_tenant_do_not_fall_back_to_another_tenant() {
     let request = json!({ "client": "web", "token": { "text": token } });
     let rotated = call_ok(&rig, "/v1/TokenService/Rotate", request).await;
     assert_eq!(rotated["refusal"]["code"], "CODE_TENANT_UNKNOWN");
+
     let mut redis = Redis::connect(&rig).await;
     redis.execute(&["AUTH", TENANT, "any"]).await;
     assert!(redis.execute(&["SET", "a", "1"]).await.contains("there is no tenant acme"));
+
+    // The name of a deleted tenant can't be reused.
     assert_eq!(create(TENANT).await, 400);
     rig.stop().await;
 }

@@ -7,7 +7,8 @@ use jeton_wire::pb::v1;
 
 use crate::rig::{Rig, config, rotated, with_deadline};
 
-/// Returns a list of free peer addresses for each of three nodes, with the node's own first.
+/// Picks three free peer addresses. Returns one list of them for each node, in which that node's
+/// own address comes first.
 pub fn peers() -> [Vec<String>; 3] {
     let peers = [(); 3].map(|()| free_address().expect("a free port").to_string());
     [0, 1, 2].map(|first| (0..3).map(|offset| peers[(first + offset) % 3].clone()).collect())
@@ -47,24 +48,29 @@ async fn token_can_be_created_rotated_and_validated_on_different_nodes() {
     }
     let follower_a = followers[0];
     let follower_b = followers[1];
+
     // The second follower may not have the tenant, key or family yet, and must catch up.
     follower_a.create_tenant().await;
     let first = follower_b.family(1).await;
     let response =
-        follower_a.tokens().rotate(with_deadline(first.rotate(10))).await.expect("an answer");
+        follower_a.tokens().rotate(with_deadline(first.rotate(10))).await.expect("a response");
     let second = first.next(&rotated(response.into_inner()));
+
+    // Every node accepts the successor, and replays the rotation with the same result.
     for rig in &rigs {
         let validated =
-            rig.tokens().validate(with_deadline(second.validate())).await.expect("an answer");
+            rig.tokens().validate(with_deadline(second.validate())).await.expect("a response");
         let outcome = validated.into_inner().outcome;
         assert!(matches!(outcome, Some(v1::validate_response::Outcome::Active(_))), "{outcome:?}");
-        let retry = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("an answer");
+
+        let retry = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("a response");
         let outcome = retry.into_inner().outcome;
         let Some(v1::rotate_response::Outcome::Replayed(replayed)) = outcome else {
             panic!("not replayed: {outcome:?}")
         };
         assert_eq!(replayed.token.map(|t| t.mac), Some(second.token.mac.clone()));
     }
+
     for rig in rigs {
         rig.stop().await;
     }

@@ -14,7 +14,7 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 fn error(layers: &Layers) -> String {
-    layers.load().expect_err("it is wrong").to_string()
+    layers.load().expect_err("the configuration is invalid").to_string()
 }
 
 #[test]
@@ -30,22 +30,25 @@ fn the_default_file_documents_every_key_and_loads_as_the_defaults() {
 
 #[test]
 fn timers_follow_the_timing_preset_unless_overridden() {
-    // Copying the default file must not pin the timers.
+    // The default file has the timers commented out, so changing `timing` in a copy takes effect.
     let text = Config::default_file();
     for line in ["\n# heartbeat_ms = 80\n", "\n# election_min_ms = 250\n"] {
         assert!(text.contains(line), "{text}");
     }
     let regions = text.replace("timing = \"local\"", "timing = \"regions\"");
-    assert_eq!(file(&regions).load().expect("good").heartbeat_ms, None);
+    assert_eq!(file(&regions).load().expect("valid settings").heartbeat_ms, None);
+
     // The error names the conflicting setting and the origin of the other value.
     let message = error(&file("timing = \"regions\"\nelection_max_ms = 400"));
     assert!(
         message.contains("election_max_ms is 400: it must be above election_min_ms"),
         "{message}"
     );
-    assert!(message.contains("1350 (as timing = \"regions\" has it)"), "{message}");
+    assert!(message.contains("1350 (from timing = \"regions\")"), "{message}");
+
     let message = error(&file("heartbeat_ms = 100"));
-    assert!(message.contains("election_min_ms is 250 (as timing = \"local\" has it)"), "{message}");
+    assert!(message.contains("election_min_ms is 250 (from timing = \"local\")"), "{message}");
+
     let message = error(&file("timing = \"moon\""));
     assert!(message.contains("must be \"local\" or \"regions\""), "{message}");
 }
@@ -61,7 +64,8 @@ fn environment_overrides_the_file_and_flags_override_both() {
         ("PATH", "/bin"),
     ]);
     layers.flags = pairs(&[("drain-ms", "3"), ("data_dir", "/tmp/x")]);
-    let config = layers.load().expect("good");
+
+    let config = layers.load().expect("valid settings");
     assert_eq!((config.drain_ms, config.heartbeat_ms), (3, Some(30)));
     assert_eq!(config.join, ["a:1", "b:2"]);
     assert_eq!(config.log_format, LogFormat::Json);
@@ -115,6 +119,7 @@ fn type_errors_state_the_expected_type() {
             "{text}: {message}"
         );
     }
+
     let environment = pairs(&[("JETON_DRAIN_MS", "1s")]);
     let message = error(&Layers { environment, ..Layers::default() });
     assert!(message.contains("the environment variable JETON_DRAIN_MS"), "{message}");
@@ -122,7 +127,7 @@ fn type_errors_state_the_expected_type() {
 
 #[test]
 fn an_error_in_the_toml_names_its_line() {
-    let error = file("drain_ms = = 3").load().expect_err("no TOML");
+    let error = file("drain_ms = = 3").load().expect_err("invalid TOML");
     assert!(matches!(error, ConfigError::Syntax { .. }));
     let cause = std::error::Error::source(&error).expect("a cause").to_string();
     assert!(cause.contains("line 1"), "{cause}");
@@ -180,10 +185,12 @@ fn values_out_of_bounds_are_all_reported_at_once() {
             "does not name this node, 127.0.0.1:7402",
         ),
     ];
+
     for (text, expected) in table {
         let message = error(&file(text));
         assert!(message.contains(expected), "{text}: {message}");
     }
+
     let message = error(&file("heartbeat_ms = 1\ndrain_ms = 700000"));
     assert!(message.contains("heartbeat_ms") && message.contains("drain_ms"), "{message}");
 }
@@ -196,7 +203,7 @@ fn valid_three_node_configuration_is_accepted() {
                 client_advertise = \"n1:7401\"\n\
                 peer_listen = \"[::]:7402\"\n\
                 peer_advertise = \"n1:7402\"\n";
-    let config = file(text).load().expect("good");
+    let config = file(text).load().expect("valid settings");
     assert_eq!(config.bootstrap_expect, 3);
 }
 
@@ -204,12 +211,12 @@ fn valid_three_node_configuration_is_accepted() {
 fn join_accepts_one_dns_name_for_all_nodes() {
     for name in ["jeton:7402", "dns+srv://_peer._tcp.jeton"] {
         let text = format!("bootstrap_expect = 3\njoin = [\"{name}\"]\n");
-        assert_eq!(file(&text).load().expect("good").join, [name]);
+        assert_eq!(file(&text).load().expect("valid settings").join, [name]);
     }
 }
 
-/// Nodes that belong to a cluster may restart at any address: the flags of the first start don't
-/// matter then.
+/// A node that already belongs to a cluster may restart at a new address, which `join` need not
+/// list.
 #[test]
 fn join_list_must_include_this_node_only_on_first_start() {
     let dir = tempfile::tempdir().unwrap();
@@ -218,6 +225,8 @@ fn join_list_must_include_this_node_only_on_first_start() {
         dir.path().display().to_string()
     );
     assert!(error(&file(&text)).contains("does not name this node"));
+
+    // `STAMP` marks the data directory of an existing member.
     std::fs::create_dir(dir.path().join("STAMP")).unwrap();
-    file(&text).load().expect("it has its place");
+    file(&text).load().expect("an existing member need not be in `join`");
 }

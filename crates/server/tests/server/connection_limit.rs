@@ -1,4 +1,4 @@
-//! Tests that a node at its connection limit still serves probes.
+//! Tests that a node at its connection limit still serves health checks, metrics and its status.
 
 use std::time::Duration;
 
@@ -38,29 +38,35 @@ async fn idle_client(rig: &Rig) -> TcpStream {
 async fn node_at_its_connection_limit_stays_ready_and_reports_the_problem() {
     let rig = start_server(2).await;
     let idle = idle_client(&rig).await;
-    // The newest excess connections are served, however many there are.
+
+    // Open many connections beyond the limit. A health check on a newer connection is still served.
     let more = join_all((0..100).map(|_| TcpStream::connect(rig.addr))).await;
     for path in ["/livez", "/readyz"] {
         let response = timeout(TEST_TIMEOUT / 10, get(rig.addr, path)).await.expect("at once");
         assert_eq!((response.status, response.body.as_str()), (200, "ok\n"), "{path}");
     }
+
     let page = get(rig.addr, "/metrics").await.body;
     let full = "jeton_problems{problem=\"connections_exhausted\",severity=\"warning\"} 1";
     for line in ["jeton_ready 1", full] {
         assert!(page.lines().any(|l| l == line), "{line} is not in\n{page}");
     }
+
+    // A gRPC connection beyond the limit can request health and status, but nothing else.
     let late = rig.connect().await;
     let health =
         HealthClient::new(late.clone()).check(with_deadline(HealthCheckRequest::default())).await;
-    health.expect("load balancers are answered, too");
+    health.expect("health checks are served beyond the limit");
     let mut cluster = ClusterServiceClient::new(late.clone());
     let status = cluster.get_status(with_deadline(admin::GetStatusRequest {})).await;
-    assert!(status.expect("and operators").into_inner().ready);
+    assert!(status.expect("the status is served beyond the limit").into_inner().ready);
+
     let request = with_grpc_timeout(admin::ListTenantsRequest::default(), "300m");
     let refused = TenantServiceClient::new(late).list_tenants(request).await;
-    let refused = Failure::from(&refused.expect_err("there is no room for others"));
+    let refused = Failure::from(&refused.expect_err("other calls are refused"));
     assert_eq!((refused.code, &*refused.reason), (Code::ResourceExhausted, "OVERLOADED"));
     assert!(refused.not_executed && refused.message.contains("connections_max"), "{refused}");
+
     drop((idle, more));
     rig.stop().await;
 }
@@ -74,14 +80,17 @@ async fn waiting_connection_gets_the_next_free_slot() {
         tokio::spawn(
             async move { call(addr, "/admin/v1/TenantService/ListTenants", &json!({})).await },
         );
+
     let excess = "jeton_client_connections_over_limit 2";
     let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     // The two excess connections are the waiting call and the metrics request.
     while !get(addr, "/metrics").await.body.lines().any(|line| line == excess) {
-        assert!(tokio::time::Instant::now() < deadline, "it never came");
+        assert!(tokio::time::Instant::now() < deadline, "the waiting call was never counted");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert!(!pending.is_finished());
+
+    // Closing the idle connection frees a slot for the waiting call.
     drop(idle);
     let response = timeout(TEST_TIMEOUT, pending).await.expect("in time").expect("no panic");
     assert_eq!(response.status, 200, "{response:?}");

@@ -33,6 +33,8 @@ impl EventSource {
             "GET {PATH}?{query} HTTP/1.1\r\nHost: node\r\nAccept: text/event-stream\r\n{last}\r\n"
         );
         stream.write_all(head.as_bytes()).await.expect("sent");
+
+        // Read the response headers, up to the empty line.
         let mut stream = BufReader::new(stream);
         let mut lines = Vec::new();
         while lines.last().is_none_or(|line: &String| !line.trim().is_empty()) {
@@ -43,6 +45,7 @@ impl EventSource {
                 .expect("a line");
             lines.push(line.to_ascii_lowercase());
         }
+
         assert!(lines[0].contains(" 200 "), "{lines:?}");
         // Without `x-accel-buffering`, nginx buffers the events.
         for header in
@@ -53,13 +56,15 @@ impl EventSource {
         Self { stream, text: String::new() }
     }
 
-    /// Reads the next block, which may be a comment. Returns `None` at the end of the stream.
+    /// Reads up to the next empty line, which ends an event or a comment. Returns `None` at the end
+    /// of the stream.
     async fn block(&mut self) -> Option<String> {
         loop {
             if let Some(offset) = self.text.find("\n\n") {
                 let rest = self.text.split_off(offset + 2);
                 return Some(std::mem::replace(&mut self.text, rest));
             }
+
             // Chunked encoding: a length line, the data, and a CRLF.
             let mut length = String::new();
             self.stream.read_line(&mut length).await.expect("a length");
@@ -115,7 +120,7 @@ async fn revoke_subject(rig: &Rig, subject: &str, number: u8) -> u64 {
         subject: subject.to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    let response = rig.revocations().revoke_where(with_deadline(cut)).await.expect("an answer");
+    let response = rig.revocations().revoke_where(with_deadline(cut)).await.expect("a response");
     response.into_inner().position
 }
 
@@ -132,23 +137,29 @@ async fn reconnecting_client_resumes_after_its_last_event_id() {
     let mut source = EventSource::open(&rig, "tenant=acme", None).await;
     let started = source.next().await;
     assert_eq!(started.event, "started");
+
     let first = revoke_subject(&rig, "alice", 20).await;
     let alice = source.next_skipping_fresh().await;
     assert_cutoff(&alice, "alice", first);
-    // The node sends `fresh` events unprompted. Their ids are valid cursors, too.
+
+    // The node periodically sends a `fresh` event with its position. Its id is a cursor, too.
     let fresh = source.next().await;
     assert_eq!(fresh.event, "fresh");
     let position: u64 = fresh.data["position"].as_str().expect("text").parse().expect("a number");
     assert!(position >= first && fresh.id.is_some());
     let age_ms = fresh.data["ageMs"].as_str().expect("text").parse::<u64>();
-    assert!(age_ms.is_ok(), "how old that knowledge was: {fresh:?}");
+    assert!(age_ms.is_ok(), "the event must report its age: {fresh:?}");
+
+    // Bob is revoked while no client is connected.
     drop(source);
     let second = revoke_subject(&rig, "bob", 21).await;
 
     let mut resumed =
         EventSource::open(&rig, "tenant=acme&snapshot=true", alice.id.as_deref()).await;
-    assert_eq!(resumed.next().await.event, "started", "no snapshot: it knows where it was");
+    assert_eq!(resumed.next().await.event, "started", "a resumed stream has no snapshot");
     assert_cutoff(&resumed.next_skipping_fresh().await, "bob", second);
+
+    // The cursor can also be passed in the URL.
     let from = format!("tenant=acme&from={}", started.id.expect("an id"));
     let mut third = EventSource::open(&rig, &from, None).await;
     assert_eq!(third.next().await.event, "started");
@@ -164,13 +175,15 @@ async fn stream_reaches_the_position_of_an_earlier_read() {
     let rig = Rig::start().await;
     let mut source = EventSource::open(&rig, "tenant=acme", None).await;
     let revoked = revoke_subject(&rig, "alice", 20).await;
+
     let body = json!({ "tenant": TENANT, "tokens": [{ "subject": "bob", "client": "web" }] });
     let response = call(rig.addr, "/v1/RevocationService/CheckAccess", &body).await;
     assert_eq!(response.status, 200, "{response:?}");
     let response: Value = serde_json::from_str(&response.body).expect("JSON");
     let text = response["read"]["position"].as_str().expect("a position");
     let read = text.parse::<u64>().expect("a number");
-    assert!(read >= revoked, "what was acknowledged before is at or before it");
+    assert!(read >= revoked, "the read must cover the acknowledged revocation");
+
     let mut positions = Vec::new();
     loop {
         let event = source.next().await;
@@ -181,7 +194,7 @@ async fn stream_reaches_the_position_of_an_earlier_read() {
             break;
         }
     }
-    assert!(positions.contains(&revoked), "the stream was there before: {positions:?}");
+    assert!(positions.contains(&revoked), "the stream skipped the revocation: {positions:?}");
     rig.stop().await;
 }
 
@@ -192,15 +205,18 @@ async fn stream_can_start_with_a_snapshot() {
     for number in 0..130_u8 {
         positions.push(revoke_subject(&rig, &format!("subject {number}"), number + 10).await);
     }
+
     let mut source = EventSource::open(&rig, "tenant=acme&snapshot=true", None).await;
     assert_eq!(source.next().await.event, "snapshot");
     for (number, position) in positions.iter().enumerate() {
         let event = source.next().await;
         assert_cutoff(&event, &format!("subject {number}"), *position);
-        assert_eq!(event.id, None, "nobody can go on in the middle of it");
+        assert_eq!(event.id, None, "a snapshot can't be resumed halfway");
     }
     let complete = source.next().await;
     assert_eq!(complete.event, "complete");
+
+    // Later revocations follow the snapshot, and a client can resume from its end.
     let next = revoke_subject(&rig, "later", 200).await;
     assert_cutoff(&source.next_skipping_fresh().await, "later", next);
     let mut resumed =
@@ -215,6 +231,8 @@ async fn unusable_cursor_gets_a_compacted_event_that_clears_the_id() {
     let rig = Rig::start().await;
     let mut source = EventSource::open(&rig, "tenant=acme", None).await;
     let id = source.next().await.id.expect("an id");
+
+    // Derive two unusable cursors from a valid one: a day old, and from another cluster.
     let mut parts = id.split('.').map(str::to_owned);
     let mut part = || parts.next().expect("three parts");
     let cluster = part();
@@ -223,13 +241,16 @@ async fn unusable_cursor_gets_a_compacted_event_that_clears_the_id() {
     let long_ago = timestamp.parse::<u64>().expect("a number") - 24 * 60 * 60 * 1_000;
     let old = format!("{cluster}.{position}.{long_ago}");
     let other_cluster = format!("{}.{position}.{timestamp}", "09".repeat(16));
+
     for (cursor, reason) in [(old, "COMPACTED"), (other_cluster, "WRONG_CLUSTER")] {
         let mut source = EventSource::open(&rig, "tenant=acme&snapshot=true", Some(&cursor)).await;
         let event = source.next().await;
         assert_eq!((event.event.as_str(), event.id.as_deref()), ("compacted", Some("")));
         assert_eq!(event.data["reason"], reason);
-        assert_eq!(source.try_next().await, None, "and that is the end");
+        assert_eq!(source.try_next().await, None, "the stream must end");
     }
+
+    // An invalid query gets an HTTP error, which doesn't quote the query.
     for (query, status) in [
         ("", 400),
         ("tenant=acme&tenant=acme", 400),
@@ -242,6 +263,7 @@ async fn unusable_cursor_gets_a_compacted_event_that_clears_the_id() {
         assert_eq!(response.status, status, "{query}: {response:?}");
         assert!(!response.body.contains("secret"), "{response:?}");
     }
+
     let response = request(rig.addr, "POST", PATH, &[], b"").await;
     assert_eq!(
         (response.status, response.header("allow")),
@@ -256,14 +278,17 @@ async fn stale_cursor_in_the_url_is_reported_once() {
     let rig = Rig::start().await;
     let position = revoke_subject(&rig, "alice", 20).await;
     let query = format!("tenant=acme&from={}.1.1", "09".repeat(16));
+
     let mut source = EventSource::open(&rig, &query, None).await;
     assert_eq!(source.next().await.event, "compacted");
-    assert_eq!(source.next().await.event, "snapshot", "what it has missed, at once");
+    assert_eq!(source.next().await.event, "snapshot", "a snapshot must follow");
     assert_cutoff(&source.next().await, "alice", position);
     let complete = source.next().await;
     assert_eq!(complete.event, "complete");
+
+    // A browser reconnects with the same URL, and adds `Last-Event-ID`.
     let mut resumed = EventSource::open(&rig, &query, complete.id.as_deref()).await;
-    assert_eq!(resumed.next().await.event, "started", "as a browser comes back");
+    assert_eq!(resumed.next().await.event, "started", "the header overrides the URL");
     rig.stop().await;
 }
 
@@ -271,14 +296,18 @@ async fn stale_cursor_in_the_url_is_reported_once() {
 async fn temporary_failure_is_sent_as_an_end_event() {
     let mut rigs = crate::clusters::start_cluster_with(|config| config).await;
     rigs[0].create_tenant().await;
+
+    // Stop two of the three nodes, so that the cluster loses its quorum.
     let last = rigs.pop().expect("three nodes");
     for rig in rigs {
         rig.stop().await;
     }
+
     let mut source = EventSource::open(&last, "tenant=acme&snapshot=true", None).await;
     let end = source.next().await;
     assert_eq!(end.event, "end", "{end:?}");
     assert_eq!(source.try_next().await, None);
+
     let plain = get(last.addr, &format!("{PATH}?tenant=acme&snapshot=true")).await;
     assert!([503, 504].contains(&plain.status), "other clients get a status: {plain:?}");
     last.stop().await;

@@ -12,7 +12,8 @@ use crate::reference::operations::{self as reference, COMMAND, FOLDER, Operation
 use crate::rig::Rig;
 use crate::web::call;
 
-/// Name suffixes of the fields that vary between runs, with their placeholders.
+/// Name suffixes of the fields that vary between runs, with their placeholders. Some omit the first
+/// letter, so that "osition" matches both `position` and `createdPosition`.
 const VOLATILE_FIELDS: &[(&str, &str)] = &[
     ("osition", "position"),
     ("fence", "fence"),
@@ -50,6 +51,7 @@ fn generated_pages_are_up_to_date() {
         let written = std::fs::read_to_string(folder.join(name)).unwrap_or_default();
         assert!(written == *page, "docs/reference/operations/{name} is out of date: {COMMAND}");
     }
+
     for entry in std::fs::read_dir(&folder).expect("a folder") {
         let name = entry.expect("an entry").file_name().to_string_lossy().into_owned();
         assert!(pages.contains_key(&name), "{name} documents a removed operation: {COMMAND}");
@@ -60,7 +62,7 @@ fn generated_pages_are_up_to_date() {
 #[test]
 fn transcripts_show_every_reply_of_every_operation() {
     let path = root().join("crates/core/tests/shown.txt");
-    let shown = std::fs::read_to_string(path).expect("a list that transcripts make");
+    let shown = std::fs::read_to_string(path).expect("the transcript tests write this file");
     let differences = reference::coverage::differences(&shown);
     assert!(differences.is_empty(), "\n{}\n", differences.join("\n"));
 }
@@ -68,7 +70,7 @@ fn transcripts_show_every_reply_of_every_operation() {
 #[test]
 fn pages_list_replies_in_order_of_precedence() {
     let path = root().join("crates/core/tests/order.txt");
-    let order = std::fs::read_to_string(path).expect("a list that ladders make");
+    let order = std::fs::read_to_string(path).expect("the precedence tests write this file");
     let misplaced = reference::coverage::order_mismatches(&order);
     assert!(misplaced.is_empty(), "\n{}\n", misplaced.join("\n"));
 }
@@ -84,6 +86,7 @@ fn referenced_transcripts_guides_and_operations_exist() {
             let path = root().join(format!("crates/core/tests/transcripts/{transcript}.txt"));
             assert!(path.exists(), "{name}: there is no transcript {transcript:?}");
         }
+
         let page = entry.guide.split('#').next().unwrap_or_default();
         let guide = std::fs::read_to_string(root().join("docs/reference").join(page));
         let guide = guide.unwrap_or_else(|error| panic!("{name}: {page}: {error}"));
@@ -95,6 +98,7 @@ fn referenced_transcripts_guides_and_operations_exist() {
             });
             assert!(found, "{name}: {page} has no section {anchor}");
         }
+
         for before in &entry.after {
             assert!(known.contains(before), "{name}: there is no operation {before}");
         }
@@ -112,6 +116,7 @@ fn functions() -> BTreeSet<String> {
                 folders.push(path);
                 continue;
             }
+
             let text = std::fs::read_to_string(&path).expect("source is text");
             let mut type_name = "";
             for line in text.lines() {
@@ -149,7 +154,7 @@ struct ExampleRunner {
     rig: Rig,
     operations: BTreeMap<String, Operation>,
     tenants: u32,
-    /// The cluster's clock.
+    /// The cluster's time when the current example began, in Unix milliseconds.
     now: u64,
 }
 
@@ -164,18 +169,21 @@ impl ExampleRunner {
             let created = call(self.rig.addr, "/admin/v1/TenantService/CreateTenant", &create);
             assert_eq!(created.await.status, 200, "{create}");
         }
+
         let mut order = Vec::new();
         self.execution_order(name, &mut order);
         let mut responses = BTreeMap::new();
         let mut status = 0;
         for step in order {
-            let path = self.operations[&step].path.clone().expect("no stream");
+            let path = self.operations[&step].path.clone().expect("a unary operation");
             let request = self.build_request(&step, &tenant, &responses);
             let response = call(self.rig.addr, &path, &request).await;
             assert!(step == name || response.status == 200, "before {name}: {response:?}");
             status = response.status;
             responses.insert(step, response.json());
         }
+
+        // The documented response uses the tenant name "acme".
         let text = responses[name].to_string().replace(tenant.trim_matches('"'), "acme");
         let mut body = serde_json::from_str(&text).expect("JSON");
         let entry = self.operations[name].entry.as_ref().expect("an entry");
@@ -203,9 +211,10 @@ impl ExampleRunner {
     ) -> Value {
         let entry = self.operations[name].entry.as_ref().expect("an entry");
         let mut text = entry.request.replace("\"acme\"", tenant);
-        // Tenants can't share an issuer.
+        // Give each tenant its own issuer, because issuers must be unique.
         text = text.replace("acme.example", &format!("{}.example", tenant.trim_matches('"')));
         text = text.replace("<a minute from now>", &(self.now + 60_000).to_string());
+
         while let Some((before, rest)) = text.split_once('<') {
             let (inside, after) = rest.split_once('>').expect("a bracket that closes");
             let (member, operation) = inside.split_once(" of ").expect("<member of operation>");
@@ -213,6 +222,7 @@ impl ExampleRunner {
             let known = known.unwrap_or_else(|| panic!("{name}: {operation} answered no {member}"));
             text = format!("{before}{known}{after}");
         }
+
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{name}: {error}: {text}"))
     }
 }
@@ -234,10 +244,12 @@ fn find(value: &Value, member: &str) -> Option<String> {
 fn normalize(value: &mut Value, volatile: &[String]) {
     match value {
         Value::Object(members) => {
-            // These counters are updated only periodically.
+            // Remove the counters that are updated in the background, since their values depend on
+            // timing.
             for counted in ["logins", "activeLogins", "activeSessions", "samples"] {
                 members.remove(counted);
             }
+
             for (name, inner) in members {
                 let common = VOLATILE_FIELDS.iter().find(|(end, _)| name.ends_with(end));
                 let placeholder = match (common, volatile.contains(name)) {
@@ -245,17 +257,21 @@ fn normalize(value: &mut Value, volatile: &[String]) {
                     (None, true) => name.as_str(),
                     (None, false) => "",
                 };
+
+                // Treat all fields of a node's report as varying between runs.
                 if name == "report" {
                     let known = inner.as_object().into_iter().flat_map(|report| report.keys());
                     let known: Vec<_> = known.cloned().collect();
                     normalize(inner, &known);
                     continue;
                 }
+
                 let is_scalar = inner.is_string() || inner.is_number() || inner.is_null();
                 let is_empty = inner.as_str() == Some("") || inner.is_null();
                 if placeholder.is_empty() || !is_scalar || is_empty {
                     normalize(inner, volatile);
-                    // Each example before this one has left a tenant.
+                    // Each earlier example has created a tenant. Merge the entries that are now
+                    // identical.
                     if let ("tenants", Value::Array(all)) = (name.as_str(), inner) {
                         all.dedup();
                     }
@@ -270,7 +286,7 @@ fn normalize(value: &mut Value, volatile: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[allow(clippy::disallowed_methods)] // a tool of the test writes its files without seams
+#[allow(clippy::disallowed_methods)] // this test writes real files
 async fn every_example_gets_its_documented_response() {
     let operations = reference::operations()
         .into_iter()
@@ -280,6 +296,7 @@ async fn every_example_gets_its_documented_response() {
     let write = std::env::var("JETON_EXAMPLES").is_ok_and(|mode| mode == "write");
     let unary = runner.operations.iter().filter(|(_, operation)| operation.path.is_some());
     let names: Vec<String> = unary.map(|(name, _)| name.clone()).collect();
+
     let mut faults = Vec::new();
     for name in names {
         let response = serde_json::to_string_pretty(&runner.run(&name).await).expect("JSON") + "\n";
@@ -291,6 +308,7 @@ async fn every_example_gets_its_documented_response() {
         }
     }
     runner.rig.stop().await;
+
     assert!(
         faults.is_empty(),
         "{}\nThese are not the answers that {FOLDER}/answers holds. If they are right:\n  \

@@ -20,7 +20,7 @@ use crate::oauth::{API_AUTH, INTROSPECT, post, with_clients};
 use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config, id, name, with_deadline};
 use crate::signed::{Signer, write_jwks};
 
-/// The number of 32 KiB entries that exceeds the log's remaining capacity.
+/// Writing this many 32 KiB entries uses up the space that the log has already allocated.
 const ENTRIES_TO_FILL_LOG: u8 = 100;
 
 fn key(number: u64) -> ApiKey {
@@ -83,6 +83,8 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
         });
         join_all(starting).await
     };
+
+    // Create the operator's identity without access control, then restart with access control.
     let operator = key(1);
     let server = key(2);
     let rigs = start(false, None).await;
@@ -92,6 +94,7 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
     join_all(rigs.into_iter().map(Rig::stop)).await;
     let rigs = start(true, Some(&operator)).await;
 
+    // Fill the disk of a follower, and write until it can't append to its log.
     let status = rigs[0].status().await;
     let (full, other) = if status.leader_id == status.node_id { (1, 0) } else { (0, 1) };
     let set = identity("writer", &key(3), admin::Role::AuthServer);
@@ -102,12 +105,13 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
         let put = records
             .put_record(with_key(&key(3), large_record(number)))
             .await
-            .expect("an answer")
+            .expect("a response")
             .into_inner();
         assert_eq!(put.refusal, None);
     }
 
-    // The full member gets no new entries, so it asks the leader for the caller's identity.
+    // Create another identity. The member with the full disk can't apply it, and must ask the
+    // leader.
     let set = identity("server", &server, admin::Role::AuthServer);
     let set =
         access(&rigs[other]).set_identity(with_key(&operator, set)).await.expect("an identity");
@@ -118,6 +122,8 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
         assert!(Instant::now() < deadline, "{error}");
         sleep(std::time::Duration::from_millis(50)).await;
     }
+
+    // Reads on that member return the latest data.
     let tenant = admin::GetTenantRequest { tenant: TENANT.to_owned() };
     let mut tenants = TenantServiceClient::new(rigs[full].channel.clone());
     tenants.get_tenant(with_key(&server, tenant.clone())).await.expect("the tenant's settings");
@@ -129,27 +135,30 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
     };
     let mut records = RecordServiceClient::new(rigs[full].channel.clone());
     let record =
-        records.get_record(with_key(&server, read.clone())).await.expect("an answer").into_inner();
+        records.get_record(with_key(&server, read.clone())).await.expect("a response").into_inner();
     let Some(v1::get_record_response::Outcome::Record(record)) = record.outcome else {
-        panic!("it is not there: {record:?}")
+        panic!("the record is missing: {record:?}")
     };
     assert_eq!(record.value[..], [ENTRIES_TO_FILL_LOG - 1; 32 << 10]);
+
     // Token expiry is evaluated against the cluster clock.
     let token = format!("token={}", signer.sign(json!({})));
     assert_eq!(post(&rigs[full], INTROSPECT, API_AUTH, &token).await.json()["active"], true);
     let expired = format!("token={}", signer.sign(json!({ "iat": 1_000_000, "exp": 1_000_600 })));
     assert_eq!(post(&rigs[full], INTROSPECT, API_AUTH, &expired).await.json()["active"], false);
 
-    // The full member rejects a removed identity immediately.
+    // The member with the full disk rejects a removed identity immediately.
     let removal = admin::RemoveIdentityRequest { name: "server".to_owned(), version };
     access(&rigs[other]).remove_identity(with_key(&operator, removal)).await.expect("removed");
-    let refused = records.get_record(with_key(&server, read)).await.expect_err("it was removed");
+    let refused = records.get_record(with_key(&server, read)).await.expect_err("a removed key");
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
-    let refused = tenants.get_tenant(with_key(&server, tenant)).await.expect_err("it was removed");
+    let refused = tenants.get_tenant(with_key(&server, tenant)).await.expect_err("a removed key");
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
-    assert_eq!(who_am_i(&rigs[full], &operator).await.expect("it is still known"), "operator");
+    assert_eq!(who_am_i(&rigs[full], &operator).await.expect("a valid key"), "operator");
+
     let applied = rigs[full].status().await.applied_index;
-    assert!(applied < before, "it kept up, so nothing was shown here: {applied}, {before}");
+    assert!(applied < before, "the member never lagged: {applied}, {before}");
+
     disks[full].limit(None);
     join_all(rigs.into_iter().map(Rig::stop)).await;
 }

@@ -25,11 +25,12 @@ async fn start(change: impl FnOnce(&mut Config)) -> Rig {
     start_in(dir, config).await
 }
 
-/// Signs user "7" in, and requests a logout. Returns the status after checking that it matches the
-/// effect.
+/// Creates a session for the subject "7", requests a logout of `user`, and returns the HTTP status.
+/// Asserts that the session was revoked if and only if the status is 204.
 async fn log_out(rig: &Rig, authorization: &str, user: Value) -> u16 {
     let new = json!({ "tenant": "acme", "session": unique_id(), "subject": "7" });
     call_ok(rig, "/v1/SessionService/CreateSession", new).await;
+
     let response = send_authorized(
         rig,
         authorization,
@@ -38,6 +39,7 @@ async fn log_out(rig: &Rig, authorization: &str, user: Value) -> u16 {
         &json!({ "sub_id": user }),
     )
     .await;
+
     let request = json!({ "tenant": "acme", "subject": "7" });
     let remaining = call_ok(rig, "/v1/SessionService/ListSessions", request).await;
     assert_eq!(remaining["page"]["sessions"] == json!([]), response.status == 204, "{response:?}");
@@ -65,6 +67,7 @@ async fn bearer_key_needs_the_role_even_without_access_control() {
     let role = admin::Grant { role: admin::Role::AuthServer.into(), tenant: "acme".to_owned() };
     let web = create_api_identity(&rig, "web", 1, vec![role]).await;
     let mail = create_api_identity(&rig, "mail", 2, Vec::new()).await;
+
     let user = json!({ "format": "opaque", "id": "7" });
     let keys = [("made-up", 401), ("jkey_made-up", 401), (mail.reveal(), 403), (web.reveal(), 204)];
     for (key, status) in keys {
@@ -83,6 +86,8 @@ async fn logout_is_idempotent_and_succeeds_without_sessions() {
             204
         );
     }
+
+    // An unknown tenant, unlike an unknown user, gets 404.
     let role = admin::Grant { role: admin::Role::AuthServer.into(), tenant: String::new() };
     let key = format!("Bearer {}", create_api_identity(&rig, "web", 1, vec![role]).await.reveal());
     let misspelt = GLOBAL_REVOCATION_PATH.replace("acme", "acne");
@@ -96,6 +101,7 @@ async fn single_provider_needs_no_setting_and_logs_out_only_its_own_users() {
     let (keys, _keys_dir) = write_jwks(&[&okta], None);
     let apps = ["okta", "second-app"].map(|id| signing_client(id, &keys[0].file));
     let rig = start(|config| config.gateway_clients.extend(apps)).await;
+
     assert_eq!(
         log_out(&rig, &bearer_jwt(&okta, "okta", OKTA), subject_identifier(OTHER)).await,
         404
@@ -103,7 +109,7 @@ async fn single_provider_needs_no_setting_and_logs_out_only_its_own_users() {
     assert_eq!(
         log_out(&rig, OPS_AUTH, subject_identifier(OTHER)).await,
         403,
-        "it may be a second provider"
+        "this caller is not the tenant's only provider"
     );
     assert_eq!(
         log_out(&rig, &bearer_jwt(&okta, "okta", OKTA), subject_identifier(OKTA)).await,
@@ -112,11 +118,12 @@ async fn single_provider_needs_no_setting_and_logs_out_only_its_own_users() {
     assert_eq!(log_out(&rig, OPS_AUTH, subject_identifier(ISSUER)).await, 204);
     rig.stop().await;
 
+    // Without the Okta clients, the client `ops` is the tenant's only provider.
     let rig = start(|_| {}).await;
     assert_eq!(
         log_out(&rig, OPS_AUTH, subject_identifier(OKTA)).await,
         204,
-        "the only one, with a secret"
+        "the only provider may name any issuer"
     );
     rig.stop().await;
 }
@@ -126,6 +133,8 @@ async fn subject_issuers_selects_between_two_providers() {
     let [okta, other] = ["1", "2"].map(|id| Signer::new(id, Algorithm::ES256));
     let files = [&okta, &other].map(|signer| write_jwks(&[signer], None));
     let trusted = SubjectIssuer { tenant: "acme".to_owned(), issuer: OKTA.to_owned() };
+
+    // Without the setting, both providers are refused. With it, only Okta's user is logged out.
     for (setting, statuses) in [(Vec::new(), [403, 403]), (vec![trusted], [404, 204])] {
         let rig = start(|config| {
             config.gateway_clients.push(signing_client("okta", &files[0].0[0].file));
@@ -133,6 +142,7 @@ async fn subject_issuers_selects_between_two_providers() {
             config.subject_issuers = setting;
         })
         .await;
+
         let other_status =
             log_out(&rig, &bearer_jwt(&other, "other", OTHER), subject_identifier(OTHER)).await;
         let okta_status =

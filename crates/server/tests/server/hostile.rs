@@ -10,7 +10,7 @@ use crate::rig::{Rig, TEST_TIMEOUT};
 use crate::web::get;
 
 const REQUEST_COUNT: u32 = 400;
-/// How long to wait for a response before closing. Responses take far less.
+/// How long the test waits for a response before it closes its side of the connection.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The valid requests that the test corrupts.
@@ -65,6 +65,7 @@ async fn node_survives_corrupted_requests() {
     let rig = Rig::start().await;
     let mut rng = Lcg(7);
     let mut answered = 0;
+
     for number in 0..REQUEST_COUNT {
         let bytes = corrupt(VALID_REQUESTS[number as usize % VALID_REQUESTS.len()], &mut rng);
         let mut stream = TcpStream::connect(rig.addr).await.expect("a connection");
@@ -79,6 +80,7 @@ async fn node_survives_corrupted_requests() {
             let _ = stream.read_to_end(&mut response).await;
             response
         };
+
         let response = timeout(TEST_TIMEOUT, exchange).await.expect("the connection ends");
         let request_text = || String::from_utf8_lossy(&bytes).into_owned();
         if let Some(status) = response.strip_prefix(b"HTTP/1.1 ") {
@@ -86,10 +88,13 @@ async fn node_survives_corrupted_requests() {
             assert!(!status.starts_with(b"500"), "{:?}", (request_text(), response));
         }
     }
+
     assert!(
         answered > REQUEST_COUNT / 2,
-        "only {answered} were answered: too damaged to test anything"
+        "only {answered} requests got a response: the corruption is too severe"
     );
+
+    // The node still serves valid requests.
     assert_eq!(get(rig.addr, "/livez").await.status, 200);
     rig.family(1).await;
     rig.stop().await;

@@ -39,10 +39,11 @@ async fn json_and_grpc_return_the_same_family() {
         family_id: vec![1; 16].into(),
         ..Default::default()
     };
-    let grpc = rig.tokens().get_family(with_deadline(grpc)).await.expect("an answer").into_inner();
+    let grpc = rig.tokens().get_family(with_deadline(grpc)).await.expect("a response").into_inner();
     let Some(v1::get_family_response::Outcome::Family(family)) = grpc.outcome else {
         panic!("no family: {grpc:?}")
     };
+
     let json_family = &response.json()["family"];
     assert_eq!(json_family["familyId"], FAMILY_ID);
     assert_eq!(
@@ -50,7 +51,7 @@ async fn json_and_grpc_return_the_same_family() {
         (&json!("alice"), &json!(CLIENT))
     );
     assert_eq!(json_family["createdPosition"], family.created_position.to_string(), "a string");
-    assert_eq!(json_family["generation"], "0", "what is 0 is not left out");
+    assert_eq!(json_family["generation"], "0", "default values are included");
     assert_eq!(json_family["payload"], "b3BhcXVl", "bytes are base64");
     rig.stop().await;
 }
@@ -62,16 +63,17 @@ async fn refusals_return_200_and_failures_return_problem_details() {
     assert_eq!(unknown.status, 200, "{unknown:?}");
     assert_eq!(unknown.json()["refusal"]["code"], "CODE_NOT_FOUND");
 
+    // A violation names the field in the spelling that the request used.
     let short = json!({ "tenant": TENANT, "familyId": "AQE=" });
     let short = call(rig.addr, GET_FAMILY, &short).await;
     assert_problem(&short, 400, "INVALID_REQUEST", "exactly 16");
     let violation = &short.json()["violations"][0];
-    assert_eq!(violation["field"], "familyId", "as it was sent");
-    assert!(short.json()["detail"].as_str().expect("words").contains("familyId"));
+    assert_eq!(violation["field"], "familyId", "the request's spelling");
+    assert!(short.json()["detail"].as_str().expect("a message").contains("familyId"));
     assert_eq!(short.json()["notExecuted"], true);
     let short = json!({ "tenant": TENANT, "family_id": "AQE=" });
     let short = call(rig.addr, GET_FAMILY, &short).await;
-    assert_eq!(short.json()["violations"][0]["field"], "family_id", "as it was sent");
+    assert_eq!(short.json()["violations"][0]["field"], "family_id", "the request's spelling");
 
     let tenant = json!({ "tenant": "nobody" });
     let missing = call(rig.addr, "/admin/v1/TenantService/GetTenant", &tenant).await;
@@ -90,9 +92,11 @@ async fn revocation_over_json_is_visible_over_grpc() {
     assert_eq!(first.status, 200, "{first:?}");
     let position = first.json()["position"].clone();
     assert!(position.as_str().is_some_and(|text| text.parse::<u64>().is_ok_and(|p| p > 0)));
+
     let retry = call(rig.addr, REVOKE_WHERE, &revoke).await;
     assert_eq!(retry.json()["position"], position, "a retry changes nothing");
-    let rotated = rig.tokens().rotate(with_deadline(holder.rotate(2))).await.expect("an answer");
+
+    let rotated = rig.tokens().rotate(with_deadline(holder.rotate(2))).await.expect("a response");
     let refusal = crate::rig::refused(rotated.into_inner());
     assert_eq!(refusal.code, i32::from(v1::refusal::Code::Revoked));
     rig.stop().await;
@@ -107,13 +111,15 @@ async fn empty_criterion_revokes_nothing() {
     let refused = call(rig.addr, REVOKE_WHERE, &unset).await;
     assert_problem(&refused, 400, "INVALID_REQUEST", "subject");
     assert_eq!(refused.json()["violations"][0]["field"], "subject");
+
     let validated =
-        rig.tokens().validate(with_deadline(holder.validate())).await.expect("an answer");
+        rig.tokens().validate(with_deadline(holder.validate())).await.expect("a response");
     let is_active =
         matches!(validated.into_inner().outcome, Some(v1::validate_response::Outcome::Active(_)));
-    assert!(is_active, "nobody was logged out");
+    assert!(is_active, "the refused request must not revoke the family");
 
-    // Protobuf JSON printers that emit default values produce this form.
+    // A request that spells out every default value is accepted, because some protobuf JSON
+    // printers produce that form.
     let printed = json!({
         "tenant": TENANT, "request": request, "subject": "", "client": CLIENT, "device": "",
         "wholeTenant": false, "reason": "", "session": "", "region": "", "ip": "",
@@ -136,9 +142,12 @@ async fn request_id_is_optional_and_idempotency_key_deduplicates_calls() {
         assert_eq!(response.status, 200, "{response:?}");
         response.json()
     };
+
     let first = position(None, &revocation).await;
     let second = position(None, &revocation).await;
-    assert_ne!(first["position"], second["position"], "each is a request of its own");
+    assert_ne!(first["position"], second["position"], "both calls must be executed");
+
+    // With a key, a retry returns the first result, and a different request is refused.
     let first = position(Some("logout-1"), &revocation).await;
     assert_eq!(position(Some("logout-1"), &revocation).await["position"], first["position"]);
     let other = position(Some("logout-1"), &json!({ "tenant": TENANT, "subject": "bob" })).await;
@@ -157,6 +166,7 @@ async fn batched_operations_get_independent_results() {
         { "revokeFamily": get_family() },
         { "getFamily": { "tenant": TENANT, "familyId": "AgICAgICAgICAgICAgICAg==" } },
     ] });
+
     let response = call(rig.addr, PIPELINE, &operations).await;
     assert_eq!(response.status, 200, "{response:?}");
     let results = response.json()["results"].as_array().expect("results").clone();
@@ -167,6 +177,7 @@ async fn batched_operations_get_independent_results() {
     assert!(results[2]["revokeFamily"].is_object(), "{response:?}");
     assert_eq!(results[3]["getFamily"]["refusal"]["code"], "CODE_NOT_FOUND", "{response:?}");
 
+    // These batches are refused as a whole.
     let single = |operation: Value| json!({ "operations": [operation] });
     let listing = single(json!({ "listFamilies": { "tenant": TENANT } }));
     let duplicate_tags = json!({ "operations": [{ "tag": "1" }, { "tag": "1" }] });
@@ -190,7 +201,7 @@ async fn http2_without_grpc_is_served_on_the_same_connection() {
     let mut channel = rig.channel.clone();
     let request = http::Request::get("/livez").body(Body::empty()).expect("a request");
     std::future::poll_fn(|cx| channel.poll_ready(cx)).await.expect("a connection");
-    let response = channel.call(request).await.expect("an answer");
+    let response = channel.call(request).await.expect("a response");
     assert_eq!(response.status().as_u16(), 200);
     assert_eq!(response.version(), http::Version::HTTP_2);
     rig.stop().await;
@@ -213,6 +224,7 @@ async fn unknown_paths_and_methods_return_problem_details() {
         let response = request(rig.addr, "POST", path, &[], b"").await;
         assert_problem(&response, 404, "NOT_FOUND", "there is nothing at");
     }
+
     for (method, path, allowed) in [
         ("GET", GET_FAMILY, "POST"),
         ("OPTIONS", GET_FAMILY, "POST"),
@@ -240,6 +252,7 @@ async fn the_error_for_an_invalid_body_names_the_problem() {
         let response = post(headers, good.as_bytes()).await;
         assert_problem(&response, 415, "INVALID_REQUEST", "application/json");
     }
+
     assert_problem(&post(&[json], b"").await, 400, "UNDECODABLE_MESSAGE", "no JSON");
     assert_problem(
         &post(&[json], b"{\"tenant\":\"\xff\"}").await,
@@ -253,6 +266,7 @@ async fn the_error_for_an_invalid_body_names_the_problem() {
         "UNDECODABLE_MESSAGE",
         "jeton.v1.GetFamilyRequest",
     );
+
     let wrong = post(&[json], br#"{"familyId":"jrt_secret!"}"#).await;
     assert_problem(&wrong, 400, "UNDECODABLE_MESSAGE", "wrong type");
     assert!(!wrong.body.contains("secret"), "{wrong:?}");

@@ -24,7 +24,7 @@ async fn connect(rig: &Rig) -> SendRequest<Bytes> {
         // Connection errors surface in the individual calls.
         let _ = connection.await;
     });
-    send.ready().await.expect("room for a call")
+    send.ready().await.expect("the connection is ready")
 }
 
 /// Sends a call with this `grpc-timeout`; without a body, its stream stays open.
@@ -42,11 +42,13 @@ fn send(
         .body(())
         .expect("a request");
     let (pending, mut stream) = http2.send_request(request, false).expect("headers sent");
+
     if let Some(message) = body {
+        // A gRPC frame has a compression flag, a length, and the message.
         let mut frame = BytesMut::new();
         frame.put_u8(0);
         frame.put_u32(u32::try_from(message.encoded_len()).expect("a small message"));
-        message.encode(&mut frame).expect("room");
+        message.encode(&mut frame).expect("the buffer grows as needed");
         // The server may already have responded to the headers and closed the stream.
         let _ = stream.send_data(frame.freeze(), true);
     }
@@ -55,9 +57,9 @@ fn send(
 
 /// Returns the failure in a trailers-only gRPC response.
 async fn read_failure(pending: ResponseFuture) -> Failure {
-    let result = timeout(TEST_TIMEOUT, pending).await.expect("an answer in time");
-    let response: Response<_> = result.expect("an answer and no reset");
-    let status = Status::from_header_map(response.headers()).expect("a status and no message");
+    let result = timeout(TEST_TIMEOUT, pending).await.expect("a response in time");
+    let response: Response<_> = result.expect("a response and no reset");
+    let status = Status::from_header_map(response.headers()).expect("a gRPC status");
     Failure::from(&status)
 }
 
@@ -73,11 +75,14 @@ async fn expired_mutation_is_refused_and_changes_nothing() {
     let rig = Rig::start().await;
     let mut http2 = connect(&rig).await;
     let before = rig.status().await;
+
+    // Each of these timeouts is below one millisecond, which counts as expired.
     for (number, grpc_timeout) in (1..).zip(["0S", "0n", "1n", "1u", "999u", "999999n"]) {
         let (pending, _stream) =
             send(&rig, &mut http2, CREATE, grpc_timeout, Some(&create_family_request(number)));
         assert_expired(&read_failure(pending).await, grpc_timeout);
     }
+
     let tenant = admin::CreateTenantRequest {
         tenant: "late".into(),
         request_id: id(77),
@@ -94,12 +99,13 @@ async fn expired_mutation_is_refused_and_changes_nothing() {
         let lookup =
             v1::GetFamilyRequest { tenant: "acme".into(), family_id, ..Default::default() };
         let lookup =
-            rig.tokens().get_family(with_deadline(lookup)).await.expect("an answer").into_inner();
+            rig.tokens().get_family(with_deadline(lookup)).await.expect("a response").into_inner();
         assert!(matches!(lookup.outcome, Some(v1::get_family_response::Outcome::Refusal(_))));
     }
-    // The connection stays open, and the same request in time is treated as a new one.
+
+    // The connection is still usable, and a refused request succeeds when it is resent in time.
     let (pending, _stream) = send(&rig, &mut http2, CREATE, "30S", Some(&create_family_request(1)));
-    let response = timeout(TEST_TIMEOUT, pending).await.expect("in time").expect("an answer");
+    let response = timeout(TEST_TIMEOUT, pending).await.expect("in time").expect("a response");
     assert!(Status::from_header_map(response.headers()).is_none(), "{response:?}");
     assert_eq!(rig.status().await.commands_applied, before.commands_applied + 1);
     rig.stop().await;

@@ -23,6 +23,7 @@ async fn start_with_limits(limits: &str) -> Rig {
 #[tokio::test(flavor = "multi_thread")]
 async fn rate_limited_caller_can_still_revoke() {
     let rig = start_with_limits("[{ identity = \"*\", per_second = 3 }]").await;
+
     let started = Instant::now();
     let mut refusal = None;
     for number in 1..=50 {
@@ -33,14 +34,15 @@ async fn rate_limited_caller_can_still_revoke() {
             break;
         }
     }
-    let failure = Failure::from(&refusal.expect("fifty are too many"));
+
+    let failure = Failure::from(&refusal.expect("50 calls exceed the rate limit"));
     assert_eq!((failure.code, &*failure.reason), (Code::ResourceExhausted, reason::OVERLOADED));
     assert!(
         failure.message.contains("\"127.0.0.1\" has reached its limit of 3 operations"),
         "{failure:?}"
     );
     assert!(failure.retry_after.is_some() && failure.not_executed, "{failure:?}");
-    assert!(started.elapsed() >= Duration::from_millis(100), "the refusal comes after a pause");
+    assert!(started.elapsed() >= Duration::from_millis(100), "the refusal must be delayed");
 
     let revoke = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
@@ -51,7 +53,8 @@ async fn rate_limited_caller_can_still_revoke() {
     rig.revocations()
         .revoke_where(with_deadline(revoke))
         .await
-        .expect("revocations are refused last");
+        .expect("a revocation is still admitted");
+
     let page = request(rig.addr, "GET", "/metrics", &[], b"").await.body;
     assert!(page.contains("jeton_limited_total{limit=\"identity_per_second\"} 1"), "{page}");
     assert!(page.contains("jeton_near_limit_total{limit=\"identity_per_second\"}"), "{page}");
@@ -83,9 +86,11 @@ async fn each_pipeline_operation_counts_towards_the_rate_limit() {
         let request = Some(request);
         v1::Operation { tag, deadline_ms: 10_000, request, ..v1::Operation::default() }
     };
+
     let message = v1::PipelineRequest { operations: (0..6).map(operation).collect() };
     let requests = tokio_stream::once(message);
     let mut responses = rig.pipelines().pipeline(requests).await.expect("a stream").into_inner();
+
     let mut admitted = 0;
     let mut refused = 0;
     while let Some(response) = responses.message().await.expect("no error") {

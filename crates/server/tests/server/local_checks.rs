@@ -23,13 +23,15 @@ async fn local_check_count(rig: &Rig) -> Value {
     status["members"][0]["checks"]["checksLocal"].clone()
 }
 
+/// Runs `call`, and returns whether the node served it from its local state.
 async fn is_local(rig: &Rig, call: impl Future) -> bool {
     let before = local_check_count(rig).await;
     call.await;
     local_check_count(rig).await != before
 }
 
-/// Repeats a call until it is served locally, which requires a recent freshness round.
+/// Repeats a call until it is served locally. The node does that only after it has recently
+/// confirmed that its state is up to date.
 async fn wait_until_local<F: Future>(rig: &Rig, call: impl Fn() -> F) {
     let attempts = async { while !is_local(rig, call()).await {} };
     tokio::time::timeout(std::time::Duration::from_secs(20), attempts)
@@ -45,15 +47,20 @@ async fn only_active_logins_far_from_expiry_are_checked_locally() {
         body["tenant"] = json!(TENANT);
         call_ok(&rig, path, body)
     };
+
     let session = |name, ms| json!({ "session": name, "subject": name, "lifetimeMs": ms });
     let alice = json!({ "subject": "alice" });
     let bob = json!({ "subject": "bob" });
     call("/v1/SessionService/CreateSession", session("alice", 600_000)).await;
     call("/v1/SessionService/CreateSession", session("bob", 600_000)).await;
     call("/v1/RevocationService/RevokeWhere", bob.clone()).await;
+
+    // Alice's session is active and far from its expiry, so it is checked locally.
     wait_until_local(&rig, || call(CHECK_ACCESS, json!({ "tokens": [alice, alice] }))).await;
     wait_until_local(&rig, || call(GET_SESSION, json!({ "session": "alice" }))).await;
 
+    // Checks are not local if a login is about to expire or revoked, if a linearizable read is
+    // requested, or if a token has no claims.
     call("/v1/SessionService/CreateSession", session("brief", 1_900)).await;
     let family = "BwcHBwcHBwcHBwcHBwcHBw==";
     let brief = json!({
@@ -61,6 +68,7 @@ async fn only_active_logins_far_from_expiry_are_checked_locally() {
         "idleMs": 1_900,
     });
     call("/v1/TokenService/CreateFamily", brief).await;
+
     for (path, body) in [
         (CHECK_ACCESS, json!({ "tokens": [{ "familyId": family }] })),
         (GET_SESSION, json!({ "session": "brief" })),
@@ -81,6 +89,7 @@ async fn introspection_enables_local_checks_for_reference_tokens() {
     call_ok(&rig, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;
     store_access_token(&rig, 20, token, json!({ "client_id": CLIENT }).to_string().as_bytes())
         .await;
+
     let form = format!("token={token}");
     wait_until_local(&rig, || post(&rig, INTROSPECT, API_AUTH, &form)).await;
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
@@ -95,8 +104,10 @@ async fn revocation_applies_but_is_unconfirmed_if_a_member_is_unreachable() {
     call_ok(&rig, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;
     let signed = format!("token={}", signer.sign(json!({})));
     wait_until_local(&rig, || post(&rig, INTROSPECT, API_AUTH, &signed)).await;
+
     add_stopped_learner(&rig).await;
-    // An unknown token may be a reference token that another caller has just revoked.
+    // Revoking an unknown token must wait for all members, too. It may be a reference token that
+    // another caller has just revoked, and that a lagging member still accepts.
     for (number, form) in [(20, &*signed), (21, "token=at-77f0c1d2e3b4a5968778695a")] {
         store_access_token(
             &rig,
@@ -108,6 +119,7 @@ async fn revocation_applies_but_is_unconfirmed_if_a_member_is_unreachable() {
         let headers = [FORM, ("Authorization", WEB_AUTH), ("Jeton-Deadline-Ms", "900")];
         assert_eq!(request(rig.addr, "POST", REVOKE, &headers, form.as_bytes()).await.status, 503);
     }
+
     assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &signed).await);
     rig.stop().await;
 }

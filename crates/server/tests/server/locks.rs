@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use jeton_wire::Failure;
 use jeton_wire::pb::v1;
-use jeton_wire::pb::v1::acquire_response::Outcome as Acquired;
-use jeton_wire::pb::v1::await_response::Outcome as Awaited;
+use jeton_wire::pb::v1::acquire_response::Outcome as AcquireOutcome;
+use jeton_wire::pb::v1::await_response::Outcome as AwaitOutcome;
 use jeton_wire::pb::v1::lock_service_client::LockServiceClient;
-use jeton_wire::pb::v1::operation::Request as Ask;
-use jeton_wire::pb::v1::operation_result::Response as Answer;
+use jeton_wire::pb::v1::operation::Request as OperationRequest;
+use jeton_wire::pb::v1::operation_result::Response as OperationResponse;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -43,7 +43,7 @@ async fn acquire(rig: &Rig, number: u8, wait_ms: u64) -> Result<v1::AcquireRespo
 
 fn expect_grant(response: v1::AcquireResponse) -> v1::LockGrant {
     match response.outcome {
-        Some(Acquired::Granted(granted)) => granted,
+        Some(AcquireOutcome::Granted(granted)) => granted,
         other => panic!("not granted: {other:?}"),
     }
 }
@@ -66,7 +66,7 @@ async fn spawn_waiter(
 async fn wait_for_queue_length(rig: &Rig, waiters: u32) {
     let deadline = Instant::now() + TEST_TIMEOUT;
     while get_lock(rig).await.waiters != waiters {
-        assert!(Instant::now() < deadline, "there were never {waiters} who wait");
+        assert!(Instant::now() < deadline, "the queue never had {waiters} waiters");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -74,7 +74,7 @@ async fn wait_for_queue_length(rig: &Rig, waiters: u32) {
 async fn get_lock(rig: &Rig) -> v1::Lock {
     let request = v1::GetLockRequest { tenant: TENANT.into(), lock: "l".into(), consistency: None };
     let response =
-        locks(rig).get_lock(with_deadline(request)).await.expect("an answer").into_inner();
+        locks(rig).get_lock(with_deadline(request)).await.expect("a response").into_inner();
     match response.outcome {
         Some(v1::get_lock_response::Outcome::Lock(lock)) => lock,
         other => panic!("no lock: {other:?}"),
@@ -88,27 +88,31 @@ fn lease(holder: u8, fence: u64) -> Option<v1::LeaseName> {
 async fn release(rig: &Rig, number: u8, holder: u8, fence: u64) -> Option<v1::Refusal> {
     let lease = lease(holder, fence);
     let request = v1::ReleaseRequest { tenant: TENANT.into(), request: name(number), lease };
-    locks(rig).release(with_deadline(request)).await.expect("an answer").into_inner().refusal
+    locks(rig).release(with_deadline(request)).await.expect("a response").into_inner().refusal
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiters_acquire_the_lock_in_order() {
     let rig = Rig::start().await;
-    let first = expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
+    let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     assert!(!first.waited);
     let second = spawn_waiter(&rig, 2, 1).await;
     let third = spawn_waiter(&rig, 3, 2).await;
+
     assert_eq!(release(&rig, 10, 1, first.fence).await, None);
-    let second = expect_grant(second.await.expect("no panic").expect("an answer"));
+    let second = expect_grant(second.await.expect("no panic").expect("a response"));
     assert!(second.waited && second.fence > first.fence, "{second:?}");
-    assert!(!third.is_finished(), "one at a time");
-    let late = release(&rig, 11, 1, first.fence).await.expect("it is not the first's any more");
+    assert!(!third.is_finished(), "the third caller must still be waiting");
+
+    let late = release(&rig, 11, 1, first.fence).await.expect("an old lease is refused");
     assert_eq!(late.code(), v1::refusal::Code::Lost);
+
     assert_eq!(release(&rig, 12, 2, second.fence).await, None);
-    let third = expect_grant(third.await.expect("no panic").expect("an answer"));
+    let third = expect_grant(third.await.expect("no panic").expect("a response"));
     assert!(third.fence > second.fence);
+
     // A retry gets the same grant, and does not join the queue.
-    let retried = expect_grant(acquire(&rig, 3, 15_000).await.expect("an answer"));
+    let retried = expect_grant(acquire(&rig, 3, 15_000).await.expect("a response"));
     assert_eq!(retried, third);
     assert_eq!(get_lock(&rig).await.waiters, 0);
     rig.stop().await;
@@ -117,16 +121,16 @@ async fn waiters_acquire_the_lock_in_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn timed_out_acquire_reports_the_current_holder() {
     let rig = Rig::start().await;
-    expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
+    expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     for (number, wait_ms) in [(2, 0), (3, 150)] {
         let started = Instant::now();
-        let response = acquire(&rig, number, wait_ms).await.expect("an answer");
-        let Some(Acquired::Refusal(refusal)) = response.outcome else { panic!("{response:?}") };
+        let response = acquire(&rig, number, wait_ms).await.expect("a response");
+        let Some(AcquireOutcome::Refusal(refusal)) = response.outcome else { panic!("{response:?}") };
         assert_eq!(refusal.code(), v1::refusal::Code::Held);
-        let held = refusal.held.expect("who holds it");
+        let held = refusal.held.expect("the current holder");
         assert_eq!(held.holder, "holder 1");
         assert!(held.remaining_ms > HOUR_MS / 2);
-        assert!(started.elapsed() >= Duration::from_millis(wait_ms), "it did not wait");
+        assert!(started.elapsed() >= Duration::from_millis(wait_ms), "refused too early");
     }
     rig.stop().await;
 }
@@ -134,10 +138,11 @@ async fn timed_out_acquire_reports_the_current_holder() {
 #[tokio::test(flavor = "multi_thread")]
 async fn disconnected_waiter_is_skipped_and_a_retry_keeps_its_queue_position() {
     let rig = Rig::start().await;
-    let first = expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
+    let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let disconnected = spawn_waiter(&rig, 2, 1).await;
     let reconnected = spawn_waiter(&rig, 3, 2).await;
     let last = spawn_waiter(&rig, 4, 3).await;
+
     disconnected.abort();
     reconnected.abort();
     // One caller retries immediately with the same request id.
@@ -146,25 +151,27 @@ async fn disconnected_waiter_is_skipped_and_a_retry_keeps_its_queue_position() {
         tokio::spawn(async move { locks.acquire(with_deadline(acquire_request(3, 15_000))).await });
     // The other disconnected caller is removed from the queue shortly afterwards.
     wait_for_queue_length(&rig, 2).await;
+
     assert_eq!(release(&rig, 10, 1, first.fence).await, None);
     let reconnected =
-        expect_grant(reconnected.await.expect("no panic").expect("an answer").into_inner());
+        expect_grant(reconnected.await.expect("no panic").expect("a response").into_inner());
     assert!(!last.is_finished());
     assert_eq!(release(&rig, 11, 3, reconnected.fence).await, None);
-    expect_grant(last.await.expect("no panic").expect("an answer"));
+    expect_grant(last.await.expect("no panic").expect("a response"));
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn grant_to_a_disconnected_waiter_passes_to_the_next_waiter() {
     let rig = Rig::start().await;
-    let first = expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
+    let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let disconnected = spawn_waiter(&rig, 2, 1).await;
     let next = spawn_waiter(&rig, 3, 2).await;
+
     disconnected.abort();
     assert_eq!(release(&rig, 10, 1, first.fence).await, None);
     // The lease lasts an hour, so this handover can't be caused by its expiry.
-    let next = expect_grant(next.await.expect("no panic").expect("an answer"));
+    let next = expect_grant(next.await.expect("no panic").expect("a response"));
     assert!(next.fence > first.fence);
     assert_eq!(get_lock(&rig).await.held.expect("it is held").holder, "holder 3");
     rig.stop().await;
@@ -173,20 +180,23 @@ async fn grant_to_a_disconnected_waiter_passes_to_the_next_waiter() {
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_acquire_does_not_block_its_pipeline() {
     let rig = Rig::start().await;
-    let first = expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
+    let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let mut pipeline = Pipeline::open(&rig).await;
-    pipeline.send(vec![operation(7, Ask::Acquire(acquire_request(2, 15_000))), create(8)]).await;
+
+    // Operation 8 gets its response while operation 7 still waits for the lock.
+    pipeline.send(vec![operation(7, OperationRequest::Acquire(acquire_request(2, 15_000))), create(8)]).await;
     let responses = pipeline.responses(1).await;
-    assert!(matches!(responses[&8], Answer::CreateFamily(_)), "{responses:?}");
+    assert!(matches!(responses[&8], OperationResponse::CreateFamily(_)), "{responses:?}");
     wait_for_queue_length(&rig, 1).await;
+
     let released = v1::ReleaseRequest {
         tenant: TENANT.into(),
         request: name(9),
         lease: lease(1, first.fence),
     };
-    pipeline.send(vec![operation(9, Ask::Release(released))]).await;
+    pipeline.send(vec![operation(9, OperationRequest::Release(released))]).await;
     let mut responses = pipeline.responses(2).await;
-    let Some(Answer::Acquire(response)) = responses.remove(&7) else { panic!("{responses:?}") };
+    let Some(OperationResponse::Acquire(response)) = responses.remove(&7) else { panic!("{responses:?}") };
     expect_grant(response);
     rig.stop().await;
 }
@@ -194,10 +204,10 @@ async fn waiting_acquire_does_not_block_its_pipeline() {
 #[tokio::test(flavor = "multi_thread")]
 async fn waiters_get_unavailable_on_shutdown() {
     let mut rig = Rig::start().await;
-    expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
+    expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let waiting = spawn_waiter(&rig, 2, 1).await;
     rig.request_stop();
-    let status = waiting.await.expect("no panic").expect_err("nobody waits here any more");
+    let status = waiting.await.expect("no panic").expect_err("the shutdown ends the wait");
     let failure = Failure::from(status);
     assert_eq!((failure.code, &*failure.reason), (Code::Unavailable, "SHUTTING_DOWN"));
     rig.stop().await;
@@ -209,9 +219,9 @@ fn await_request(after_fence: u64, wait_ms: u64) -> v1::AwaitRequest {
     v1::AwaitRequest { tenant, lock, after_fence, wait_ms, consistency: None }
 }
 
-async fn wait_for_result(rig: &Rig, after: u64, wait_ms: u64) -> Awaited {
+async fn wait_for_result(rig: &Rig, after: u64, wait_ms: u64) -> AwaitOutcome {
     let reply = locks(rig).r#await(with_deadline(await_request(after, wait_ms))).await;
-    reply.expect("an answer").into_inner().outcome.expect("an outcome")
+    reply.expect("a response").into_inner().outcome.expect("an outcome")
 }
 
 async fn publish(rig: &Rig, number: u8, fence: u64, release: bool) -> Option<v1::Refusal> {
@@ -223,31 +233,35 @@ async fn publish(rig: &Rig, number: u8, fence: u64, release: bool) -> Option<v1:
         ttl_ms: HOUR_MS,
         release,
     };
-    locks(rig).publish(with_deadline(request)).await.expect("an answer").into_inner().refusal
+    locks(rig).publish(with_deadline(request)).await.expect("a response").into_inner().refusal
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn published_result_reaches_all_waiters() {
     let rig = Rig::start().await;
-    assert_eq!(wait_for_result(&rig, 0, 15_000).await, Awaited::Grounded(true));
-    let first = expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
+    // `Grounded` means that there is no result and no holder. `Flying` means that a holder is still
+    // working, and `Landed` carries the published result.
+    assert_eq!(wait_for_result(&rig, 0, 15_000).await, AwaitOutcome::Grounded(true));
+    let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let flying = wait_for_result(&rig, 0, 100).await;
-    assert!(matches!(&flying, Awaited::Flying(held) if held.fence == first.fence), "{flying:?}");
+    assert!(matches!(&flying, AwaitOutcome::Flying(held) if held.fence == first.fence), "{flying:?}");
 
     let mut pipeline = Pipeline::open(&rig).await;
-    let awaits = (1..=100).map(|tag| operation(tag, Ask::Await(await_request(0, 15_000))));
+    let awaits = (1..=100).map(|tag| operation(tag, OperationRequest::Await(await_request(0, 15_000))));
     // The response to a later operation proves that the earlier ones are waiting.
     pipeline.send(awaits.chain([create(200)]).collect()).await;
     pipeline.responses(1).await;
+
     assert_eq!(publish(&rig, 9, first.fence, true).await, None);
     for (tag, reply) in pipeline.responses(100).await {
-        let Answer::Await(response) = reply else { panic!("{tag}: {reply:?}") };
-        let Some(Awaited::Landed(result)) = response.outcome else { panic!("{tag}: no result") };
+        let OperationResponse::Await(response) = reply else { panic!("{tag}: {reply:?}") };
+        let Some(AwaitOutcome::Landed(result)) = response.outcome else { panic!("{tag}: no result") };
         assert_eq!((result.fence, result.sealed_result), (first.fence, id(9)));
     }
-    // There is no newer result, and no caller works on one.
-    assert_eq!(wait_for_result(&rig, first.fence, 15_000).await, Awaited::Grounded(true));
-    let late = publish(&rig, 10, first.fence, false).await.expect("it was given back");
+
+    // No newer result exists, and the lock is free, so the call returns without waiting.
+    assert_eq!(wait_for_result(&rig, first.fence, 15_000).await, AwaitOutcome::Grounded(true));
+    let late = publish(&rig, 10, first.fence, false).await.expect("a released lease is refused");
     assert_eq!(late.code(), v1::refusal::Code::Lost);
     rig.stop().await;
 }
@@ -255,13 +269,14 @@ async fn published_result_reaches_all_waiters() {
 #[tokio::test(flavor = "multi_thread")]
 async fn release_without_a_result_wakes_waiters() {
     let rig = Rig::start().await;
-    let first = expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
+    let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let mut pipeline = Pipeline::open(&rig).await;
-    pipeline.send(vec![operation(1, Ask::Await(await_request(0, 15_000))), create(2)]).await;
+    pipeline.send(vec![operation(1, OperationRequest::Await(await_request(0, 15_000))), create(2)]).await;
     pipeline.responses(1).await;
+
     assert_eq!(release(&rig, 10, 1, first.fence).await, None);
     let responses = pipeline.responses(1).await;
-    let Answer::Await(response) = &responses[&1] else { panic!("{responses:?}") };
-    assert_eq!(response.outcome, Some(Awaited::Grounded(true)));
+    let OperationResponse::Await(response) = &responses[&1] else { panic!("{responses:?}") };
+    assert_eq!(response.outcome, Some(AwaitOutcome::Grounded(true)));
     rig.stop().await;
 }

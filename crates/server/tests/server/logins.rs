@@ -8,7 +8,7 @@ use tokio::time::{Duration, Instant};
 use crate::rig::{Rig, TENANT, TEST_TIMEOUT, create, with_deadline};
 use crate::web::{call, get};
 
-/// Waits until the node has counted these families and sessions.
+/// Waits until the tenant reports these numbers of active families and sessions.
 async fn wait_for_counts(rig: &Rig, families: u64, sessions: u64) -> admin::ActiveLogins {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
@@ -20,7 +20,7 @@ async fn wait_for_counts(rig: &Rig, families: u64, sessions: u64) -> admin::Acti
         {
             return logins.clone();
         }
-        assert!(Instant::now() < deadline, "not {families} and {sessions}: {logins:?}");
+        assert!(Instant::now() < deadline, "expected {families} and {sessions}: {logins:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -41,6 +41,7 @@ async fn active_login_counts_follow_revocations_and_survive_a_restart() {
             panic!("{created:?}");
         };
     }
+
     let logins = wait_for_counts(&rig, 5, 1).await;
     let clients: Vec<_> =
         logins.clients.iter().map(|entry| (entry.client.as_str(), entry.families)).collect();
@@ -56,6 +57,7 @@ async fn active_login_counts_follow_revocations_and_survive_a_restart() {
         assert!(page.lines().any(|entry| entry == line), "{line} is not in\n{page}");
     }
 
+    // After Alice's logout, only Bob's family is active.
     let criteria = json!({ "tenant": TENANT, "subject": "alice" });
     let revoked = call(rig.addr, "/v1/RevocationService/RevokeWhere", &criteria).await;
     assert_eq!(revoked.status, 200, "{revoked:?}");
@@ -83,11 +85,14 @@ async fn reuses_are_listed_by_release_without_personal_data() {
             "tenant": TENANT, "client": "app", "token": { "text": token },
             "origin": { "device": "phone", "ip": "203.0.113.7" },
         });
+
+        // There is no grace, so the second rotation with the same token is a reuse.
         for refused in [false, true] {
             let response = call(rig.addr, "/v1/TokenService/Rotate", &presented).await.json();
             assert_eq!(response["refusal"].is_object(), refused, "{response}");
         }
     }
+
     let deadline = Instant::now() + TEST_TIMEOUT;
     let reuses = loop {
         let criteria = json!({ "tenant": TENANT, "reuses": true });
@@ -97,6 +102,7 @@ async fn reuses_are_listed_by_release_without_personal_data() {
             _ => assert!(Instant::now() < deadline, "{response}"),
         }
     };
+
     for (event, release) in reuses.iter().zip(["4.1", "4.2"]) {
         for field in ["familyId", "session", "device", "ip"] {
             assert_eq!(event[field], "", "{event}");
@@ -107,6 +113,7 @@ async fn reuses_are_listed_by_release_without_personal_data() {
             (&json!(true), &json!(true))
         );
     }
+
     let none = json!({ "tenant": TENANT, "reuses": false });
     assert_eq!(call(rig.addr, history, &none).await.status, 400);
     rig.stop().await;

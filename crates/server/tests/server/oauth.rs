@@ -28,8 +28,8 @@ pub const API_AUTH: &str = "Basic YXBpOmFwaS1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
 pub const PHOTOS_AUTH: &str = "Basic cGhvdG9zOmFwaS1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
 /// `base64("ops:ops-secret-0123456789abcdef")`: may revoke any token.
 pub const OPS_AUTH: &str = "Basic b3BzOm9wcy1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
-/// `base64("app:web-secret-0123456789abcdef")`: may revoke and introspect its own tokens, but has
-/// none.
+/// `base64("app:web-secret-0123456789abcdef")`: may revoke and introspect only its own tokens. The
+/// tests issue no tokens to this client.
 pub const APP_AUTH: &str = "Basic YXBwOndlYi1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
 
 pub const CLIENTS: &str = "[
@@ -81,19 +81,21 @@ fn token_text(holder: &TokenHolder) -> String {
     token.format().expose().to_owned()
 }
 
+/// Posts a form with the `Authorization` header `client`. Asserts that the response contains no
+/// refresh token and forbids caching.
 pub async fn post(rig: &Rig, path: &str, client: &str, form: &str) -> HttpResponse {
     let headers = [FORM, ("Authorization", client)];
     let response = request(rig.addr, "POST", path, &headers, form.as_bytes()).await;
-    assert!(!response.body.contains("jrt_"), "a token is repeated: {response:?}");
+    assert!(!response.body.contains("jrt_"), "the response leaks a token: {response:?}");
     assert_eq!(response.header("cache-control"), Some("no-store"), "{response:?}");
     assert_eq!(response.header("pragma"), Some("no-cache"), "{response:?}");
     response
 }
 
-pub fn error(response: &HttpResponse, status: u16, error: &str) {
+pub fn assert_oauth_error(response: &HttpResponse, status: u16, expected_code: &str) {
     assert_eq!(
         (response.status, &response.json()["error"]),
-        (status, &json!(error)),
+        (status, &json!(expected_code)),
         "{response:?}"
     );
     assert!(response.json()["error_description"].is_string(), "{response:?}");
@@ -114,7 +116,7 @@ async fn is_active(rig: &Rig, head: &TokenHolder) -> bool {
         .tokens()
         .validate(with_deadline(head.validate()))
         .await
-        .expect("an answer")
+        .expect("a response")
         .into_inner();
     matches!(validated.outcome, Some(v1::validate_response::Outcome::Active(_)))
 }
@@ -123,12 +125,13 @@ async fn is_active(rig: &Rig, head: &TokenHolder) -> bool {
 async fn a_client_revokes_its_own_token_and_a_retry_succeeds() {
     let rig = start().await;
     let first = rig.family(1).await;
-    let response = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("an answer");
+    let response = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("a response");
     let head = first.next(&rotated(response.into_inner()));
+
     // A spent token also revokes its family, and the type hint is ignored.
     let form = format!("token={}&token_type_hint=access_token", token_text(&first));
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
-    let response = rig.tokens().rotate(with_deadline(head.rotate(11))).await.expect("an answer");
+    let response = rig.tokens().rotate(with_deadline(head.rotate(11))).await.expect("a response");
     assert_eq!(refused(response.into_inner()).code(), v1::refusal::Code::Revoked);
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
     rig.stop().await;
@@ -142,6 +145,7 @@ async fn another_clients_token_is_refused_unless_the_client_may_revoke_any() {
     error(&post(&rig, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
     error(&post(&rig, REVOKE, API_AUTH, &form).await, 400, "unauthorized_client");
     assert!(is_active(&rig, &head).await, "nothing changed");
+
     assert_revocation_ok(&post(&rig, REVOKE, OPS_AUTH, &form).await);
     assert!(!is_active(&rig, &head).await);
     rig.stop().await;
@@ -155,16 +159,19 @@ async fn public_client_revokes_its_own_tokens_with_only_its_id() {
     let digest = jeton_core::token::opaque_digest(text).expect("long enough");
     let secret_digest = digest.0.to_vec().into();
     let family = v1::CreateFamilyRequest { opaque: true, secret_digest, ..family };
-    rig.tokens().create_family(with_deadline(family)).await.expect("an answer");
+    rig.tokens().create_family(with_deadline(family)).await.expect("a response");
     let others = rig.family(2).await;
     let post = async |path: &str, form: String| {
         request(rig.addr, "POST", path, &[FORM], form.as_bytes()).await
     };
+
     let own_form = format!("client_id=phone&token={text}");
     error(&post(INTROSPECT, own_form.clone()).await, 400, "unauthorized_client");
     let foreign = format!("client_id=phone&token={}", self::token_text(&others));
     error(&post(REVOKE, foreign).await, 400, "invalid_grant");
     assert!(is_active(&rig, &others).await);
+
+    // `[16..]` strips `client_id=phone&` from the form.
     assert_eq!(
         self::post(&rig, INTROSPECT, API_AUTH, &own_form[16..]).await.json()["active"],
         true
@@ -180,6 +187,8 @@ async fn revoking_an_unverifiable_jwt_returns_unsupported_token_type() {
     let signed = "eyJhbGciOiJSUzI1NiIsInR5cCI6ImF0K2p3dCJ9.eyJqdGkiOiIxIn0.c2lnbmF0dXJl";
     let response = post(&rig, REVOKE, WEB_AUTH, &format!("token={signed}")).await;
     error(&response, 400, "unsupported_token_type");
+
+    // Texts that only resemble a JWT are treated as unknown tokens.
     for other in ["opaque-text.with.two-dots-in-it", "e30.only-one-dot-is-in-this-one"] {
         assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &format!("token={other}")).await);
     }
@@ -198,6 +207,7 @@ async fn unknown_token_is_inactive_and_revoking_it_succeeds() {
     unknown.family = 77;
     let mut other_tenant = NativeToken::parse(&good).expect("a token");
     other_tenant.tenant_tag = [0; 4];
+
     for token in [
         "nonsense".to_owned(),
         "jrt_".to_owned(),
@@ -216,7 +226,8 @@ async fn unknown_token_is_inactive_and_revoking_it_succeeds() {
             assert_token_inactive(&post(&rig, INTROSPECT, client, &form).await);
         }
     }
-    assert!(is_active(&rig, &head).await, "nobody was hurt");
+
+    assert!(is_active(&rig, &head).await, "the valid token must stay active");
     rig.stop().await;
 }
 
@@ -252,9 +263,10 @@ async fn revoking_a_quoted_or_padded_token_is_an_error() {
 async fn introspection_returns_claims_only_for_active_tokens() {
     let rig = start().await;
     let first = rig.family(1).await;
-    let response = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("an answer");
+    let response = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("a response");
     let issued = rotated(response.into_inner());
     let head = first.next(&issued);
+
     let form = format!("token={}", token_text(&head));
     let response = post(&rig, INTROSPECT, API_AUTH, &form).await;
     assert_eq!(response.header("content-type"), Some("application/json"));
@@ -276,9 +288,12 @@ async fn introspection_returns_claims_only_for_active_tokens() {
     assert!(members["iat"].as_u64() <= members["exp"].as_u64());
     assert!(members["jeton_position"].as_str().is_some_and(|text| text.parse::<u64>().is_ok()));
 
+    // The result depends on the client's permissions.
     assert_eq!(post(&rig, INTROSPECT, WEB_AUTH, &form).await.json()["active"], true);
     assert_token_inactive(&post(&rig, INTROSPECT, APP_AUTH, &form).await);
     error(&post(&rig, INTROSPECT, OPS_AUTH, &form).await, 400, "unauthorized_client");
+
+    // Spent and revoked tokens are inactive.
     assert_token_inactive(
         &post(&rig, INTROSPECT, API_AUTH, &format!("token={}", token_text(&first))).await,
     );
@@ -294,6 +309,8 @@ async fn client_must_use_exactly_one_authentication_method() {
     let send = async |path: &str, headers: &[(&str, &str)], form: &str| {
         request(rig.addr, "POST", path, headers, form.as_bytes()).await
     };
+
+    // The secret may be sent in the form or in the header.
     let secret = "client_id=web&client_secret=web-secret-0123456789abcdef";
     let token = format!("token={token}");
     let posted = send(INTROSPECT, &[FORM], &format!("{token}&{secret}")).await;
@@ -303,6 +320,8 @@ async fn client_must_use_exactly_one_authentication_method() {
         let response = send(path, &[FORM, ("Authorization", WEB_AUTH)], &token).await;
         assert_eq!(response.status, status, "{response:?}");
     }
+
+    // Missing or wrong credentials, or the wrong tenant, are refused.
     for (path, headers, form) in [
         (REVOKE, &[FORM][..], token.clone()),
         (REVOKE, &[FORM], format!("{token}&client_id=web&client_secret=wrong")),
@@ -320,6 +339,8 @@ async fn client_must_use_exactly_one_authentication_method() {
         let challenge = response.header("www-authenticate");
         assert!(challenge.is_some_and(|text| text.starts_with("Basic realm=")), "{response:?}");
     }
+
+    // Using both methods at once is refused.
     let both = [FORM, ("Authorization", WEB_AUTH)];
     let both = send(INTROSPECT, &both, &format!("{token}&{secret}")).await;
     error(&both, 400, "invalid_request");
@@ -333,6 +354,7 @@ async fn malformed_forms_are_refused() {
     let send_form = async |headers: &[(&str, &str)], form: &[u8]| {
         request(rig.addr, "POST", REVOKE, headers, form).await
     };
+
     let json = ("Content-Type", "application/json");
     error(&send_form(&[auth, json], b"token=a").await, 415, "invalid_request");
     error(&send_form(&[auth], b"token=a").await, 415, "invalid_request");
@@ -341,10 +363,13 @@ async fn malformed_forms_are_refused() {
     }
     let doubled = b"token=a&foo=1&foo=2";
     error(&send_form(&[auth, FORM], doubled).await, 400, "invalid_request");
+
+    // A form of exactly 16 KiB is accepted, and one more byte is refused.
     let large = [&b"token="[..], &[b'a'; 16 * 1024 - 6]].concat();
     assert_revocation_ok(&send_form(&[auth, FORM], &large).await);
     let larger = [&large[..], b"a"].concat();
     error(&send_form(&[auth, FORM], &larger).await, 413, "invalid_request");
+
     let late = ("Jeton-Deadline-Ms", "never");
     error(&send_form(&[auth, FORM, late], b"token=a").await, 400, "invalid_request");
     for path in [REVOKE, INTROSPECT] {
@@ -355,11 +380,14 @@ async fn malformed_forms_are_refused() {
             "{response:?}"
         );
     }
+
+    // This body is shorter than its `Content-Length`, so reading it times out.
     let head = format!(
         "POST {REVOKE} HTTP/1.1\r\nHost: n\r\nConnection: close\r\nJeton-Deadline-Ms: 50\r\n\
          Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 9\r\n\r\ntoken="
     );
     error(&send(rig.addr, head.as_bytes()).await, 400, "invalid_request");
+
     let alive = rig.family(1).await;
     assert!(is_active(&rig, &alive).await);
     rig.stop().await;
@@ -374,6 +402,7 @@ async fn quorum_loss_returns_503_with_retry_after() {
     for rig in rigs {
         rig.stop().await;
     }
+
     let headers = [FORM, ("Authorization", WEB_AUTH), ("Jeton-Deadline-Ms", "300")];
     for path in [REVOKE, INTROSPECT] {
         let form = format!("token={token}");
@@ -381,6 +410,7 @@ async fn quorum_loss_returns_503_with_retry_after() {
         error(&response, 503, "temporarily_unavailable");
         assert!(response.header("retry-after").is_some(), "{response:?}");
     }
+
     assert_eq!(crate::web::get(last.addr, "/livez").await.status, 200);
     crate::probes::wait_until_not_ready(&last).await;
     last.stop().await;
@@ -416,13 +446,15 @@ async fn stored_and_configured_clients_can_both_revoke() {
     };
     let revoke =
         async |form: &str| request(rig.addr, "POST", REVOKE, &[FORM], form.as_bytes()).await;
+
     error(&revoke(&form(&first, "kept-secret")).await, 401, "invalid_client");
     assert_eq!(store_client(&rig, 0, &["kept-secret"]).await.expect("made"), 1);
     assert_revocation_ok(&revoke(&form(&first, "kept-secret")).await);
     assert!(!is_active(&rig, &first).await);
     assert!(is_active(&rig, &second).await);
 
-    assert!(store_client(&rig, 0, &["other"]).await.is_err(), "another caller has changed it");
+    // Replacing the stored secret invalidates the old one. The configured secret still works.
+    assert!(store_client(&rig, 0, &["other"]).await.is_err(), "version 0 is outdated");
     assert_eq!(store_client(&rig, 1, &["newer-secret"]).await.expect("changed"), 2);
     error(&revoke(&form(&second, "kept-secret")).await, 401, "invalid_client");
     assert_revocation_ok(

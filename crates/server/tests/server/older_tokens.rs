@@ -12,13 +12,16 @@ async fn token_from_a_previous_cluster_is_denied() -> Result<(), Error> {
     let rig = Rig::start().await;
     let tenant = Client::connect(Config::new([rig.addr.to_string()])).await?.tenant(TENANT)?;
     let issued = tenant.create_family(NewFamily::new("alice", CLIENT), TEST_TIMEOUT).await?;
+
     let now_ms = jsonwebtoken::get_current_timestamp() * 1_000;
+    // These claims were issued two minutes ago, before this cluster existed.
     let old = Claims {
         subject: Some("alice"),
         position: Some(issued.position),
         issued_at: Some(UnixMs(now_ms - 120_000)),
         ..Claims::default()
     };
+
     let view = tenant.view(ViewOptions::default())?;
     view.fresh(issued.position, TEST_TIMEOUT).await?;
     for (claims, is_active) in [
@@ -27,9 +30,10 @@ async fn token_from_a_previous_cluster_is_denied() -> Result<(), Error> {
         (Claims { family: Some(FamilyId([9; 16])), ..old }, false),
         (Claims { issued_at: Some(UnixMs(now_ms - 3_000)), ..old }, true),
         (Claims { issued_at: None, ..old }, true),
-        // A token issued before its authorization server adopted Jeton.
+        // A token without a position was issued before its server adopted Jeton, and is accepted.
         (Claims { position: None, ..old }, true),
-        // An import gives a family the same id in each cluster.
+        // A known family id doesn't prove that this cluster issued the token, because an import
+        // gives a family the same id in every cluster.
         (Claims { family: Some(issued.family), ..old }, false),
     ] {
         for tokens in [&[claims][..], &[claims, claims]] {
@@ -43,6 +47,7 @@ async fn token_from_a_previous_cluster_is_denied() -> Result<(), Error> {
             "{claims:?}"
         );
     }
+
     drop((view, tenant));
     rig.stop().await;
     Ok(())

@@ -20,7 +20,7 @@ fn all_refs_resolve_and_all_items_have_descriptions() {
     fn visit(value: &Value, document: &Value, count: &mut usize) {
         if let Some(target) = value.get("$ref").and_then(Value::as_str) {
             let pointer = target.strip_prefix('#').expect("within the document");
-            assert!(document.pointer(pointer).is_some(), "{target} leads nowhere");
+            assert!(document.pointer(pointer).is_some(), "{target} can't be resolved");
             *count += 1;
         }
         match value {
@@ -29,16 +29,19 @@ fn all_refs_resolve_and_all_items_have_descriptions() {
             _ => {}
         }
     }
+
     let document: Value = serde_json::from_str(COMMITTED_DOCUMENT).expect("JSON");
     let mut references = 0;
     visit(&document, &document, &mut references);
     assert!(references > 50, "only {references} references");
+
     for (path, operations) in document["paths"].as_object().expect("paths") {
         for operation in operations.as_object().expect("operations").values() {
             let description = operation["description"].as_str().unwrap_or_default();
             assert!(description.ends_with('.'), "{path}: {description:?}");
         }
     }
+
     for (name, schema) in document["components"]["schemas"].as_object().expect("schemas") {
         let description = schema["description"].as_str().unwrap_or_default();
         assert!(!description.is_empty(), "{name} is not described");
@@ -50,6 +53,7 @@ async fn every_documented_path_is_served() {
     let rig = Rig::start().await;
     let served = get(rig.addr, "/openapi.json").await;
     assert_eq!((served.status, served.body.as_str()), (200, COMMITTED_DOCUMENT));
+
     let document: Value = serde_json::from_str(COMMITTED_DOCUMENT).expect("JSON");
     for (path, operations) in document["paths"].as_object().expect("paths") {
         let path = path.replace("{tenant}", "acme");
@@ -61,6 +65,7 @@ async fn every_documented_path_is_served() {
             let body: &[u8] = if path.contains("oauth2") { b"" } else { b"{}" };
             let method = method.to_ascii_uppercase();
             let response = request(rig.addr, &method, &path, &headers, body).await;
+
             let expected = match response.status {
                 200 => true,
                 400 => response.json()["reason"] == "INVALID_REQUEST",

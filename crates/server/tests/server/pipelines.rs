@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use jeton_wire::Failure;
 use jeton_wire::pb::v1;
-use jeton_wire::pb::v1::operation::Request as Ask;
-use jeton_wire::pb::v1::operation_result::Response as Answer;
+use jeton_wire::pb::v1::operation::Request as OperationRequest;
+use jeton_wire::pb::v1::operation_result::Response as OperationResponse;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -30,20 +30,20 @@ impl Pipeline {
     }
 
     /// Reads `count` responses, and returns them by tag.
-    pub async fn responses(&mut self, count: usize) -> BTreeMap<u64, Answer> {
+    pub async fn responses(&mut self, count: usize) -> BTreeMap<u64, OperationResponse> {
         let mut by_tag = BTreeMap::new();
         while by_tag.len() < count {
-            let message = self.message().await.expect("no failure").expect("more answers");
+            let message = self.message().await.expect("no failure").expect("a response");
             for result in message.results {
                 let response = result.response.expect("a response");
-                assert!(by_tag.insert(result.tag, response).is_none(), "answered twice");
+                assert!(by_tag.insert(result.tag, response).is_none(), "duplicate response");
             }
         }
         by_tag
     }
 
     pub async fn message(&mut self) -> Result<Option<v1::PipelineResponse>, Status> {
-        timeout(TEST_TIMEOUT, self.responses.message()).await.expect("an answer in time")
+        timeout(TEST_TIMEOUT, self.responses.message()).await.expect("a response in time")
     }
 
     /// Closes the request stream, and returns the response stream.
@@ -52,13 +52,13 @@ impl Pipeline {
     }
 }
 
-pub fn operation(tag: u64, request: Ask) -> v1::Operation {
+pub fn operation(tag: u64, request: OperationRequest) -> v1::Operation {
     let request = Some(request);
     v1::Operation { tag, deadline_ms: 20_000, request, ..v1::Operation::default() }
 }
 
 pub fn create(tag: u64) -> v1::Operation {
-    operation(tag, Ask::CreateFamily(create_family_request(tag as u8)))
+    operation(tag, OperationRequest::CreateFamily(create_family_request(tag as u8)))
 }
 
 fn get(tag: u64, level: Option<v1::consistency::Level>) -> v1::Operation {
@@ -68,7 +68,7 @@ fn get(tag: u64, level: Option<v1::consistency::Level>) -> v1::Operation {
         consistency: Some(v1::Consistency { level }),
         ..Default::default()
     };
-    operation(tag, Ask::GetFamily(request))
+    operation(tag, OperationRequest::GetFamily(request))
 }
 
 /// Builds a read that blocks until its deadline, because it waits for an unreachable position.
@@ -84,14 +84,15 @@ async fn each_operation_gets_a_response_with_its_tag() {
     pipeline.send((1..=200).map(create).collect()).await;
     let responses = pipeline.responses(200).await;
     for (tag, response) in responses {
-        let Answer::CreateFamily(created) = response else { panic!("{tag}: {response:?}") };
+        let OperationResponse::CreateFamily(created) = response else { panic!("{tag}: {response:?}") };
         let outcome = created.outcome.expect("an outcome");
         assert!(matches!(outcome, v1::create_family_response::Outcome::Created(_)), "{tag}");
     }
+
     let batched = rig.status().await;
     assert!(
         batched.log_entries < 200,
-        "what waits together shares entries: {} entries",
+        "concurrent commands must be batched: {} entries",
         batched.log_entries
     );
     rig.stop().await;
@@ -105,14 +106,15 @@ async fn invalid_operation_does_not_fail_the_others() {
     without_subject.subject.clear();
     let late = v1::Operation { deadline_ms: 0, ..create(4) };
     let empty = v1::Operation { request: None, ..create(5) };
-    let bad = operation(2, Ask::CreateFamily(without_subject));
+    let bad = operation(2, OperationRequest::CreateFamily(without_subject));
     pipeline.send(vec![create(1), bad, create(3), late, empty]).await;
+
     let responses = pipeline.responses(5).await;
     for tag in [1, 3] {
-        assert!(matches!(responses[&tag], Answer::CreateFamily(_)), "{tag}");
+        assert!(matches!(responses[&tag], OperationResponse::CreateFamily(_)), "{tag}");
     }
     for (tag, field) in [(2, "subject"), (4, "deadline_ms"), (5, "request")] {
-        let Answer::Failure(failure) = &responses[&tag] else { panic!("{tag} did not fail") };
+        let OperationResponse::Failure(failure) = &responses[&tag] else { panic!("{tag} did not fail") };
         assert_eq!(failure.code, Code::InvalidArgument as i32);
         assert_eq!(failure.violations[0].field, field);
         assert!(failure.not_executed && failure.reason == "INVALID_REQUEST");
@@ -129,7 +131,7 @@ async fn one_message_can_mix_consistency_levels() {
     let levels = [None, Some(Level::BoundedMaxAgeMs(5_000)), Some(Level::AtLeastPosition(1))];
     pipeline.send((0..60).map(|tag| get(tag, levels[tag as usize % 3])).collect()).await;
     for (tag, response) in pipeline.responses(60).await {
-        let Answer::GetFamily(fetched) = response else { panic!("{tag}: {response:?}") };
+        let OperationResponse::GetFamily(fetched) = response else { panic!("{tag}: {response:?}") };
         let outcome = fetched.outcome.expect("an outcome");
         assert!(matches!(outcome, v1::get_family_response::Outcome::Family(_)), "{tag}");
     }
@@ -141,11 +143,12 @@ async fn read_at_an_unreachable_position_times_out() {
     let rig = Rig::start().await;
     let mut pipeline = Pipeline::open(&rig).await;
     pipeline.send(vec![blocked_read(1, 50), get(2, None)]).await;
+
     let responses = pipeline.responses(2).await;
-    let Answer::Failure(failure) = &responses[&1] else { panic!("it can't have been read") };
+    let OperationResponse::Failure(failure) = &responses[&1] else { panic!("the read must fail") };
     assert_eq!(failure.code, Code::DeadlineExceeded as i32, "{failure:?}");
     assert!(failure.not_executed, "reads change nothing");
-    assert!(matches!(responses[&2], Answer::GetFamily(_)), "others need not wait for it");
+    assert!(matches!(responses[&2], OperationResponse::GetFamily(_)), "the other read must succeed");
     rig.stop().await;
 }
 
@@ -155,8 +158,9 @@ async fn oversized_message_ends_the_stream_after_pending_responses() {
     let mut pipeline = Pipeline::open(&rig).await;
     pipeline.send(vec![create(1)]).await;
     pipeline.send((0..1_025).map(|tag| get(tag, None)).collect()).await;
+
     let responses = pipeline.responses(1).await;
-    assert!(matches!(responses[&1], Answer::CreateFamily(_)));
+    assert!(matches!(responses[&1], OperationResponse::CreateFamily(_)));
     let status = pipeline.message().await.expect_err("the stream ends");
     let failure = Failure::from(&status);
     assert_eq!(
@@ -172,6 +176,7 @@ async fn half_closed_stream_receives_its_remaining_responses() {
     let rig = Rig::start().await;
     let pipeline = Pipeline::open(&rig).await;
     pipeline.send((1..=10).map(create).collect()).await;
+
     let mut remaining = pipeline.finish();
     let mut count = 0;
     while let Some(message) =

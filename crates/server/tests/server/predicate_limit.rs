@@ -9,7 +9,8 @@ use tonic::{Code, Status};
 
 use crate::rig::{Rig, TENANT, config, create_family_request, with_deadline, with_grpc_timeout};
 
-/// Enough families for a sweep to take many log entries at one row per entry.
+/// The number of families in the test. The sweep reads one row per log entry here, so this many
+/// families keep the predicates active for a while.
 const FAMILIES: u32 = 800;
 /// Maximum number of active predicates in a tenant.
 const ACTIVE_PREDICATES_MAX: u32 = 64;
@@ -58,18 +59,20 @@ async fn revocation_waits_for_a_free_predicate_slot_until_its_deadline() {
     let rig = Rig::start_with(dir, config).await;
     rig.create_tenant().await;
     create_families(&rig).await;
+
+    // Use up all predicate slots.
     let revoke = async |revocation| rig.revocations().revoke_where(revocation).await;
     let first = join_all(
         (0..ACTIVE_PREDICATES_MAX).map(|number| revoke(with_deadline(subnet_revocation(number)))),
     )
     .await;
-    first.into_iter().collect::<Result<Vec<_>, Status>>().expect("there is room for these");
+    first.into_iter().collect::<Result<Vec<_>, Status>>().expect("within the limit");
 
-    // The deadline is too short for the node's next retry, so the request is never accepted. On a
-    // busy machine, the deadline may pass before the refusal arrives.
+    // This deadline passes before the node would try again to get a slot, so the node refuses the
+    // request. On a busy machine, the call may time out before the refusal arrives.
     let status = revoke(with_grpc_timeout(subnet_revocation(ACTIVE_PREDICATES_MAX), "340m"))
         .await
-        .expect_err("no room yet");
+        .expect_err("no predicate slot is free");
     let failure = Failure::from(&status);
     match status.code() {
         Code::DeadlineExceeded | Code::Cancelled => {}
@@ -86,7 +89,7 @@ async fn revocation_waits_for_a_free_predicate_slot_until_its_deadline() {
     )
     .await;
     for response in responses {
-        let response = response.expect("room, when a walk is through").into_inner();
+        let response = response.expect("a finished sweep frees a slot").into_inner();
         assert!(response.position > 0, "{response:?}");
     }
     rig.stop().await;

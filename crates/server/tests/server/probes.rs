@@ -1,4 +1,4 @@
-//! `/livez`, `/readyz` and `/metrics`.
+//! Tests the health checks (`/livez`, `/readyz` and gRPC) and `/metrics`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -35,30 +35,33 @@ async fn every_service_answers_health_checks_by_its_name() {
     let pool = DescriptorPool::decode(jeton_wire::DESCRIPTORS).expect("descriptors");
     let names: Vec<_> = pool.services().map(|service| service.full_name().to_owned()).collect();
     assert!(names.len() > 10, "{names:?}");
+
     // The health service lags slightly behind the node's readiness.
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let overall =
-            health.check(with_deadline(HealthCheckRequest::default())).await.expect("an answer");
+            health.check(with_deadline(HealthCheckRequest::default())).await.expect("a response");
         if overall.into_inner().status() == ServingStatus::Serving {
             break;
         }
-        assert!(Instant::now() < deadline, "it does not serve");
+        assert!(Instant::now() < deadline, "the node never reported SERVING");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+
     for service in names.into_iter().chain([String::new()]) {
         let request = HealthCheckRequest { service: service.clone() };
         let response =
-            health.check(with_deadline(request)).await.expect("it is known").into_inner();
+            health.check(with_deadline(request)).await.expect("a known service").into_inner();
         assert_eq!(response.status(), ServingStatus::Serving, "{service}");
     }
-    // A watch of an unknown service reports that, and stays open.
+
+    // A watch of an unknown service reports `SERVICE_UNKNOWN`, and stays open.
     let request = HealthCheckRequest { service: "unknown".to_owned() };
-    let mut watch = health.watch(request).await.expect("it is watched").into_inner();
-    let first = watch.message().await.expect("an answer").expect("it lasts");
+    let mut watch = health.watch(request).await.expect("a watch").into_inner();
+    let first = watch.message().await.expect("a response").expect("an open stream");
     assert_eq!(first.status(), ServingStatus::ServiceUnknown);
     let next = tokio::time::timeout(Duration::from_millis(100), watch.message()).await;
-    assert!(next.is_err(), "it lasts: {next:?}");
+    assert!(next.is_err(), "the watch must stay open: {next:?}");
     drop(watch);
     rig.stop().await;
 }
@@ -71,9 +74,10 @@ pub async fn wait_until_not_ready(rig: &Rig) {
         if response.status != 200 {
             break response;
         }
-        assert!(Instant::now() < deadline, "it never noticed");
+        assert!(Instant::now() < deadline, "the node still reports that it is ready");
         tokio::time::sleep(Duration::from_millis(5)).await;
     };
+
     assert_eq!(response.status, 503);
     assert!(response.body.starts_with("not ready: "), "{response:?}");
     let ready = "jeton_ready 0";
@@ -85,14 +89,17 @@ pub async fn wait_until_not_ready(rig: &Rig) {
 async fn metrics_reflect_operations_and_are_all_documented() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
+
+    // Send the same request twice, for one rotation and one replay.
     for number in [2, 2] {
-        rig.tokens().rotate(with_deadline(holder.rotate(number))).await.expect("an answer");
+        rig.tokens().rotate(with_deadline(holder.rotate(number))).await.expect("a response");
     }
+
     let bad_mac = jeton_wire::pb::v1::IssuedToken { mac: id(9), ..Default::default() };
     let forged = holder.next(&bad_mac);
     let wrong_client =
         jeton_wire::pb::v1::RotateRequest { client: "thief".to_owned(), ..forged.rotate(3) };
-    rig.tokens().rotate(with_deadline(wrong_client)).await.expect("a forged token is an answer");
+    rig.tokens().rotate(with_deadline(wrong_client)).await.expect("a refusal, not a failure");
 
     let response = get(rig.addr, "/metrics").await;
     assert_eq!(response.header("content-type"), Some("text/plain; version=0.0.4; charset=utf-8"));
@@ -110,6 +117,8 @@ async fn metrics_reflect_operations_and_are_all_documented() {
     ] {
         assert!(response.body.lines().any(|l| l == line), "{line} is not in\n{}", response.body);
     }
+
+    // Every documented metric is exported, and every exported metric is documented.
     for metric in METRICS {
         let header = format!("# TYPE {} {}", metric.name, metric.kind.as_str());
         assert!(response.body.lines().any(|l| l == header), "{header} is missing");
@@ -133,6 +142,7 @@ async fn backup_time_is_exported_after_a_complete_backup() {
         page.lines().any(|line| line.starts_with("jeton_backup_time_seconds "))
     };
     assert!(!is_exported().await);
+
     let mut client = BackupServiceClient::new(rig.channel.clone());
     let parts = client.create_backup(CreateBackupRequest::default()).await;
     let mut parts = parts.expect("a backup").into_inner();
@@ -147,7 +157,8 @@ async fn events_are_counted_by_kind() {
     let holder = rig.family(1).await;
     let mut wrong_client = holder.rotate(3);
     wrong_client.client = "thief".to_owned();
-    rig.tokens().rotate(with_deadline(wrong_client)).await.expect("an answer");
+    rig.tokens().rotate(with_deadline(wrong_client)).await.expect("a response");
+
     let body = get(rig.addr, "/metrics").await.body;
     let line = "jeton_events_total{event=\"client_mismatch\"} 1";
     assert!(body.lines().any(|l| l == line), "{body}");
@@ -165,7 +176,7 @@ fn dashboard_and_alert_rules_are_up_to_date_and_use_existing_metrics() {
     ] {
         let committed = std::fs::read_to_string(root.join(file)).unwrap_or_default();
         let command = "cargo run --example reference -- monitoring";
-        assert!(committed == page, "{file} is old: run {command}");
+        assert!(committed == page, "{file} is out of date: run {command}");
     }
 }
 

@@ -49,14 +49,14 @@ pub async fn send_authorized(
     request(rig.addr, method, path, &headers, body.as_bytes()).await
 }
 
-/// Whether SGNL's library can read a subject. It knows few formats, and looks for `issuer` in
-/// `iss_sub`.
+/// Returns whether SGNL's receiver library can parse a subject identifier. The library supports
+/// only a few formats, and expects the member `issuer` instead of `iss` in the format `iss_sub`.
 fn is_readable_by_sgnl(subject: &Value) -> bool {
     match subject["format"].as_str() {
         Some("opaque") => subject["id"].is_string(),
         Some("iss_sub") => subject["issuer"].is_string(),
         Some("complex") => {
-            let mut members = subject.as_object().expect("one").iter();
+            let mut members = subject.as_object().expect("an object").iter();
             members.all(|(name, member)| name == "format" || is_readable_by_sgnl(member))
         }
         _ => false,
@@ -80,22 +80,27 @@ async fn sgnl_receiver_can_poll_a_large_backlog() {
     let id = created["stream_id"].as_str().expect("a name");
     let opaque = json!({ "tenant": "acme", "id": id, "opaqueSubjects": true });
     call_ok(&rig, "/admin/v1/SignalService/SetStream", json!({ "stream": opaque })).await;
+
     let poll = async |ack: Value| {
         let body = json!({ "stream_id": id, "ack": ack, "returnImmediately": true });
         let response = send_json(&rig, "POST", &format!("/t/acme/ssf/poll/{id}"), &body).await;
         let mut response: PollResponse =
-            serde_json::from_str(&response.body).expect("as it reads them");
+            serde_json::from_str(&response.body).expect("the format that SGNL expects");
         let sets = response.remove("sets").expect("events");
         for subject in sets.values().map(|token| decode_jwt_part(token, 1)["sub_id"].take()) {
             assert!(is_readable_by_sgnl(&subject), "{subject}");
         }
         sets
     };
+
+    // Request a verification event, and acknowledge it.
     let verify = json!({ "stream_id": id, "state": "" });
     assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
     let verified = poll(Value::Null).await;
     assert_eq!(verified.len(), 1);
     assert_eq!(poll(json!([verified.keys().next()])).await.len(), 0);
+
+    // Revoking a token and a subject causes one event each.
     let token = json!({ "tenant": "acme", "jti": "t", "client": "web" });
     call_ok(&rig, "/v1/RevocationService/RevokeAccessToken", token).await;
     let user = json!({ "tenant": "acme", "subject": "carol" });
@@ -103,11 +108,12 @@ async fn sgnl_receiver_can_poll_a_large_backlog() {
     let both = poll(Value::Null).await;
     assert_eq!(both.len(), 2);
     let carol =
-        both.values().map(|token| decode_jwt_part(token, 1)).next_back().expect("hers is newer");
+        both.values().map(|token| decode_jwt_part(token, 1)).next_back().expect("Carol's event");
     assert_eq!(carol["sub_id"], json!({ "format": "opaque", "id": "carol" }));
     assert_eq!(carol["events"][SESSION_REVOKED]["subject"]["user"], carol["sub_id"]);
     assert_eq!(poll(json!(both.keys().collect::<Vec<_>>())).await.len(), 0);
 
+    // Build a backlog of 120 events. Excepting one session causes an event for each of the others.
     for user in ["alice", "bob"] {
         for number in 0..61 {
             let session = format!("{user}{number}");
@@ -118,8 +124,10 @@ async fn sgnl_receiver_can_poll_a_large_backlog() {
             json!({ "tenant": "acme", "subject": user, "exceptSessions": [format!("{user}0")] });
         call_ok(&rig, "/v1/RevocationService/RevokeWhere", revocation).await;
     }
+
     let first = poll(Value::Null).await;
-    assert_eq!(first.len(), 100, "there are more");
+    assert_eq!(first.len(), 100, "a poll returns at most 100 events");
+
     // The receiver acknowledges all events except the first.
     let ack: Vec<_> = first.keys().skip(1).collect();
     let rest = poll(json!(ack)).await;
@@ -136,7 +144,9 @@ async fn events_contain_the_fields_that_apple_and_okta_require() {
         Some(if is_refused { 400 } else { 202 })
     })
     .await;
-    // Apple names the method of an older draft and its own audience, and sends them back.
+
+    // Apple uses the delivery method of an older draft, and sets its own audience. It repeats both
+    // when it updates the stream.
     let method = "https://schemas.openid.net/secevent/risc/delivery-method/push";
     let stream_config = json!({
         "aud": ["https://federation.apple.example"], "format": "iss_sub",
@@ -150,8 +160,10 @@ async fn events_contain_the_fields_that_apple_and_okta_require() {
         (&created["delivery"]["method"], &created["aud"]),
         (&json!(method), &stream_config["aud"][0])
     );
+
     created["aud"] = stream_config["aud"].clone();
     assert_eq!(send_json(&rig, "PUT", STREAM_PATH, &created).await.status, 200);
+
     let verify = json!({ "stream_id": created["stream_id"], "state": "so" });
     assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
     wait_for_calls(&calls, |calls| {
@@ -172,9 +184,10 @@ async fn events_contain_the_fields_that_apple_and_okta_require() {
         ["bob", "carol", "alice"].iter().all(|user| event_for(calls, user).is_some())
     })
     .await;
-    let claims = event_for(&calls.lock().expect("nobody panics"), "alice").expect("her event");
+
+    let claims = event_for(&calls.lock().expect("not poisoned"), "alice").expect("her event");
     assert_eq!(claims["aud"], stream_config["aud"][0]);
-    // Okta's API description requires both of these within the event.
+    // Okta's API description requires `subject` and `event_timestamp` inside the event.
     let event = &claims["events"][SESSION_REVOKED];
     let alice = json!({ "format": "iss_sub", "iss": ISSUER, "sub": "alice" });
     assert_eq!((&event["subject"]["user"], &claims["sub_id"]), (&alice, &alice));
@@ -213,6 +226,7 @@ async fn receiver_credentials_grant_access_only_to_streams() {
         format!("Bearer {}", create_api_identity(&rig, "stranger", 3, Vec::new()).await.reveal());
     let owned_stream = json!({ "tenant": "acme", "id": "mails", "poll": true, "owner": "mail" });
     call_ok(&rig, "/admin/v1/SignalService/SetStream", json!({ "stream": owned_stream })).await;
+
     let dir = rig.stop().await;
     let signer = Signer::new("1", Algorithm::ES256);
     let (keys, _keys_dir) = write_jwks(&[&signer], None);
@@ -221,17 +235,20 @@ async fn receiver_credentials_grant_access_only_to_streams() {
     config.access_token_keys = keys;
     let rig = Rig::start_as(dir, config, Some(operator)).await;
 
+    // A receiver may also authenticate with an access token that has an `ssf.*` scope.
     let token = |claims: Value| {
         let mut all = json!({ "aud": ISSUER, "client_id": "siem" });
-        all.as_object_mut().expect("one").extend(claims.as_object().expect("one").clone());
+        all.as_object_mut().expect("an object").extend(claims.as_object().expect("an object").clone());
         format!("Bearer {}", signer.sign(all))
     };
+
     let manage_token = token(json!({ "scope": "openid ssf.manage", "jti": "1" }));
     let created = send_authorized(&rig, &manage_token, "POST", STREAM_PATH, &json!({})).await;
     assert_eq!((created.status, &created.json()["aud"]), (201, &json!("siem")), "{created:?}");
     let read_token = token(json!({ "scope": "ssf.read", "jti": "2" }));
     let all = send_authorized(&rig, &read_token, "GET", STREAM_PATH, &Value::Null).await.json();
-    assert_eq!(all.as_array().expect("streams").len(), 1, "its own: {all}");
+    assert_eq!(all.as_array().expect("streams").len(), 1, "only its own stream: {all}");
+
     for (authorization, method, path, status, expected) in [
         (&read_token, "POST", STREAM_PATH, 403, "insufficient_scope"),
         (
@@ -263,21 +280,24 @@ async fn receiver_credentials_grant_access_only_to_streams() {
             "{method} {path} {response:?}"
         );
     }
+
     let all = send_authorized(&rig, &mail, "GET", STREAM_PATH, &Value::Null).await.json();
     assert_eq!(all[0]["stream_id"], "mails", "an owner needs no role: {all}");
 
-    // Any web page can make a browser send such a body.
+    // A request without a JSON content type is refused, because any web page can make a browser
+    // send one.
     let headers = [("Origin", "https://evil.example"), ("Authorization", &*manage_token)];
     let body = json!({ "stream_id": "mails", "status": "disabled" }).to_string();
     let response = request(rig.addr, "POST", "/t/acme/ssf/status", &headers, body.as_bytes()).await;
     assert_eq!(response.status, 415, "{response:?}");
-    assert_eq!(request(rig.addr, "POST", STREAM_PATH, &headers, b"").await.status, 415, "or none");
+    assert_eq!(request(rig.addr, "POST", STREAM_PATH, &headers, b"").await.status, 415, "no body");
 
+    // A long poll must not deliver an event after its caller's identity was removed.
     let long_poll = json!({ "returnImmediately": false });
     let (polled, ()) = tokio::join!(
         send_authorized(&rig, &mail, "POST", "/t/acme/ssf/poll/mails", &long_poll),
         async {
-            // Meanwhile the poll begins to wait.
+            // This round trip gives the poll time to start waiting.
             send_authorized(&rig, &mail, "GET", STREAM_PATH, &Value::Null).await;
             let removal = json!({ "name": "mail", "version": "1" });
             let revocation = json!({ "tenant": "acme", "subject": "alice" });
@@ -330,6 +350,7 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
         let new = json!({ "tenant": "acme", "session": session, "subject": user });
         call_ok(&rig, "/v1/SessionService/CreateSession", new).await;
     }
+
     let active = async |subject: &str| {
         let body = json!({ "tenant": "acme", "subject": subject });
         let all = call_ok(&rig, "/v1/SessionService/ListSessions", body).await;
@@ -340,7 +361,8 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
                              "aud": aud, "client_id": null, "scope": null });
         format!("Bearer {}", signer.sign(claims))
     };
-    // Okta sends the user as `subject`, the draft wants `sub_id`.
+
+    // Okta names the user in `subject`, while the draft specifies `sub_id`. Both are accepted.
     let alice = json!({ "subject": { "format": "email", "email": "alice@acme.example" } });
     let audience = format!("https://jeton.example{GLOBAL_REVOCATION_PATH}");
     let first = bearer("1", &audience);
@@ -349,6 +371,8 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
         204
     );
     assert_eq!((active("alice@acme.example").await, active("bob").await), (0, 2));
+
+    // Replayed, unauthorized and invalid requests revoke nothing.
     let bob = json!({ "sub_id": { "format": "iss_sub", "iss": ISSUER, "sub": "bob" } });
     for (authorization, body, status, expected) in [
         (&*first, &bob, 401, "was used before"),
@@ -367,6 +391,7 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
         );
     }
     assert_eq!(active("bob").await, 2);
+
     assert_eq!(
         send_authorized(&rig, OPS_AUTH, "POST", GLOBAL_REVOCATION_PATH, &bob).await.status,
         204
@@ -394,8 +419,10 @@ async fn assertions_that_may_predate_a_restore_are_refused() {
     let restored_s = recovered.restored.restored_at.0 as f64 / 1_000.0;
     let config = with_signing_client(dir.path(), &keys.path().join("keys.json"));
     let rig = Rig::start_with(dir, config).await;
+
     let alice = json!({ "sub_id": { "format": "opaque", "id": "alice" } });
-    // This client's clock is a minute ahead, so the test needn't wait for that minute.
+    // Assertions dated up to a minute after the restore are refused, to allow for clock skew. Date
+    // the valid one just after that minute, so that the test needn't wait.
     let new_s = restored_s + 60.01;
     for (jti, issued_s, not_before_s, status) in [
         ("old", restored_s + 59.0, None, 401),
@@ -431,18 +458,23 @@ async fn revocation_endpoint_supports_client_assertions_and_cors() {
         format!("token=abc&client_assertion_type={kind}&client_assertion={signed}")
     };
     let content = ("Content-Type", "application/x-www-form-urlencoded");
+
     let assertion_form = form(&claims);
     let post =
         async |form: &str| request(rig.addr, "POST", REVOKE, &[content], form.as_bytes()).await;
     let response = post(&assertion_form).await;
     assert_eq!((response.status, response.header("access-control-allow-origin")), (200, Some("*")));
-    assert_eq!(post(&assertion_form).await.json()["error"], "invalid_client", "once only");
+    assert_eq!(post(&assertion_form).await.json()["error"], "invalid_client", "a replay");
+
     let another = form(&json!({ "iss": "okta", "sub": "okta", "jti": "2", "aud": ISSUER }));
     let response = post(&format!("{another}&client_id=web")).await;
-    assert_eq!(response.json()["error"], "invalid_request", "two names: {response:?}");
+    assert_eq!(response.json()["error"], "invalid_request", "two client ids: {response:?}");
+
+    // This assertion has the right key id, but is signed with another key.
     let forged = Signer::new("1", Algorithm::ES384).sign(claims);
     let forged = format!("token=abc&client_assertion_type={kind}&client_assertion={forged}");
     assert_eq!(post(&forged).await.json()["error"], "invalid_client");
+
     let preflight = request(rig.addr, "OPTIONS", REVOKE, &[], b"").await;
     let allowed = preflight.header("access-control-allow-headers").unwrap_or_default();
     assert!(preflight.status == 204 && allowed.contains("Authorization"), "{preflight:?}");
@@ -459,6 +491,7 @@ async fn client_assertion_is_validated_and_single_use_across_endpoints() {
         let content = ("Content-Type", "application/x-www-form-urlencoded");
         request(rig.addr, "POST", path, &[content], form.as_bytes()).await
     };
+
     let now = jsonwebtoken::get_current_timestamp();
     let cases = [
         ("JWT", json!({ "iss": null }), 401, "as iss"),
@@ -471,17 +504,20 @@ async fn client_assertion_is_validated_and_single_use_across_endpoints() {
         ("JWT", json!({ "iat": now + 50, "exp": now + 3_650 }), 200, ""),
         ("client-authentication+jwt", json!({}), 200, ""),
     ];
+
     let valid_claims =
         |jti: &str| json!({ "iss": "okta", "sub": "okta", "aud": ISSUER, "jti": jti });
     for (nth, (kind, changes, status, expected)) in cases.into_iter().enumerate() {
         let mut claims = valid_claims(&nth.to_string());
-        claims.as_object_mut().expect("one").extend(changes.as_object().expect("one").clone());
+        claims.as_object_mut().expect("an object").extend(changes.as_object().expect("an object").clone());
         let response = post(INTROSPECT, &signer.sign_as(kind, claims)).await;
         assert!(
             response.status == status && response.body.contains(expected),
             "{changes}: {response:?}"
         );
     }
+
+    // Once an assertion was used, every endpoint refuses it.
     let signed = signer.sign(valid_claims("once"));
     assert_eq!(post(INTROSPECT, &signed).await.status, 200);
     assert_eq!(post(INTROSPECT, &signed).await.status, 401);
@@ -508,10 +544,13 @@ async fn secrets_echoed_by_a_receiver_are_redacted() {
         201
     );
     create_and_end_session(&rig, "alice", "one").await;
-    let (stream, _) = timeout(TEST_TIMEOUT, listener.accept()).await.expect("a call").expect("one");
+
+    // The receiver's error response quotes the event and the bearer token.
+    let (stream, _) = timeout(TEST_TIMEOUT, listener.accept()).await.expect("a call").expect("a connection");
     let call = Call::receive(stream).await.expect("it is HTTP").expect("a call");
     let echo = format!("can't read {} of Bearer hunter2-hunter2, or hunter", call.body);
-    call.respond(400, &echo).await.expect("the node waits for it");
+    call.respond(400, &echo).await.expect("the response is sent");
+
     let reported = async {
         loop {
             let tenant = json!({ "tenant": "acme" });
@@ -531,8 +570,8 @@ async fn secrets_echoed_by_a_receiver_are_redacted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_authenticates_with_its_tls_certificate() {
     const DAY: Duration = Duration::from_secs(86_400);
-    let dir = tempfile::tempdir().expect("one");
-    let keys_dir = tempfile::tempdir().expect("one");
+    let dir = tempfile::tempdir().expect("a directory");
+    let keys_dir = tempfile::tempdir().expect("a directory");
     let (authority, _) = Authority::new("acme", DAY).expect("an authority");
     let save = |name: &str, text: &str| {
         let path = keys_dir.path().join(name);
@@ -546,6 +585,7 @@ async fn client_authenticates_with_its_tls_certificate() {
         let key = save(&format!("{name}.key"), &issued.key);
         Files { certificate, key, authorities: authorities.clone() }
     };
+
     let node = issue(Purpose::Node, "127.0.0.1");
     let mut config = with_clients(config(dir.path()));
     config.client_tls = Mode::Prefer;
@@ -570,6 +610,7 @@ async fn client_authenticates_with_its_tls_certificate() {
         let _ = stream.read_to_end(&mut response).await;
         HttpResponse::parse(&response)
     };
+
     assert_eq!(post(issue(Purpose::Client, "web.acme.example")).await.status, 200);
     let other = post(issue(Purpose::Client, "api.acme.example")).await;
     assert_eq!((other.status, &other.json()["error"]), (401, &json!("invalid_client")));
@@ -578,17 +619,19 @@ async fn client_authenticates_with_its_tls_certificate() {
     rig.stop().await;
 }
 
-/// The test's CA is not in the system trust store.
+/// The test's CA is not in the system trust store, so only `outgoing_tls_authorities` can make the
+/// node trust the receiver.
 #[tokio::test(flavor = "multi_thread")]
 async fn receiver_certificate_from_a_configured_ca_is_trusted() {
-    let dir = tempfile::tempdir().expect("one");
-    let keys_dir = tempfile::tempdir().expect("one");
+    let dir = tempfile::tempdir().expect("a directory");
+    let keys_dir = tempfile::tempdir().expect("a directory");
     let pki = Pki::new(keys_dir.path()).expect("an authority");
     pki.issue_for_node("receiver", keys_dir.path()).expect("a certificate");
     let [certificate, key] = ["cert.pem", "key.pem"].map(|name| keys_dir.path().join(name));
     let files = Files { certificate, key, ..Files::default() };
     let port = Port::open(Mode::Require, Oldest::V1_2, Callers::Clients, files).expect("a port");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+
     let mut config = config(dir.path());
     config.receiver_hosts = vec!["127.0.0.1:*".to_owned()];
     config.outgoing_tls_authorities = pki.authorities().to_owned();
@@ -598,15 +641,16 @@ async fn receiver_certificate_from_a_configured_ca_is_trusted() {
     let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url });
     let created = send_json(&rig, "POST", STREAM_PATH, &json!({ "delivery": delivery })).await;
     assert_eq!(created.status, 201, "{created:?}");
+
     create_and_end_session(&rig, "alice", "one").await;
-    let (stream, _) = timeout(TEST_TIMEOUT, listener.accept()).await.expect("a call").expect("one");
+    let (stream, _) = timeout(TEST_TIMEOUT, listener.accept()).await.expect("a call").expect("a connection");
     let call = Call::receive(port.accept(stream)).await.expect("it is HTTPS").expect("a call");
     assert!(call.head.starts_with("post /events"), "{}", call.head);
-    call.respond(202, "").await.expect("the node waits for it");
+    call.respond(202, "").await.expect("the response is sent");
     rig.stop().await;
 }
 
-/// RFC 9701.
+/// Covers JWT responses for token introspection (RFC 9701).
 #[tokio::test(flavor = "multi_thread")]
 async fn introspection_response_is_signed_on_request() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -617,6 +661,7 @@ async fn introspection_response_is_signed_on_request() {
     let headers = [accept, content, ("Authorization", API_AUTH)];
     let response =
         request(rig.addr, "POST", INTROSPECT, &headers, b"token=tGzv3JOkF0XG5Qx2TlKWIA").await;
+
     assert_eq!(response.header("content-type"), Some(accept.1));
     let header = decode_jwt_part(&response.body, 0);
     let claims = decode_jwt_part(&response.body, 1);
@@ -636,20 +681,24 @@ async fn events_are_signed_with_the_configured_algorithm() {
                           "algorithm": algorithm });
         call_ok(&rig, "/admin/v1/SignalService/SetIssuer", new).await;
         create_and_end_session(&rig, "alice", algorithm).await;
+
         let sets =
             send_json(&rig, "POST", &poll, &json!({ "returnImmediately": true })).await.json();
         let sets = sets["sets"].as_object().expect("events").clone();
         let token = sets.values().next_back().and_then(Value::as_str).expect("an event");
         let header = decode_jwt_part(token, 0);
         assert_eq!(header["alg"], algorithm);
+
         let keys = get(rig.addr, "/t/acme/jwks.json").await.json();
         let mut keys = keys["keys"].as_array().expect("keys").iter();
         let key = keys.find(|key| key["kid"] == header["kid"]).expect("the key is published");
         assert_eq!(key["alg"], algorithm);
     }
+
     let unsupported = json!({ "tenant": "acme", "newKey": true, "algorithm": "HS256" });
     assert_eq!(call(rig.addr, "/admin/v1/SignalService/SetIssuer", &unsupported).await.status, 400);
 
+    // A signal with invalid details is refused, too.
     let details = json!({ "credential_type": "password", "change_type": "explode" }).to_string();
     let signal = json!({ "tenant": "acme", "subject": "alice", "event": "credential-change",
                          "details": details });

@@ -61,7 +61,8 @@ impl Redis {
                 }
                 rendered.push_str("] ");
             }
-            *remaining.last_mut().expect("one has begun") -= 1;
+
+            *remaining.last_mut().expect("the stack is not empty") -= 1;
             let line = self.line().await;
             let Some((kind, rest)) = line.split_at_checked(1) else { return "(closed)".into() };
             match (kind, rest) {
@@ -128,6 +129,7 @@ async fn keys_of_all_types_survive_a_restart() {
             ("GET sess:1", "nil"),
         ])
         .await;
+
     let hello = redis.execute(&["HELLO", "3"]).await;
     assert!(hello.contains("server redis") && hello.contains("proto 3"), "{hello}");
     redis.assert_replies(&[("GET sess:1", "nil"), ("SELECT 0", "OK")]).await;
@@ -154,9 +156,12 @@ async fn fragmented_pipeline_gets_replies_in_order() {
         bytes.extend(command(&["GET", &key]));
         bytes.extend(command(&["ECHO", &number.to_string()]));
     }
+
+    // An odd chunk size splits the commands at varying offsets.
     for chunk in bytes.chunks(1_009) {
         redis.send(chunk).await;
     }
+
     for number in 0..300 {
         let replies =
             [redis.read_reply().await, redis.read_reply().await, redis.read_reply().await];
@@ -181,6 +186,8 @@ async fn transaction_is_atomic() {
             ("GET stock", "1"),
         ])
         .await;
+
+    // Another client changes the watched key, which aborts the next transaction.
     other.assert_replies(&[("INCR stock", "2")]).await;
     client
         .assert_replies(&[
@@ -206,6 +213,8 @@ async fn transaction_is_atomic() {
             ("MULTI", "OK"),
         ])
         .await;
+
+    // Exceeding the size limit of a transaction or of a command aborts the transaction.
     let large = "x".repeat(300_000);
     assert_eq!(client.execute(&["SET", "last", &large]).await, "QUEUED");
     assert!(
@@ -232,11 +241,13 @@ async fn creation_or_expiry_of_a_watched_key_aborts_the_transaction() {
     let failing =
         [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "nil"), ("EXISTS mine", "0")];
     let passing = [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "[OK]"), ("DEL mine", "1")];
+
     client.assert_replies(&[("WATCH code", "OK"), ("GET code", "nil")]).await;
     other.assert_replies(&[("SET code a", "OK")]).await;
     client.assert_replies(&failing).await;
 
-    // The key is absent again at `EXEC`, but the client has read it in between.
+    // The key is absent at both `WATCH` and `EXEC`. The transaction still aborts, because the
+    // client has read a value in between.
     for read in [&["GET", "code"][..], &["EVAL", "return redis.call('GET', KEYS[1])", "1", "code"]]
     {
         other.assert_replies(&[("DEL code", "1")]).await;
@@ -249,12 +260,14 @@ async fn creation_or_expiry_of_a_watched_key_aborts_the_transaction() {
         other.assert_replies(&[("SET code c", "OK")]).await;
     }
 
-    // Clients may send the transaction without waiting for the reply to `WATCH`.
+    // A refused `WATCH` aborts the next transaction, because a client may send the transaction
+    // without waiting for the reply to `WATCH`.
     let refused = client.execute(&["WATCH", "code", &"k".repeat(20_000)]).await;
     assert!(refused.starts_with('-'), "{refused}");
     client.assert_replies(&failing).await;
     client.assert_replies(&passing).await;
 
+    // The expiry of a watched key aborts the transaction, too.
     client
         .assert_replies(&[("PSETEX code 300 d", "OK"), ("WATCH code", "OK"), ("GET code", "d")])
         .await;
@@ -275,6 +288,8 @@ async fn concurrent_scripts_on_one_key_are_atomic_and_batched() {
     let mut redis = Redis::log_in(&rig).await;
     let digest = redis.execute(&["SCRIPT", "LOAD", COUNTER_SCRIPT]).await;
     assert_eq!(redis.execute(&["EVALSHA", &digest, "1", "hits", "60000"]).await, "[1 1]");
+
+    // Unknown, invalid and too expensive scripts fail with an error.
     let unknown = redis.execute(&["EVALSHA", &"0".repeat(40), "0"]).await;
     assert!(unknown.starts_with("-NOSCRIPT"), "{unknown}");
     let broken = redis.execute(&["EVAL", "return redis.call('GET')", "0"]).await;
@@ -295,6 +310,7 @@ async fn concurrent_scripts_on_one_key_are_atomic_and_batched() {
     let script = "return setmetatable({}, {__index = rawequal})";
     assert_eq!(redis.execute(&["EVAL", script, "0"]).await, "[]");
 
+    // 16 clients run 25 increments each. None is lost, and some share a log entry.
     let before = rig.status().await.committed_index;
     let mut callers = Vec::new();
     for _ in 0..16 {
@@ -310,6 +326,7 @@ async fn concurrent_scripts_on_one_key_are_atomic_and_batched() {
     for caller in callers {
         caller.await.expect("no panic");
     }
+
     assert_eq!(redis.execute(&["GET", "hits"]).await, "401");
     let entries = rig.status().await.committed_index - before;
     assert!(entries < 400, "{entries} entries for 400 scripts");
@@ -331,6 +348,7 @@ async fn time_is_unique_across_concurrent_rate_limiter_scripts() {
             redis.execute(&["EVAL", SLIDING_WINDOW_SCRIPT, "1", "calls"]).await
         }));
     }
+
     let mut allowed = 0;
     for caller in callers {
         allowed += usize::from(caller.await.expect("no panic") == "1");
@@ -339,7 +357,8 @@ async fn time_is_unique_across_concurrent_rate_limiter_scripts() {
     rig.stop().await;
 }
 
-/// Acquires a lock with a write command, which runs even if the lock is taken.
+/// Tries to acquire a lock. It calls a write command even if the lock is taken, but then changes
+/// nothing.
 const LOCK_SCRIPT: &str = "if redis.call('MSETNX', KEYS[1], ARGV[1]) == 0 then return false end \
                     redis.call('PEXPIRE', KEYS[1], 60000) return redis.status_reply('OK')";
 
@@ -348,6 +367,7 @@ async fn scripts_that_change_nothing_write_no_entry() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
     assert_eq!(redis.execute(&["EVAL", LOCK_SCRIPT, "1", "lock", "me"]).await, "OK");
+
     let before = rig.status().await.committed_index;
     for _ in 0..100 {
         assert_eq!(redis.execute(&["EVAL", LOCK_SCRIPT, "1", "lock", "you"]).await, "nil");
@@ -359,7 +379,8 @@ async fn scripts_that_change_nothing_write_no_entry() {
     redis.assert_replies(&[("PEXPIRE lock 1", "1")]).await;
     while redis.execute(&["EVAL", LOCK_SCRIPT, "1", "lock", "you"]).await != "OK" {}
     redis.assert_replies(&[("GET lock", "you")]).await;
-    // A transaction that deletes everything touches no single key.
+
+    // `FLUSHDB` names no key, but its transaction must still count as a change.
     redis.assert_replies(&[("MULTI", "OK"), ("FLUSHDB", "QUEUED")]).await;
     assert_eq!(redis.execute(&["EVAL", "return 1", "1", "lock"]).await, "QUEUED");
     redis.assert_replies(&[("EXEC", "[OK 1]"), ("GET lock", "nil")]).await;
@@ -379,6 +400,8 @@ async fn protocol_errors_close_the_connection_but_unknown_commands_do_not() {
         assert!(reply.starts_with("-ERR"), "{bytes:?}: {reply}");
         assert_eq!(bad.read_reply().await, "(closed)");
     }
+
+    // Oversized and unsupported commands get an error, but the connection stays open.
     let large = "x".repeat(2 * 1024 * 1024);
     let refused = healthy.execute(&["SET", "page", &large]).await;
     assert!(refused.starts_with("-ERR"), "{refused}");
@@ -423,6 +446,7 @@ async fn with_access_control_the_password_is_an_api_key() {
         access.set_identity(with_deadline(set)).await.expect("an identity");
         keys.push(key);
     }
+
     let dir = rig.stop().await;
     let mut config = config(dir.path());
     config.access_control = true;
@@ -440,6 +464,7 @@ async fn with_access_control_the_password_is_an_api_key() {
     let other = redis.execute(&["AUTH", "other", authorized]).await;
     assert!(other.starts_with("-NOPERM"), "{other}");
     redis.assert_replies(&[("GET a", "-NOAUTH")]).await;
+
     // The key belongs to one tenant, so clients needn't name it.
     for args in
         [&["AUTH", authorized][..], &["AUTH", TENANT, authorized], &["AUTH", "default", authorized]]
@@ -458,6 +483,7 @@ async fn large_read_between_pipelined_writes_keeps_its_order() {
     let mut redis = Redis::log_in(&rig).await;
     let large = "x".repeat(200_000);
     assert_eq!(redis.execute(&["SET", "a", &large]).await, "OK");
+
     let count = command(&["INCR", "n"]);
     redis.send(&[count.clone(), command(&["MGET", "a", "a", "n"]), count].concat()).await;
     for expected in ["1", &format!("[{large} {large} 1]"), "2"] {
@@ -473,15 +499,19 @@ async fn one_command_lists_or_deletes_thousands_of_sessions() {
     let mut redis = Redis::connect(&rig).await;
     redis.send(format!("AUTH {TENANT} \"any key\"\r\n").as_bytes()).await;
     assert_eq!(redis.read_reply().await, "OK");
+
     let names: Vec<_> = (0..12_000).map(|number| format!("sess:{number}")).collect();
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     for part in names.chunks(3_000) {
         let pairs = part.iter().flat_map(|name| [*name; 2]);
         assert_eq!(redis.execute(&Vec::from_iter(["MSET"].into_iter().chain(pairs))).await, "OK");
     }
+
+    // For a large database, `INFO` only estimates the number of keys.
     let info = redis.execute(&["INFO", "keyspace"]).await;
     let estimate = info.split(['=', ',']).nth(1).and_then(|keys| keys.parse().ok());
     assert!(matches!(estimate, Some(11_000..13_000)), "{info}");
+
     assert_eq!(redis.execute(&["KEYS", "sess:*"]).await.split(' ').count(), names.len());
     assert!(
         redis.execute(&[&["MGET"], &names[..]].concat()).await == format!("[{}]", names.join(" "))

@@ -3,9 +3,12 @@
 //! `crates/core/tests/shown.txt` lists each operation and reply with the transcripts that cover it.
 //! `order.txt` lists which reply takes precedence when several apply.
 //!
-//! A documented reply is matched by the labels in its fourth element, or else by the uppercase
-//! names in its text. Every label must be covered. `?NAME` is optional, since the node refuses the
-//! request before the state machine does. `node` marks a reply that only the node returns.
+//! Each documented reply has labels, which are its names in the transcripts. They are the fourth
+//! element of its TOML row, or by default the uppercase names in its text. Each label must occur in
+//! a transcript, with two exceptions:
+//!
+//! - `?NAME` is optional, because the node refuses the request before the state machine sees it.
+//! - `node` marks a reply that comes from the node and never from the state machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,29 +33,35 @@ type ReplyCoverage<'a> = BTreeMap<&'a str, &'a str>;
 /// Returns the mismatches between the pages and the contents of `shown.txt`.
 #[must_use]
 pub fn differences(covered: &str) -> Vec<String> {
+    // Each line has the form `OPERATION REPLY: TITLE, TITLE`.
     let mut by_operation: BTreeMap<&str, ReplyCoverage<'_>> = BTreeMap::new();
     for line in covered.lines().filter(|line| !line.starts_with('#')) {
         let (names, titles) = line.split_once(": ").unwrap_or((line, ""));
         let (operation, reply) = names.split_once(' ').unwrap_or((names, ""));
         by_operation.entry(operation).or_default().insert(reply, titles);
     }
+
     let mut faults = Vec::new();
     for operation in operations() {
         let method = operation.method.name().to_owned();
         let covered = by_operation.remove(method.as_str()).unwrap_or_default();
         compare(&operation, &covered, &mut faults);
     }
+
     let others = by_operation.into_keys().filter(|name| !INTERNAL_COMMANDS.contains(name));
     faults.extend(others.map(|name| format!("{name} is shown in transcripts, and has no page")));
     faults
 }
 
+/// Compares an operation's page with its transcripts, and appends each mismatch to `errors`.
 fn compare(operation: &Operation, covered: &ReplyCoverage<'_>, faults: &mut Vec<String>) {
     let name = &operation.name;
+
+    // Every documented reply must occur in a transcript.
     let mut listed = BTreeSet::new();
     for row in rows(operation) {
         if row.names.is_empty() {
-            faults.push(format!("{name}: what do transcripts show of {}? See {FOLDER}", row.reply));
+            faults.push(format!("{name}: {} has no transcript label. See {FOLDER}", row.reply));
         }
         for label in row.names.iter().filter(|label| **label != NODE_LABEL) {
             let optional = label.strip_prefix('?');
@@ -62,14 +71,18 @@ fn compare(operation: &Operation, covered: &ReplyCoverage<'_>, faults: &mut Vec<
             listed.insert(optional.unwrap_or(label));
         }
     }
+
+    // Every reply in a transcript must be documented.
     for (reply, titles) in covered {
         if !listed.contains(reply) {
             faults.push(format!("{name} answers {reply} in {titles}: its page doesn't list it"));
         }
     }
+
+    // Every transcript that the page links to must call the operation.
     for title in operation.entry.iter().flat_map(|entry| &entry.transcripts) {
         if !covered.values().any(|titles| titles.split(", ").any(|candidate| candidate == title)) {
-            faults.push(format!("{title:?} doesn't show {name}, as its page says"));
+            faults.push(format!("{title:?} is linked from {name}, but doesn't call it"));
         }
     }
 }
@@ -78,33 +91,40 @@ fn compare(operation: &Operation, covered: &ReplyCoverage<'_>, faults: &mut Vec<
 #[must_use]
 pub fn order_mismatches(order: &str) -> Vec<String> {
     let mut faults = Vec::new();
+    // The flag records whether `order.txt` has a line for the operation.
     let mut operations: BTreeMap<String, (Operation, bool)> = operations()
         .into_iter()
         .map(|operation| (operation.method.name().to_owned(), (operation, false)))
         .collect();
+
     for line in order.lines().filter(|line| !line.starts_with('#')) {
         let (method, replies) = line.split_once(": ").unwrap_or((line, ""));
         let Some((operation, has_order)) = operations.get_mut(method) else {
-            faults.push(format!("{method} has an order, and no page"));
+            faults.push(format!("{method} is in order.txt, but has no page"));
             continue;
         };
         *has_order = true;
+
+        // The labels must appear in the page's rows in the same order as in this line.
         let rows = rows(operation);
         let mut index = 0;
         for label in replies.split(", ") {
             let has_label = |row: &Row<'_>| row.names.contains(&label);
-            // Skip optional labels, which the node's field validation may also return.
+            // Skip a label that the page marks as optional. Its row has no fixed place, because the
+            // node's field validation may return the reply earlier.
             let Some(last) = rows.iter().rposition(has_label) else { continue };
             match rows[index..].iter().position(has_label) {
                 Some(offset) => index += offset,
                 None => faults.push(format!(
-                    "{method}: {label} comes after {:?}, and stands before it, at {} of its page",
+                    "{method}: {label} must follow {:?}, but precedes it, in row {} of the page",
                     rows[index].reply,
                     last + 1
                 )),
             }
         }
     }
+
+    // An operation with several refusals needs a line in `order.txt`.
     for (name, (operation, has_order)) in operations {
         let refusals: BTreeSet<&str> = rows(&operation)
             .iter()
@@ -112,9 +132,10 @@ pub fn order_mismatches(order: &str) -> Vec<String> {
             .filter(is_refusal_code)
             .collect();
         if refusals.len() > 1 && !has_order {
-            faults.push(format!("{name}: no ladder shows which of its refusals comes first"));
+            faults.push(format!("{name}: order.txt doesn't give the order of its refusals"));
         }
     }
+
     faults
 }
 
@@ -127,11 +148,14 @@ struct Row<'a> {
     names: Vec<&'a str>,
 }
 
+/// Returns an operation's documented replies: first those shared by its group, then its own.
 fn rows(operation: &Operation) -> Vec<Row<'_>> {
     let Some(entry) = &operation.entry else { return Vec::new() };
     let first = first::rows(&entry.first).unwrap_or_default().iter();
     let first = first.map(|row| (row.0, row.3));
     let specific = entry.replies.iter().map(|row| (row.0.as_str(), row.3.as_str()));
+
+    // Without explicit labels, use the uppercase words between backticks in the reply's text.
     let rows = first.chain(specific).map(|(reply, names)| match names {
         "" => Row {
             reply,

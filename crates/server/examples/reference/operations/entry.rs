@@ -30,8 +30,8 @@ const FILES: &[(&str, &str)] = &[
     ("WatchService", include_str!("WatchService.toml")),
 ];
 
-/// A documented reply: name, condition, effect, and its labels in transcripts if they differ from
-/// the name. See `coverage.rs`.
+/// A documented reply. The elements are its name, the condition under which it is returned, its
+/// effect on the state, and optionally its labels in transcripts (see `coverage.rs`).
 #[derive(Debug, Clone, Deserialize)]
 pub struct ReplyDoc(pub String, pub String, pub String, #[serde(default)] pub String);
 
@@ -39,11 +39,11 @@ pub struct ReplyDoc(pub String, pub String, pub String, #[serde(default)] pub St
 #[derive(Debug, Clone, Deserialize)]
 pub struct FailureDoc(pub String, pub String);
 
-/// The documentation of an operation that supplements its descriptor.
+/// The part of an operation's documentation that doesn't come from its .proto file.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// The group in `first.rs` whose replies take precedence over the operation's own.
+    /// Names a group of shared replies in `first.rs`. They take precedence over `replies`.
     pub first: String,
     /// How to call a streaming operation over HTTP, with a link. Empty if that isn't supported.
     #[serde(default)]
@@ -74,7 +74,8 @@ pub struct Entry {
     /// a field of that operation's latest response.
     #[serde(default)]
     pub request: String,
-    /// Response fields that vary between runs, in addition to the common ones.
+    /// Response fields whose values vary between runs of the example. Fields that vary in every
+    /// operation's response need not be listed.
     #[serde(default)]
     pub differ: Vec<String>,
     /// A description of an example exchange. Streaming operations use it instead of `request`.
@@ -98,6 +99,7 @@ pub(super) fn validate(operation: &Operation) -> Vec<String> {
     let name = &operation.name;
     let (service, method) = name.split_once('.').unwrap_or((name, ""));
     let file = format!("{FOLDER}/{service}.toml");
+
     let Some(entry) = &operation.entry else {
         let known = FILES.iter().any(|(known, _)| known == &service);
         let hint = if known {
@@ -112,6 +114,7 @@ pub(super) fn validate(operation: &Operation) -> Vec<String> {
             super::COMMAND,
         )];
     };
+
     let mut faults = Vec::new();
     if entry.replies.is_empty() {
         faults.push(format!("[{method}] of {file} has no replies: list them in order"));
@@ -128,5 +131,6 @@ pub(super) fn validate(operation: &Operation) -> Vec<String> {
     if operation.path.is_none() && entry.session.is_empty() {
         faults.push(format!("[{method}] of {file} is a stream: describe a session of it"));
     }
+
     faults
 }

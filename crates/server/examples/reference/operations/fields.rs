@@ -25,6 +25,7 @@ impl ReferencedTypes {
             Kind::Enum(kind) => (kind.full_name().to_owned(), kind.name().to_owned()),
             plain => return format!("{plain:?}").to_ascii_lowercase(),
         };
+
         if full == REFUSAL {
             return format!("[`{short}`](refusal.md)");
         }
@@ -35,6 +36,8 @@ impl ReferencedTypes {
         if in_refusal {
             return format!("[`{short}`](refusal.md)");
         }
+
+        // Any other type is documented at the end of this page, once.
         if self.seen.insert(full) {
             self.pending.push(kind.clone());
         }
@@ -56,6 +59,7 @@ pub(super) fn table(
     if message.fields().len() == 0 {
         return "No fields.\n".to_owned();
     }
+
     let mut out = "| field | type | meaning |\n|---|---|---|\n".to_owned();
     write_rows(message, "", types, operations, expand_nested, &mut out);
     out
@@ -77,13 +81,16 @@ fn write_rows(
             Some(inner) => format!("`{}`", inner.name()),
             None => render_field_type(&field, types, operations),
         };
+
         let mut description = comments.at(field.path()).to_owned();
         if let Some(choice) = field.containing_oneof().filter(|choice| choice.fields().len() > 1) {
             let _ = write!(description, " One of `{}`.", choice.name());
         }
+
         let name = format!("{prefix}{}", field.name());
         let type_name = type_name.trim();
         let _ = writeln!(out, "| `{name}` | {type_name} | {} |", escape_cell(description.trim()));
+
         if let Some(inner) = inner {
             let list_suffix = if field.is_list() { "[]" } else { "" };
             write_rows(&inner, &format!("{name}{list_suffix}."), types, operations, false, out);
@@ -114,11 +121,14 @@ fn render_field_type(
         let value = types.link(&entry.map_entry_value_field().kind(), operations);
         return format!("map of {key} to {value}");
     }
+
     let type_link = types.link(&field.kind(), operations);
     if field.is_list() {
         return format!("list of {type_link}");
     }
+
     let optional = field.supports_presence() && !matches!(field.kind(), Kind::Message(_));
+    // Protobuf represents an `optional` field as a `oneof` with a single member.
     let is_standalone = field.containing_oneof().is_none_or(|choice| choice.fields().len() == 1);
     if optional && is_standalone { format!("{type_link}, optional") } else { type_link }
 }

@@ -1,5 +1,6 @@
-//! Replies that a group of operations shares, and that take precedence over an operation's own. The
-//! order matches `jeton_wire::decode`, `dispatcher.rs` and the core's `machine.rs`.
+//! Replies that a whole group of operations shares. They take precedence over the replies of a
+//! single operation. Their order matches the order of the checks in `jeton_wire::decode`,
+//! `dispatcher.rs` and the core's `machine.rs`.
 
 /// A reply's name, condition, effect and transcript labels. See `coverage.rs`.
 type Row = (&'static str, &'static str, &'static str, &'static str);
@@ -81,7 +82,7 @@ const OPERATOR_RETRY: Row =
 /// Returns the shared replies of a group, or `None` for an unknown group.
 pub(super) fn rows(group: &str) -> Option<&'static [Row]> {
     Some(match group {
-        // An operation that defines its entire reply order.
+        // An operation that shares no replies, and lists all of them in its own TOML table.
         "nothing" => &[],
         "field" => &[INVALID_FIELD],
         // A mutation that is deduplicated by request id.
@@ -92,11 +93,12 @@ pub(super) fn rows(group: &str) -> Option<&'static [Row]> {
         "anew" => &[INVALID_FIELD, STALE, UNKNOWN_TENANT],
         // A mutation that presents a token, and is deduplicated through the family's row.
         "token" => &[INVALID_FIELD, FORGED_TENANT, FORGED, STALE, UNKNOWN_TENANT],
-        // A transaction checks each token, and its success reports all of them as active.
+        // A transaction checks each of its tokens. Success implies that all are active, so a retry
+        // reports a revocation that happened in between.
         "transact" => {
             &[INVALID_FIELD, FORGED_PART, STALE, UNKNOWN_TENANT, REUSED_ID, RETRY_IF_ACTIVE]
         }
-        // RFC 7009: a forged token is success.
+        // Revoking a forged token succeeds, as RFC 7009 requires.
         "revoke_token" => {
             &[INVALID_FIELD, FORGED_TENANT, FORGED_UNKNOWN, STALE, UNKNOWN_TENANT, REUSED_ID, RETRY]
         }
@@ -107,7 +109,7 @@ pub(super) fn rows(group: &str) -> Option<&'static [Row]> {
             &[INVALID_FIELD, OPERATOR_STALE, OPERATOR_TENANT, OPERATOR_REUSED_ID, OPERATOR_RETRY]
         }
         "operator_first" => &[INVALID_FIELD, OPERATOR_STALE, OPERATOR_REUSED_ID, OPERATOR_RETRY],
-        // Without a tenant.
+        // An admin read that doesn't name a tenant.
         "operator_page" => &[INVALID_FIELD, NOT_FRESH],
         // Admin reads take a deadline instead of a consistency level.
         "operator_read" => &[INVALID_FIELD, NOT_FRESH, OPERATOR_TENANT],

@@ -29,16 +29,20 @@ pub(super) fn render(operation: &Operation, response: Option<&str>, all: &[Opera
     let mut out = format!("{GENERATED_HEADER}\n# {name}\n\n{}\n\n", comments.at(method.path()));
     let linked = message_pages(all);
     let mut types = ReferencedTypes::default();
+
     write_overview(operation, &mut out);
+
     let inputs = fields::table(&method.input(), &mut types, &linked, true);
     let streams = |is_streaming| if is_streaming { " A stream of these messages.\n\n" } else { "" };
     let _ = write!(out, "\n## Inputs\n\n{}{inputs}", streams(method.is_client_streaming()));
     let outputs = fields::table(&method.output(), &mut types, &linked, true);
     let _ = write!(out, "\n## Answer\n\n{}{outputs}", streams(method.is_server_streaming()));
+
     if let Some(entry) = &operation.entry {
         write_replies(entry, &mut out);
         write_example(operation, entry, response, &mut out);
     }
+
     let explained = fields::render_types(&mut types, &linked);
     if !explained.is_empty() {
         let _ = write!(out, "\n## Types\n{explained}");
@@ -52,6 +56,7 @@ fn write_overview(operation: &Operation, out: &mut String) {
     let _ = writeln!(out, "| | |\n|---|---|");
     let grpc = format!("{}/{}", service.full_name(), operation.method.name());
     let _ = writeln!(out, "| gRPC | `{grpc}` |");
+
     match &operation.path {
         Some(path) => {
             let _ = writeln!(out, "| HTTP | `POST {path}`, as [JSON](../http.md#json) |");
@@ -62,6 +67,7 @@ fn write_overview(operation: &Operation, out: &mut String) {
             let _ = writeln!(out, "| HTTP | {http} |");
         }
     }
+
     let Some(entry) = &operation.entry else { return };
     let code_or_none =
         |name: &str| if name.is_empty() { "none".to_owned() } else { format!("`{name}`") };
@@ -69,6 +75,7 @@ fn write_overview(operation: &Operation, out: &mut String) {
     let _ = writeln!(out, "| Rust client | {} |", code_or_none(&entry.rust));
     let title = entry.guide.split(['.', '#']).next().unwrap_or_default();
     let _ = writeln!(out, "| explained in | [{title}](../{}) |", entry.guide);
+
     if !entry.transcripts.is_empty() {
         let folder = "../../../crates/core/tests/transcripts";
         let links = entry.transcripts.iter().map(|name| format!("[{name}](<{folder}/{name}.txt>)"));
@@ -83,6 +90,7 @@ fn write_replies(entry: &Entry, out: &mut String) {
         "\n## Replies, in order\n\n| # | reply | when | changes |\n\
          |---|---|---|---|\n"
     );
+
     let first = first::rows(&entry.first).unwrap_or_default().iter().copied();
     let specific =
         entry.replies.iter().map(|reply| (reply.0.as_str(), reply.1.as_str(), reply.2.as_str()));
@@ -90,9 +98,11 @@ fn write_replies(entry: &Entry, out: &mut String) {
     for (number, (reply, when, change)) in (1..).zip(first.chain(specific)) {
         let _ = writeln!(out, "| {number} | {reply} | {when} | {change} |");
     }
+
     for note in &entry.notes {
         let _ = write!(out, "\n{note}\n");
     }
+
     let _ = write!(out, "\n## Failures\n\n");
     if !entry.failures.is_empty() {
         let _ = writeln!(out, "| reason | when |\n|---|---|");
@@ -110,13 +120,16 @@ fn write_example(operation: &Operation, entry: &Entry, response: Option<&str>, o
         let _ = writeln!(out, "{}", entry.session.trim());
         return;
     };
+
     if !entry.after.is_empty() {
         let links = entry.after.iter().map(|name| format!("[{name}]({name}.md#example)"));
         let links = links.collect::<Vec<_>>().join(", then ");
         let _ = writeln!(out, "After the example of {links}:\n");
     }
+
     let request = entry.request.trim();
     let _ = writeln!(out, "```http\nPOST {path}\nContent-Type: application/json\n\n{request}\n```");
+
     let response = response.and_then(|text| serde_json::from_str::<Value>(text).ok());
     if let Some(response) = response {
         let body = serde_json::to_string_pretty(&response["body"]).unwrap_or_default();
@@ -134,10 +147,13 @@ pub(super) fn index(operations: &[Operation]) -> String {
          names. Every refusal is explained in [refusals](refusal.md). Field names are those of the \
          .proto files; in JSON\nthey are in lowerCamelCase: [http](../http.md#json).\n"
     );
+
     let mut last_service = String::new();
     for operation in operations {
         let service = operation.method.parent_service();
         let comments = Comments::from_file(&operation.method.parent_file());
+
+        // Start a new section for each service.
         if service.full_name() != last_service {
             last_service = service.full_name().to_owned();
             let _ = write!(
@@ -147,6 +163,7 @@ pub(super) fn index(operations: &[Operation]) -> String {
                 comments.at(service.path())
             );
         }
+
         let method = operation.method.name();
         let name = &operation.name;
         let description = comments.at(operation.method.path()).replace('|', "\\|");
@@ -162,12 +179,14 @@ pub(super) fn refusal(operations: &[Operation]) -> String {
     let pool = operations.first().map(|operation| operation.method.parent_pool().clone());
     let refusal = pool.and_then(|pool| pool.get_message_by_name("jeton.v1.Refusal"));
     let Some(refusal) = refusal else { return out };
+
     let comments = Comments::from_file(&refusal.parent_file());
     let _ = write!(
         out,
         "{} How it differs from a failure: [requests](../requests.md#refusals-and-failures).\n\n",
         comments.at(refusal.path())
     );
+
     let mut types = ReferencedTypes::default();
     out.push_str(&fields::table(&refusal, &mut types, &linked, false));
     for kind in refusal.child_enums() {

@@ -1,7 +1,7 @@
 //! Opens a bucket using the settings and the cloud provider's standard environment variables.
 //!
-//! Without credentials, `object_store` would ask the cloud's metadata service. That may only happen
-//! with `backup_machine_role`: otherwise a missing variable is an error at the start.
+//! Without credentials, `object_store` would request them from the cloud's metadata service. This
+//! is allowed only if `backup_machine_role` is set. Otherwise missing credentials fail the startup.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -41,7 +41,7 @@ const AZURE_CREDENTIALS: Credentials = &[
     &["AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_FEDERATED_TOKEN_FILE"],
     &["AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_CLIENT_SECRET"],
 ];
-/// Variables of the clouds' own tools, and their names in `object_store`.
+/// Maps variable names that the cloud providers' tools use to the names that `object_store` reads.
 const ALIASES: [(&str, &str); 4] = [
     ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_METADATA_ENDPOINT"),
     ("AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"),
@@ -67,6 +67,7 @@ impl Environment {
         let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
         let mut variables: BTreeMap<_, _> =
             variables.filter(|(_, value)| !value.is_empty()).collect();
+
         for (alias, canonical) in ALIASES {
             if let Some(value) = variables.remove(alias) {
                 variables.entry(canonical.to_owned()).or_insert(value);
@@ -89,6 +90,7 @@ impl Environment {
             ..Default::default()
         };
         let unusable = |error| ("backup_to", format!("names a bucket that can't be used: {error}"));
+
         Ok(match scheme {
             "s3" => {
                 self.require_credentials(AMAZON_CREDENTIALS, settings)?;
@@ -120,33 +122,41 @@ impl Environment {
                 return Err(("backup_to", format!("names a bucket, but {name} is not one word")));
             }
         }
+
         let region =
             self.setting_or_variable(&settings.s3_region, &["AWS_REGION", "AWS_DEFAULT_REGION"]);
         let region = region.unwrap_or("us-east-1");
         if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
             return Err(("backup_s3_region", format!("is {region:?}: write it like eu-central-1")));
         }
+
         let mut amazon = self.apply("AWS_", AmazonS3Builder::with_config);
         // Google Cloud Storage and some others don't support bulk deletes.
         amazon = amazon.with_bucket_name(bucket).with_region(region).with_disable_bulk_delete(true);
+
         let variables = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
         let endpoint = self.setting_or_variable(&settings.s3_endpoint, &variables);
         amazon = match endpoint {
             Some(url) if is_endpoint(url) => amazon.with_config(AmazonS3ConfigKey::S3Endpoint, url),
             Some(_) => {
                 let problem =
-                    "or AWS_ENDPOINT_URL is wrong: write https://HOST or https://HOST:PORT";
+                    "or AWS_ENDPOINT_URL is invalid: write https://HOST or https://HOST:PORT";
                 return Err(("backup_s3_endpoint", problem.to_owned()));
             }
-            // Amazon's certificate doesn't cover the host name of a bucket with a dot.
+            // Use path-style requests if the bucket's name has a dot, because Amazon's wildcard
+            // certificate wouldn't cover the resulting host name.
             None => amazon.with_virtual_hosted_style_request(!bucket.contains(['.', ':'])),
         };
-        // Buckets with Object Lock demand this checksum. Google has checksums of its own.
+
+        // Buckets with Object Lock require a SHA-256 checksum. Omit it for Google, which uses
+        // different checksums.
         let checksum_mode = self.get("AWS_REQUEST_CHECKSUM_CALCULATION").unwrap_or_default();
         let is_google = endpoint.is_some_and(|url| url.contains("storage.googleapis.com"));
         if !checksum_mode.eq_ignore_ascii_case("when_required") && !is_google {
             amazon = amazon.with_checksum_algorithm(Checksum::SHA256);
         }
+
+        // An access key in the environment takes precedence over the credentials file.
         if let Some(path) =
             self.get("AWS_SHARED_CREDENTIALS_FILE").filter(|_| !self.has_all(AMAZON_CREDENTIALS[0]))
         {
@@ -154,6 +164,7 @@ impl Environment {
             amazon =
                 amazon.with_credentials(Arc::new(CredentialsFile { path: path.into(), profile }));
         }
+
         Ok(amazon)
     }
 
@@ -165,6 +176,7 @@ impl Environment {
         if settings.machine_role || credentials.iter().any(|names| self.has_all(names)) {
             return Ok(());
         }
+
         let problem = format!(
             "names a bucket, but the environment has no credentials for it: set {}, or use a role \
              as docs/reference/backup.md describes",
@@ -228,9 +240,11 @@ mod tests {
             ("az", "AZURE_STORAGE_ACCOUNT_KEY=a2V5", "needs AZURE_STORAGE_ACCOUNT_NAME"),
             ("ftp", "", "names no bucket"),
         ] {
+            // `KEY` in a test case stands for a complete access key.
             let variables = variables.replace("KEY ", &format!("{key} "));
             let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
             let environment = Environment(pairs.map(|(a, b)| (a.into(), b.into())).collect());
+
             let (_, reason) =
                 environment.open(scheme, "b", &BackupSettings::default()).err().unwrap();
             assert!(reason.contains(expected), "{scheme}, {variables}: {reason}");

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::{BYTES_PER_SECOND_MIN, RESPONSE_TIMEOUT};
 
-/// The largest response that is not a backup, such as a page of a listing.
+/// The size limit for responses other than backup downloads, such as a page of a listing.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The prefix of this module's error messages.
 const ERROR_PREFIX: &str = "the server at ";
@@ -28,8 +28,8 @@ const ERROR_PREFIX: &str = "the server at ";
 #[derive(Debug, Clone)]
 pub(super) struct Connector(pub(super) Transport);
 
-/// Extracts this module's message, if any, from an `object_store` error. The wrapper repeats the
-/// whole URL.
+/// Extracts this module's message from the `object_store` error that wraps it, because the wrapping
+/// text repeats the whole URL. Returns any other error unchanged.
 pub(super) fn inner_message(error: &str) -> &str {
     &error[error.find(ERROR_PREFIX).unwrap_or(0)..]
 }
@@ -38,10 +38,13 @@ impl Connector {
     async fn send(&self, request: HttpRequest, server: &str) -> io::Result<HttpResponse> {
         let path = request.uri().path().to_owned();
         let is_backup = request.method() == Method::GET && path.ends_with("backup");
+
+        // An error response may quote the request's credentials, so collect them for redaction.
         let mut secrets = collect_secrets(&request);
         secrets.retain(|secret| *secret != path);
         let token = request.headers().get("x-amz-security-token");
         secrets.extend(token.and_then(|token| token.to_str().ok()).map(str::to_owned));
+
         let (head, body) = self.0.send(request.map(Body::new)).await?.into_parts();
         let body = if head.status.is_success() {
             let body = Limited::new(body, if is_backup { usize::MAX } else { RESPONSE_BYTES_MAX });
@@ -77,13 +80,15 @@ impl HttpService for Connector {
         let server = format!("{ERROR_PREFIX}{}", origin(request.uri()));
         let bytes = request.body().content_length() as u64;
         let request_timeout = RESPONSE_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+
         let message = match timeout(request_timeout, self.send(request, &server)).await {
             Ok(Ok(response)) => return Ok(response),
-            Ok(Err(error)) => format!("{server} gives no answer: {error}"),
-            Err(_) => format!("{server} gives no answer within {} s", request_timeout.as_secs()),
+            Ok(Err(error)) => format!("{server} did not respond: {error}"),
+            Err(_) => format!("{server} did not respond within {} s", request_timeout.as_secs()),
         };
-        // `object_store` retries this error kind. Retries are safe, since a name is never reused
-        // for other content.
+
+        // `object_store` retries errors of this kind. Retrying an upload is safe, because an object
+        // name always refers to the same content.
         Err(HttpError::new(HttpErrorKind::Request, io::Error::other(message)))
     }
 }

@@ -1,4 +1,5 @@
-//! The AWS shared credentials file. It is read for each request, since an agent may renew it.
+//! Reads the AWS shared credentials file. The file is read for each request, because another
+//! process may write renewed credentials to it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,12 +25,15 @@ impl CredentialsFile {
         let path = self.path.clone();
         let bytes = run_detached(BACKUP_THREAD_NAME, move || text::read_bytes(&path)).await??;
         let text = text::decode(&bytes).map_err(io::Error::other)?;
+
+        // Collect the `name = value` lines between the profile's heading and the next heading.
         let section = format!("[{}]", self.profile);
         let lines = text.lines().map(str::trim).skip_while(|line| *line != section).skip(1);
         let pairs =
             lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
         let values: BTreeMap<_, _> =
             pairs.map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim())).collect();
+
         let value = |name: &str| match values.get(name) {
             Some(value) if super::clouds::is_header_safe(value) => Ok((*value).to_owned()),
             _ => Err(io::Error::other(format!("{section} needs a line \"{name} = VALUE\""))),

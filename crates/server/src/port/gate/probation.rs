@@ -1,5 +1,5 @@
-//! Handles requests on connections that are on probation, because the caller has not authenticated
-//! or the connection limit is reached.
+//! Handles requests on connections that are on probation. A connection is on probation, with
+//! limited time and memory, until its caller is identified and it fits within the connection limit.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -24,14 +24,14 @@ use crate::port;
 /// Timeout for waiting for a free connection slot, capped by the call's deadline. It is short, so
 /// that the caller can fail over to another node within a second.
 const SLOT_WAIT_TIMEOUT: Duration = Duration::from_millis(400);
-/// Memory charged for each open HTTP/2 stream. A few bytes on the wire can open a stream with large
-/// headers.
+/// The memory that is charged for each open HTTP/2 stream. Counting received bytes is not enough,
+/// because a few compressed bytes can expand into large headers.
 const STREAM_BYTES: usize = 16 * 1024;
-/// Connection age after which an HTTP/1 response carries `Connection: close`. A health checker then
-/// reconnects, instead of racing with the end of the probation.
+/// Once a connection on probation is this old, an HTTP/1 response carries `Connection: close`. A
+/// health checker then reconnects, instead of losing a request when the probation times out.
 const KEEP_ALIVE_AGE_MAX: Duration = Duration::from_secs(30);
-/// Received bytes after which an HTTP/1 response closes the connection. All received bytes are
-/// charged to the connection's memory.
+/// Once a connection on probation has received this many bytes, an HTTP/1 response closes it.
+/// Otherwise the received bytes would add up until they exceed its memory limit.
 const KEEP_ALIVE_BYTES_MAX: usize = 16 * 1024;
 
 /// Handles a request on a connection that is on probation.
@@ -42,6 +42,9 @@ pub(super) async fn handle(
 ) -> Result<Response<Body>, Infallible> {
     let probation = slot.probation();
     let is_open_to_all = !gate.access.is_enabled();
+
+    // Without access control, any caller counts as identified once its request is complete, or at
+    // once if its connection is beyond the limit.
     if !is_open_to_all {
         gate.access.recognize(&access::caller(request.extensions()));
     } else if request.body().is_end_stream() || !slot.is_within_limit() {
@@ -50,7 +53,9 @@ pub(super) async fn handle(
         let remote = Arc::clone(&slot.remote);
         request = request.map(|body| ObservedBody::wrap(body, move || remote.mark_identified()));
     }
+
     let stream = (request.version() >= Version::HTTP_2).then(|| OpenStream::new(probation));
+    // Beyond the connection limit, most calls must wait for a free slot.
     let is_admitted = slot.allows(request.uri().path())
         || slot
             .wait_for_permit(deadline::from_headers_capped(request.headers(), SLOT_WAIT_TIMEOUT))
@@ -60,20 +65,26 @@ pub(super) async fn handle(
     } else {
         port::refuse(&request, failures::no_connection_left())
     };
-    // A streaming call is accepted before its request ends. A gRPC refusal is in the headers.
+
+    // A streaming request may never be complete, so a successful response identifies the caller,
+    // too. A gRPC refusal has HTTP status 200, but carries `grpc-status` in its headers.
     let is_refused = response.headers().contains_key(Status::GRPC_STATUS);
     if is_open_to_all && response.status().is_success() && !is_refused {
         slot.remote.mark_identified();
     }
+
     if probation.has_passed() {
         return Ok(response);
     }
+
     if stream.is_some() {
+        // The closure owns the guard, so the stream stays charged until the body is dropped.
         let hold_stream = move || {
             let _guard = &stream;
         };
         return Ok(response.map(|body| ObservedBody::wrap(body, hold_stream)));
     }
+
     if probation.age() >= KEEP_ALIVE_AGE_MAX || probation.received() >= KEEP_ALIVE_BYTES_MAX {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
