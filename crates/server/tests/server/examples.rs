@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::reference::operations::{self as reference, COMMAND, FOLDER, Operation};
+use crate::reference::operations::{self as reference, REGENERATE_COMMAND, FOLDER, Operation};
 use crate::rig::Rig;
 use crate::web::call;
 
@@ -49,12 +49,12 @@ fn generated_pages_are_up_to_date() {
     let folder = root().join("docs/reference/operations");
     for (name, page) in &pages {
         let written = std::fs::read_to_string(folder.join(name)).unwrap_or_default();
-        assert!(written == *page, "docs/reference/operations/{name} is out of date: {COMMAND}");
+        assert!(written == *page, "docs/reference/operations/{name} is out of date: {REGENERATE_COMMAND}");
     }
 
     for entry in std::fs::read_dir(&folder).expect("a folder") {
         let name = entry.expect("an entry").file_name().to_string_lossy().into_owned();
-        assert!(pages.contains_key(&name), "{name} documents a removed operation: {COMMAND}");
+        assert!(pages.contains_key(&name), "{name} documents a removed operation: {REGENERATE_COMMAND}");
     }
 }
 
@@ -63,7 +63,7 @@ fn generated_pages_are_up_to_date() {
 fn transcripts_show_every_reply_of_every_operation() {
     let path = root().join("crates/core/tests/shown.txt");
     let shown = std::fs::read_to_string(path).expect("the transcript tests write this file");
-    let differences = reference::coverage::differences(&shown);
+    let differences = reference::coverage::coverage_mismatches(&shown);
     assert!(differences.is_empty(), "\n{}\n", differences.join("\n"));
 }
 
@@ -312,7 +312,7 @@ async fn every_example_gets_its_documented_response() {
     assert!(
         faults.is_empty(),
         "{}\nThese are not the answers that {FOLDER}/answers holds. If they are right:\n  \
-         JETON_EXAMPLES=write cargo test --test server examples\n  {COMMAND}",
+         JETON_EXAMPLES=write cargo test --test server examples\n  {REGENERATE_COMMAND}",
         faults.join("\n")
     );
 }

@@ -167,7 +167,7 @@ async fn events_are_counted_by_kind() {
 
 #[test]
 fn dashboard_and_alert_rules_are_up_to_date_and_use_existing_metrics() {
-    assert_eq!(monitoring::unknown_names(), [""; 0]);
+    assert_eq!(monitoring::unknown_metric_names(), [""; 0]);
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     for (file, page) in [
         (monitoring::DASHBOARD, monitoring::dashboard()),
