@@ -16,20 +16,24 @@ const MUTATIONS_PER_TARGET: usize = 3_000;
 const BOUNDARY_VALUES: [u64; 8] =
     [0, 1, 0x7f, 0xff, 0xffff, i32::MAX as u64, u32::MAX as u64, u64::MAX];
 
-/// Applies one random mutation to `input`.
+/// Applies one random mutation to `input`. The mutation may copy bytes from one of the `seeds`.
 fn mutate(input: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut StdRng) {
     let offset = rng.random_range(0..=input.len());
     let end = (offset + rng.random_range(1..=16)).min(input.len());
+
     match rng.random_range(0..6) {
+        // Flip a bit, replace a byte, or delete a range.
         0 if offset < end => input[offset] ^= 1 << rng.random_range(0..8),
         1 if offset < end => input[offset] = rng.random(),
         2 => drop(input.drain(offset..end)),
+        // Duplicate a range.
         3 => {
             let repeated = input[offset..end].to_vec();
             input.splice(offset..offset, repeated);
         }
+        // Overwrite up to 8 bytes with a boundary value, in either byte order.
         4 => {
-            let edge = BOUNDARY_VALUES.choose(rng).expect("there are some");
+            let edge = BOUNDARY_VALUES.choose(rng).expect("the list is not empty");
             let mut bytes = edge.to_le_bytes();
             if rng.random() {
                 bytes.reverse();
@@ -37,8 +41,9 @@ fn mutate(input: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut StdRng) {
             let len = (input.len() - offset).min(1 << rng.random_range(0..4));
             input[offset..offset + len].copy_from_slice(&bytes[..len]);
         }
+        // Replace a range with a piece of a seed input.
         _ => {
-            let other = others.choose(rng).expect("there are some");
+            let other = others.choose(rng).expect("every target has seeds");
             let from = rng.random_range(0..=other.len());
             let to = (from + rng.random_range(1..=64)).min(other.len());
             input.splice(offset..end, other[from..to].iter().copied());
@@ -46,18 +51,22 @@ fn mutate(input: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut StdRng) {
     }
 }
 
+/// Runs the target `name` on its seeds and on mutations of them. Fails if the target panics.
 fn try_changed_inputs(name: &str) {
-    let target = Target::by_name(name).expect("there is such a target");
+    let target = Target::by_name(name).expect("the target exists");
     let seeds = target.init_seeds();
     let run = |input: &[u8]| {
         let result = catch_unwind(AssertUnwindSafe(|| target.run(input)));
         result.unwrap_or_else(|_| panic!("{name} failed with the input {}", hex::encode(input)))
     };
+
+    // At least half of the seeds must be valid, so that mutations reach deep into the decoder.
     let accepted = seeds.iter().filter(|seed| run(seed)).count();
-    assert!(2 * accepted >= seeds.len(), "of {} good inputs, {accepted} are good", seeds.len());
+    assert!(2 * accepted >= seeds.len(), "only {accepted} of {} seeds are valid", seeds.len());
+
     let mut rng = StdRng::seed_from_u64(7);
     for _ in 0..MUTATIONS_PER_TARGET {
-        let mut input = seeds.choose(&mut rng).expect("there are some").clone();
+        let mut input = seeds.choose(&mut rng).expect("every target has seeds").clone();
         for _ in 0..rng.random_range(1..=4) {
             mutate(&mut input, &seeds, &mut rng);
         }
@@ -70,7 +79,7 @@ macro_rules! targets {
     ($($name:ident)*) => {
         $(#[test]
         fn $name() {
-            try_changed_inputs(stringify!($name));
+            run_mutated_inputs(stringify!($name));
         })*
 
         #[test]
@@ -84,11 +93,14 @@ targets!(token request json form proxy settings import session peer entry row lo
 
 #[test]
 fn entry_with_a_million_empty_commands_is_refused_before_allocation() {
-    let target = Target::by_name("entry").expect("there is such a target");
+    let target = Target::by_name("entry").expect("the target exists");
     let _ = target.init_seeds();
-    // The encoding version, then three fields: stamp, lease advance and command count.
+
+    // The entry begins with the encoding version and the number of fields. The three fields are the
+    // timestamp, the lease advance and the command count, whose prefix 252 announces a `u32`.
     let mut entry = vec![3, 3, 0, 0, 252];
     entry.extend(1_000_000_u32.to_le_bytes());
     entry.resize(1_000_009, 0);
+
     assert!(!target.run(&entry));
 }

@@ -9,20 +9,20 @@ use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 
 /// Returns the wall-clock time in nanoseconds, which is comparable between processes.
-#[allow(clippy::disallowed_types)] // it compares processes; nothing here is decided by it
+#[allow(clippy::disallowed_types)] // only used to compare times between processes
 pub fn clock_ns() -> u128 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since.map_or(0, |since| since.as_nanos())
 }
 
-/// A running process. It is killed when this is dropped.
+/// A handle to a child process. Dropping the handle kills the process.
 pub struct Actor {
     child: Child,
 }
 
 impl Actor {
-    /// Runs the test `role` in a child process, passing its task in an environment variable. Sends
-    /// each stdout line that `parse` accepts to `line_sender`.
+    /// Runs the ignored test `test_name` in a child process, with the environment variable `name`
+    /// set to `value`. Sends each stdout line that `parse` accepts to `line_sender`.
     pub fn start<T: Send + 'static>(
         role: &str,
         (name, value): (&str, &str),
@@ -36,16 +36,18 @@ impl Actor {
             .stderr(Stdio::null())
             .kill_on_drop(true)
             .spawn()?;
-        let stdout = child.stdout.take().context("its standard output")?;
+
+        let stdout = child.stdout.take().context("the child's stdout is not piped")?;
         tokio::spawn(async move {
             let mut lines = BufReader::new(stdout).lines();
             while let Ok(Some(line)) = lines.next_line().await {
                 if let Some(line) = parse(&line) {
-                    // The test may have ended.
+                    // Sending fails only if the test has ended and dropped the receiver.
                     let _ = line_sender.send(line);
                 }
             }
         });
+
         Ok(Self { child })
     }
 
@@ -59,9 +61,9 @@ impl Actor {
         self.signal("-CONT").await
     }
 
-    /// Sends a signal, to this process only.
+    /// Sends `signal` to the child process, but not to its process group.
     async fn signal(&self, signal: &str) -> Result<()> {
-        let pid = self.child.id().context("the process runs")?.to_string();
+        let pid = self.child.id().context("the process has exited")?.to_string();
         let sent = Command::new("kill").args([signal, &pid]).status().await?;
         ensure!(sent.success(), "can't signal a process");
         Ok(())

@@ -1,6 +1,7 @@
-//! A backup is made under load, more is acknowledged after it, and a new cluster is restored from
-//! it. There, nothing that ended after the backup is active, fences continue, and nodes of the old
-//! cluster can't join.
+//! Tests backups of a running cluster. The main test takes a backup under load, writes more, and
+//! restores a new cluster from the backup. In the new cluster, tokens and codes that were revoked
+//! or used after the backup must be refused, fences must keep increasing, and nodes of the old
+//! cluster must not be able to join.
 
 use std::path::Path;
 use std::process::Output;
@@ -20,7 +21,7 @@ use crate::restored_node::{
 };
 use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TENANT, TestWorld, rotate_context};
 
-/// The tenant that is restored with `--keep`.
+/// The tenant that is restored with `--keep`, so that its logins stay active.
 const KEPT_TENANT: &str = "kept";
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -67,6 +68,8 @@ async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<
     world.clients[0].admin().create_tenant(KEPT_TENANT, no_limit, CALL_TIMEOUT).await?;
     let tenant = world.tenant()?;
     let kept = world.clients[0].tenant(KEPT_TENANT)?;
+
+    // Create the families, codes, consent and lock that the backup will contain.
     let families = world.create_families("alice", 4).await?;
     let other = kept.create_family(NewFamily::new("carol", CLIENT), CALL_TIMEOUT).await?;
     for code in ["used before", "used after", "never used"] {
@@ -78,6 +81,7 @@ async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<
     let old_fence = acquire_fence(&tenant, "job").await?;
     let expires_at = in_an_hour()?;
 
+    // Take the backup from a follower, while rotations are running.
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("monday.backup");
     let load = Load::start(&world, 8).await?;
@@ -86,17 +90,20 @@ async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<
     let created = back_up(&world.cluster.endpoints()[follower], &backup).await?;
     load.wait_for_rotations(100).await?;
     println!("{created}");
+
     let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&backup)?.permissions());
-    ensure!(mode & 0o077 == 0, "others can read it: {mode:o}");
+    ensure!(mode & 0o077 == 0, "other users can access the backup: {mode:o}");
+
     // An existing backup is not overwritten.
     let endpoints = world.cluster.endpoints();
     let again = ["backup", "create", "--to", path_str(&backup), "--endpoint", &endpoints[0]];
     let again = jeton(&again);
     ensure!(again.await?.status.code() == Some(2), "a backup was overwritten");
+
     let verified = json(&["backup", "verify", path_str(&backup)]).await?;
     ensure!(verified["result"] == "WHOLE" && verified["digest"] == created["digest"], "{verified}");
     ensure!(verified["tenants"] == serde_json::json!([TENANT, KEPT_TENANT]), "{verified}");
-    ensure!(verified["kinds"].get("reply").is_none(), "answers are no part of it: {verified}");
+    ensure!(verified["kinds"].get("reply").is_none(), "the backup contains replies: {verified}");
 
     // These writes are acknowledged, but are not in the backup.
     let rotated = rotate(&tenant, &families[0]).await?;
@@ -107,6 +114,7 @@ async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<
     let late = kept.create_family(NewFamily::new("carol", CLIENT), CALL_TIMEOUT).await?;
     println!("{} rotations", load.stop().await?);
 
+    // The restored node refuses all of Alice's tokens, although the backup lacks their revocation.
     let keep = format!("{KEPT_TENANT}={KEEP_CONFIRMATION}");
     let mut restored_node =
         restore(&backup, &folder.path().join("new"), &["--keep", &keep]).await?;
@@ -123,6 +131,7 @@ async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<
         let refused = restored.rotate(&issued.token, rotate_context(), CALL_TIMEOUT).await?;
         ensure!(matches!(refused, Rotation::Refused(_)), "{refused:?}");
     }
+
     // A code that was consumed before the backup is still marked as used. The other codes are gone.
     let before = consume(&restored, "used before").await?;
     ensure!(matches!(before, Consumed::Refused(Refusal::Already { .. })), "{before:?}");
@@ -130,20 +139,24 @@ async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<
         let gone = consume(&restored, code).await?;
         ensure!(matches!(gone, Consumed::Refused(Refusal::NotFound)), "{code}: {gone:?}");
     }
+
     let level = jeton_client::Consistency::Linearizable;
     // Records that are not single-use survive the restore.
     restored.get_record("consent", digest("alice"), level, CALL_TIMEOUT).await?;
+
+    // The `jti` that was first seen after the backup must still be reported as a replay.
     let seen = restored.seen_once("dpop", CLIENT, "jti", expires_at, CALL_TIMEOUT).await?;
     ensure!(seen == Seen::Replay, "{seen:?}");
+
     let higher = acquire_fence(&restored, "job").await?;
     ensure!(higher > old_fence, "{higher:?} is not above {old_fence:?}");
 
-    // The operator chose to keep this tenant's logins.
+    // The tenant that was restored with `--keep` still has the logins from before the backup.
     let kept = restored_node.client.tenant(KEPT_TENANT)?;
     ensure!(matches!(validate(&kept, &other).await?, Validation::Active(_)));
     rotate(&kept, &other).await?;
     let unknown = validate(&kept, &late).await?;
-    ensure!(matches!(unknown, Validation::Refused(_)), "it was made later: {unknown:?}");
+    ensure!(matches!(unknown, Validation::Refused(_)), "a newer family exists: {unknown:?}");
 
     // New families are active, and survive a restart.
     let new = restored.create_family(NewFamily::new("alice", CLIENT), CALL_TIMEOUT).await?;
@@ -160,6 +173,7 @@ async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<
     let home = folder.path().join("second");
     std::fs::create_dir_all(&home)?;
     let mut second = start_node(&home.join("data"), &endpoint, &peer, &home.join("log"))?;
+
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     while let Err(error) = client.admin().add_member(&peer, true, CALL_TIMEOUT).await {
         ensure!(Instant::now() < deadline, "{error}");
@@ -167,9 +181,10 @@ async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<
     }
     let joined = connect_when_ready(&endpoint).await?.tenant(TENANT)?;
     ensure!(matches!(validate(&joined, &new).await?, Validation::Active(_)));
+
     let old = world.cluster.peer_address(0);
     let error = client.admin().add_member(&old, false, CALL_TIMEOUT).await;
-    let error = error.err().context("a node of the old cluster was taken")?.to_string();
+    let error = error.err().context("a node of the old cluster was added")?.to_string();
     ensure!(error.contains("cluster"), "{error}");
 
     second.stop(CALL_TIMEOUT).await?;
@@ -185,6 +200,8 @@ async fn corrupt_backup_and_unfinished_restore_are_refused() -> Result<()> {
     let backup = folder.path().join("b");
     back_up(&world.cluster.endpoints()[0], &backup).await?;
     let bytes = std::fs::read(&backup)?;
+
+    // At several offsets, flip a bit or truncate the file. Both `verify` and `restore` must fail.
     let damaged = folder.path().join("damaged");
     let data = folder.path().join("data");
     let step = bytes.len() / 5;
@@ -197,14 +214,16 @@ async fn corrupt_backup_and_unfinished_restore_are_refused() -> Result<()> {
             let stderr = String::from_utf8_lossy(&verified.stderr).into_owned();
             ensure!(verified.status.code() == Some(1), "byte {offset}: {stderr}");
             ensure!(stderr.contains("byte"), "{stderr}");
+
             let restored =
                 jeton(&["backup", "restore", path_str(&damaged), "--data-dir", path_str(&data)])
                     .await?;
-            ensure!(restored.status.code() == Some(1), "it was restored");
-            ensure!(!data.exists(), "something was written");
+            ensure!(restored.status.code() == Some(1), "a corrupt backup was restored");
+            ensure!(!data.exists(), "the failed restore created the data directory");
         }
     }
-    // Simulate a crash in the middle of a restore.
+
+    // Leave the marker file of a restore that crashed. A node must not start on this directory.
     std::fs::create_dir_all(&data)?;
     std::fs::write(data.join("RESTORE"), b"unfinished")?;
     let stderr = |output: Output| String::from_utf8_lossy(&output.stderr).into_owned();
@@ -220,14 +239,17 @@ async fn corrupt_backup_and_unfinished_restore_are_refused() -> Result<()> {
         &peer,
     ];
     let started = jeton(&server).await?;
-    ensure!(!started.status.success(), "it started");
+    ensure!(!started.status.success(), "the node started on an unfinished restore");
     let message = stderr(started);
     ensure!(message.contains("unfinished restore"), "{message}");
+
+    // Another restore is refused, too, until the directory is removed.
     let again = ["backup", "restore", path_str(&backup), "--data-dir", path_str(&data)];
     ensure!(stderr(jeton(&again).await?).contains("unfinished restore"));
     std::fs::remove_dir_all(&data)?;
     json(&again).await?;
-    // The directory belongs to a node now.
+
+    // After a successful restore, the directory holds a node's data and must not be overwritten.
     ensure!(stderr(jeton(&again).await?).contains("belongs to a node"));
     world.cluster.stop_all(CALL_TIMEOUT).await
 }
@@ -249,12 +271,14 @@ async fn encrypted_backup_is_restored_only_with_its_passphrase() -> Result<()> {
     let right = write("right", "correct horse battery staple\n")?;
     let wrong = write("wrong", "battery staple\n")?;
     let none = write("none", "\n")?;
+
+    // Take one encrypted and one unencrypted backup.
     let backup = folder.path().join("b");
     let clear = folder.path().join("clear");
     let endpoints = world.cluster.endpoints();
     let create = ["backup", "create", "--to", path_str(&backup), "--endpoint", &endpoints[0]];
     let empty = jeton(&[&create[..], &passphrase_flags(&none)].concat()).await?;
-    ensure!(empty.status.code() == Some(2), "an empty passphrase was taken");
+    ensure!(empty.status.code() == Some(2), "an empty passphrase was accepted");
     let created = json(&[&create[..], &passphrase_flags(&right)].concat()).await?;
     ensure!(created["encrypted"] == true && created["result"] == "CREATED", "{created}");
     back_up(&endpoints[0], &clear).await?;
@@ -265,9 +289,11 @@ async fn encrypted_backup_is_restored_only_with_its_passphrase() -> Result<()> {
     let plain = std::fs::read(&clear)?;
     ensure!(bytes.len() as u64 == created["bytes"].as_u64().unwrap_or(0), "{created}");
     ensure!(bytes.starts_with(b"jetonenc") && plain.starts_with(b"jetonbak"));
-    ensure!(!bytes.windows(8).any(|part| part == &plain[..8]), "a part of it is in clear");
+    ensure!(!bytes.windows(8).any(|part| part == &plain[..8]), "the file contains plaintext");
+
+    // The folder holds the three passphrases and the two backups, and no temporary file.
     let files: Vec<_> = std::fs::read_dir(folder.path())?.collect::<Result<_, _>>()?;
-    ensure!(files.len() == 5, "nothing else was written: {files:?}");
+    ensure!(files.len() == 5, "unexpected files were written: {files:?}");
 
     let verify = |path| ["backup", "verify", path_str(path)];
     let verified = json(&[&verify(&backup)[..], &passphrase_flags(&right)].concat()).await?;
@@ -275,6 +301,8 @@ async fn encrypted_backup_is_restored_only_with_its_passphrase() -> Result<()> {
         verified["digest"] == created["digest"] && verified["rows"] == created["rows"],
         "{verified}"
     );
+
+    // `verify` and `restore` fail if the passphrase doesn't match or the file is corrupt.
     let damaged = folder.path().join("damaged");
     let mut flipped = bytes.clone();
     flipped[bytes.len() / 2] ^= 1;
@@ -282,6 +310,7 @@ async fn encrypted_backup_is_restored_only_with_its_passphrase() -> Result<()> {
     let truncated = folder.path().join("cut");
     std::fs::write(&truncated, &bytes[..bytes.len() - 100])?;
     let data = folder.path().join("data");
+
     for (file, passphrase, code, message) in [
         (&backup, None, 2, "--passphrase-file"),
         (&backup, Some(&wrong), 1, "the passphrase is wrong"),
@@ -297,10 +326,11 @@ async fn encrypted_backup_is_restored_only_with_its_passphrase() -> Result<()> {
             let stderr = String::from_utf8_lossy(&output.stderr);
             ensure!(output.status.code() == Some(code), "{command:?}: {stderr}");
             ensure!(stderr.contains(message), "{command:?}: {stderr}");
-            ensure!(!data.exists(), "something was written");
+            ensure!(!data.exists(), "the failed restore created the data directory");
         }
     }
 
+    // With the right passphrase, the restore succeeds.
     let keep = format!("{TENANT}={KEEP_CONFIRMATION}");
     let extra_flags = [&["--keep", &keep][..], &passphrase_flags(&right)].concat();
     let mut restored_node = restore(&backup, &folder.path().join("new"), &extra_flags).await?;

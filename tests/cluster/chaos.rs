@@ -20,17 +20,21 @@ async fn guarantees_hold_under_kills_partitions_and_power_cuts() -> Result<()> {
     let args = format!("chaos --seconds 1 --callers 8 --seed 7 --faults {faults} -o json");
     let mut command = Command::new(binary()?);
     command.args(args.split(' ')).env("TMPDIR", folder.path()).kill_on_drop(true);
+
     let output = command.output().await?;
     let messages = String::from_utf8_lossy(&output.stderr);
     println!("{messages}{}", String::from_utf8_lossy(&output.stdout));
-    let report: Value = serde_json::from_slice(&output.stdout).context("it ended early")?;
-    ensure!(output.status.success() && report["ok"] == true, "a promise was broken");
-    ensure!(report["operations"].as_u64() > Some(500), "too little happened");
-    ensure!(report["objects"].as_u64() > Some(5), "too few histories were judged");
+
+    let report: Value = serde_json::from_slice(&output.stdout).context("no JSON report")?;
+    ensure!(output.status.success() && report["ok"] == true, "a guarantee was violated");
+    ensure!(report["operations"].as_u64() > Some(500), "too few operations ran");
+    ensure!(report["objects"].as_u64() > Some(5), "too few histories were checked");
+
     for fault in FAULTS {
         let happened = report["faults"][fault]["times"].as_u64() > Some(0);
         ensure!(happened || report["left_out"][fault].is_string(), "{fault} never happened");
     }
+
     ensure!(std::fs::read_dir(folder.path())?.next().is_none(), "files are left behind");
     Ok(())
 }

@@ -22,17 +22,18 @@ use reports::{HolderReport, LockHistory};
 const PROCESSES: usize = 3;
 const LOCKS: usize = 6;
 const LEASE_TTL: Duration = Duration::from_millis(800);
-/// A holder's local deadline precedes the end of its lease by 2 ε = 4 %, minus one millisecond for
-/// the resolution of lease time.
+/// The minimum time by which a holder's local deadline precedes the expiry of its lease in the
+/// cluster. It is twice the tolerated clock drift, or 4 % of the TTL, minus one millisecond for the
+/// resolution of lease time.
 const DRIFT_MARGIN: Duration = Duration::from_millis(LEASE_TTL.as_millis() as u64 * 4 / 100 - 1);
-/// Kind of the guarded records.
+/// The kind of the records that the locks protect.
 const KIND: &str = "guarded";
 /// The clock offsets to inject, in milliseconds. Each exceeds the lease TTL, and the first is small
 /// enough that the node keeps serving.
 const CLOCK_OFFSETS_MS: [i64; 4] = [1_000, 60_000, 600_000, 86_400_000];
-/// A node with a larger clock skew stops serving (`clock_skew_max_ms`).
+/// The default of `clock_skew_max_ms`. A node whose clock skew exceeds it stops serving.
 const SKEW_MAX_MS: i64 = 2_000;
-/// The interval at which a wait polls its condition.
+/// The interval between two checks of whether the cluster has detected a clock skew.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The minimum number of faults of each kind in a run.
 const KILLS_MIN: u64 = 2;
@@ -79,11 +80,13 @@ struct FaultCounts {
 impl LockTest {
     async fn new(seed: u64) -> Result<Self> {
         let world = TestWorld::with_adjustable_clocks().await?;
+
         let (sender, lines) = mpsc::unbounded_channel();
         let endpoints = world.cluster.endpoints().join(",");
         let holders = (0..PROCESSES as u64)
             .map(|nth| Holder::start(&endpoints, seed ^ (nth + 1) << 32, sender.clone()))
             .collect::<Result<_>>()?;
+
         Ok(Self {
             world,
             rng: SeededEntropy::new(seed),
@@ -99,6 +102,7 @@ impl LockTest {
         self.histories.iter().map(LockHistory::grants).sum()
     }
 
+    /// Returns whether the run has seen `grants_min` grants and enough faults of each kind.
     fn is_complete(&self, grants: u64) -> bool {
         self.grants() >= grants
             && self.faults.leaders_killed >= KILLS_MIN
@@ -115,6 +119,7 @@ impl LockTest {
                 0 => self.kill_the_leader().await?,
                 1 => self.pause_the_leader().await?,
                 2 | 3 => self.pause_a_holder().await?,
+                // At most one clock is skewed at a time.
                 _ => match self.skewed_node.take() {
                     None => self.set_a_clock_ahead().await?,
                     Some((node, _)) => self.reset_clock(node).await?,
@@ -124,16 +129,18 @@ impl LockTest {
         Ok(())
     }
 
-    /// Waits until the holders have reported `more` further grants.
+    /// Waits until the holders have reported `count` further grants.
     async fn wait_for_grants(&mut self, more: u64) -> Result<()> {
+        // Record the queued reports first, so that only new grants are counted.
         while let Ok(line) = self.lines.try_recv() {
             self.record_report(line)?;
         }
+
         let target = self.grants() + more;
         while self.grants() < target {
             let line = timeout(CALL_TIMEOUT * 2, self.lines.recv()).await;
             self.record_report(
-                line.context("nobody got a lock for a minute")?.context("holders report")?,
+                line.context("no report for a minute")?.context("all holders have exited")?,
             )?;
         }
         Ok(())
@@ -148,6 +155,7 @@ impl LockTest {
         let leader = cluster.leader(CALL_TIMEOUT).await?;
         cluster.kill(leader).await?;
         cluster.restart(leader)?;
+
         match self.skewed_node {
             // The node restarts with its skewed clock, so it can't become ready.
             Some((node, ahead)) if node == leader && ahead > SKEW_MAX_MS => {
@@ -155,6 +163,7 @@ impl LockTest {
             }
             _ => cluster.wait_node_ready(leader, Instant::now() + STARTUP_TIMEOUT).await?,
         }
+
         self.faults.leaders_killed += 1;
         Ok(())
     }
@@ -163,10 +172,12 @@ impl LockTest {
         let leader = self.world.cluster.leader(CALL_TIMEOUT).await?;
         // The pause may be shorter or longer than an election, so the node may lose its leadership.
         let pause_duration = LEASE_TTL / 20 * (1 + random_below(&self.rng, 30)? as u32);
+
         let process = self.world.cluster.process(leader);
         process.freeze()?;
         tokio::time::sleep(pause_duration).await;
         process.thaw()?;
+
         self.faults.leaders_paused += 1;
         Ok(())
     }
@@ -182,22 +193,25 @@ impl LockTest {
 
     async fn set_a_clock_ahead(&mut self) -> Result<()> {
         let leader = self.world.cluster.leader(CALL_TIMEOUT).await?;
+        // The fourth choice makes the leader a more likely target than a follower.
         let node = match random_below(&self.rng, 4)? as usize {
             node @ 0..3 => node,
             _ => leader,
         };
         let ahead =
             CLOCK_OFFSETS_MS[random_below(&self.rng, CLOCK_OFFSETS_MS.len() as u64)? as usize];
+
         self.world.cluster.set_clock(node, ahead)?;
         self.skewed_node = Some((node, ahead));
         self.wait_for_skew_detection(node, ahead).await?;
+
         self.faults.clocks_set += 1;
         self.faults.leaders_clocks_set += u64::from(node == leader);
         Ok(())
     }
 
-    /// Waits until the cluster has measured the node's clock skew and, if the skew exceeds the
-    /// limit, another node leads.
+    /// Waits until the cluster has measured the node's clock skew. If the skew exceeds the limit,
+    /// also waits until another node is the leader.
     async fn wait_for_skew_detection(&self, node: usize, ahead: i64) -> Result<()> {
         let cluster = &self.world.cluster;
         let deadline = Instant::now() + CALL_TIMEOUT;
@@ -206,7 +220,7 @@ impl LockTest {
             if seen && (ahead <= SKEW_MAX_MS || cluster.leader(CALL_TIMEOUT).await? != node) {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "node {node} is {ahead} ms ahead, and it's unseen");
+            ensure!(Instant::now() < deadline, "node {node} has {ahead} ms of undetected skew");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -221,10 +235,13 @@ impl LockTest {
         if let Some((node, _)) = self.skewed_node.take() {
             self.reset_clock(node).await?;
         }
+
+        // Dropping the holders kills them, which closes the channel after their last reports.
         self.holders.clear();
         while let Some(line) = self.lines.recv().await {
             self.record_report(line)?;
         }
+
         let tenant = self.world.tenant()?;
         let mut min_margin = None;
         for (lock, history) in self.histories.iter().enumerate() {
@@ -234,6 +251,7 @@ impl LockTest {
                 .await?;
             let version = record.value.version;
             let value = record.value.value.to_vec();
+
             let result = async {
                 history.check_versions()?;
                 history.check_final_version(version, &String::from_utf8(value)?)?;
@@ -241,13 +259,15 @@ impl LockTest {
             };
             min_margin = min_margin.into_iter().chain(result.await.context(name)?).min();
         }
+
         self.print(min_margin);
         // All clocks run at the same rate here, so the whole margin for clock drift must remain.
-        let min_margin = min_margin.context("no lease ran out")?;
+        let min_margin = min_margin.context("no lease expired")?;
         ensure!(
             min_margin > DRIFT_MARGIN.as_nanos(),
             "only {min_margin} ns between a deadline and a grant"
         );
+
         self.check_coverage()?;
         self.world.cluster.stop_all(CALL_TIMEOUT).await
     }
@@ -278,9 +298,9 @@ impl LockTest {
     fn check_coverage(&self) -> Result<()> {
         ensure!(
             self.histories.iter().all(|history| history.grants() > 0 && history.writes() > 0),
-            "an idle lock"
+            "a lock had no grant or no write"
         );
-        ensure!(self.sum(|history| history.refused_reckless) > 0, "no reckless holder came late");
+        ensure!(self.sum(|history| history.refused_reckless) > 0, "no late write was refused");
         ensure!(self.sum(|history| history.refused_spent) > 0, "no spent fence was tried");
         Ok(())
     }
@@ -291,14 +311,16 @@ async fn contended_locks_stay_exclusive_under_kills_pauses_and_clock_skew() -> R
     let grants = env_number("JETON_LOCK_GRANTS", 200);
     let seed = env_number("JETON_LOCK_SEED", 12);
     println!("JETON_LOCK_GRANTS={grants} JETON_LOCK_SEED={seed}");
+
     let started_at = Instant::now();
     let mut test = LockTest::new(seed).await?;
     let result = match test.run(grants).await {
         Ok(()) => test.check_reports().await,
         Err(error) => Err(error),
     };
+
     if result.is_err() {
-        test.world.cluster.keep().expect("it is kept");
+        test.world.cluster.keep().expect("the cluster's directory can be kept");
         println!("data and logs stay in {}", test.world.cluster.dir().display());
     }
     println!("{} s", started_at.elapsed().as_secs());

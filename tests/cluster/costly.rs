@@ -1,4 +1,4 @@
-//! No caller can stop the cluster, or starve another.
+//! Tests that expensive requests can neither crash the cluster nor starve other callers.
 //!
 //! ```text
 //!  seed ─▶ kinds ─▶ requests ─▶ 32 connections ─▶ three nodes ◀─ bystander: revocations, a lock
@@ -7,7 +7,8 @@
 //!
 //! One tenant sends the most expensive legal requests, one kind or a mix in each phase, to nodes
 //! under a memory cap. Another tenant, the bystander, logs users out meanwhile.
-//! `scripts/soak/costly` runs this for 20 minutes, and a slice of it is a test.
+//! `scripts/soak/costly` runs this workload for 20 minutes. The ordinary tests include a short run,
+//! which is called a *slice*.
 
 mod api;
 mod bystander;
@@ -42,10 +43,11 @@ struct Options {
     /// The memory cap of each node.
     memory_bytes: u64,
     kinds: Vec<Kind>,
-    /// No phase starts after this duration. If zero, each kind runs for one phase.
+    /// The duration of the run, after which no new phase starts. If zero, each kind of request runs
+    /// for one phase.
     duration: Duration,
-    /// How long a phase repeats its requests. Zero selects a slice: a short run that stores little
-    /// data, and sends the largest and smallest requests once.
+    /// The time for which a phase repeats its requests. Zero selects a short run (a slice), which
+    /// stores little data, and sends only the largest and smallest requests, once each.
     phase_duration: Duration,
     connections: usize,
     revocations_per_s: u32,
@@ -54,6 +56,7 @@ struct Options {
 }
 
 impl Options {
+    /// Returns whether this is the short run of the ordinary tests, rather than the soak test.
     fn is_slice(&self) -> bool {
         self.phase_duration.is_zero()
     }
@@ -99,6 +102,7 @@ async fn costly_requests_are_served_or_refused_without_crashing_a_node() -> Resu
         ..options()?
     })
     .await?;
+
     println!("{report}");
     let faults = [report.faults(), report.ineffective_kinds()].concat();
     ensure!(faults.is_empty(), "{}", faults.join("\n"));
@@ -111,9 +115,10 @@ async fn soak() -> Result<()> {
     let options = options()?;
     let report = run::run(&options).await?;
     println!("{report}");
+
     let mut faults = [report.faults(), report.failed_locks()].concat();
     faults.extend(report.slow_revocations());
     ensure!(faults.is_empty(), "seed {}:\n{}", options.seed, faults.join("\n"));
-    println!("No node ended, and the other tenant's revocations were fast enough.");
+    println!("No node exited, and the other tenant's revocations were fast enough.");
     Ok(())
 }

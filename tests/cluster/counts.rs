@@ -1,4 +1,5 @@
-//! Live counts of logins: each node agrees with a full count after kills, a restore and expiry.
+//! Tests the login counters that each node maintains. They must agree with a full count of the
+//! families after kills, a restore and expiry.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use tokio::time::{Instant, sleep};
 use crate::restored_node::{KEEP_CONFIRMATION, back_up, restore};
 use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TENANT, TestWorld};
 
-/// The subject, count and idle lifetime of the logins that expire, are revoked, and stay active.
+/// Three groups of logins, as (subject, count, idle lifetime). The first group expires, the second
+/// is revoked, and the third stays active.
 const LOGIN_GROUPS: [(&str, usize, Duration); 3] = [
     ("brief", 40, Duration::from_secs(5)),
     ("revoked", 30, Duration::from_secs(3_600)),
@@ -29,6 +31,7 @@ async fn expect_counts(node: &Client, families: usize, sessions: usize) -> Resul
         ensure!(Instant::now() < deadline, "{counted:?}, not {families} and {sessions}");
         sleep(Duration::from_millis(50)).await;
     }
+
     let all =
         node.tenant(TENANT)?.count_families(&Families::of_client(CLIENT), CALL_TIMEOUT).await?;
     ensure!(all.value.families as usize == families && !all.value.at_least, "{all:?}");
@@ -39,6 +42,7 @@ async fn expect_counts(node: &Client, families: usize, sessions: usize) -> Resul
 async fn live_counts_agree_with_a_full_count_after_kills_a_restore_and_expiry() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
     let tenant = world.tenant()?;
+
     for (subject, count, idle) in LOGIN_GROUPS {
         tenant.create_session(NewSession::new(subject, subject), CALL_TIMEOUT).await?;
         let login = || NewFamily::new(subject, CLIENT).idle(idle);
@@ -46,15 +50,20 @@ async fn live_counts_agree_with_a_full_count_after_kills_a_restore_and_expiry() 
             join_all((0..count).map(|_| tenant.create_family(login(), CALL_TIMEOUT))).await;
         created.into_iter().collect::<Result<Vec<_>, _>>()?;
     }
+
     for node in 0..world.cluster.len() {
         world.cluster.kill(node).await?;
         world.cluster.restart(node)?;
         world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     }
+
     tenant.revoke_matching(Cut::of_subject("revoked"), CALL_TIMEOUT).await?;
+    // Only the third group's 20 families remain. Of the sessions, only one was revoked.
     for node in world.cluster.pinned()? {
         expect_counts(&node, 20, 2).await?;
     }
+
+    // A node that is restored from a backup reports the same counts.
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("b");
     back_up(&world.cluster.endpoints()[0], &backup).await?;

@@ -17,12 +17,15 @@ async fn curl_example_prints_the_documented_output() -> Result<()> {
     let clients =
         format!(r#"[{{ id = "web", tenant = "acme", secret_sha256 = "{HASH}", {permissions} }}]"#);
     let world = TestWorld::new(&["--gateway-clients", &clients]).await?;
+
+    // Take the page's first shell block, and replace its first line with this cluster's addresses.
     let page = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(PAGE);
     let page = std::fs::read_to_string(page)?;
     let block = page.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next());
     let nodes = world.cluster.endpoints().join(" ").replace("http://", "");
-    let (before, commands) = block.context("a block")?.split_once('\n').context("its nodes")?;
+    let (before, commands) = block.context("no shell block")?.split_once('\n').context("the block is empty")?;
     assert!(before.starts_with("NODES=("), "{before}");
+
     let dir = tempfile::tempdir()?;
     let script = format!("set -euo pipefail\nNODES=({nodes})\n{commands}");
     let output = Command::new("bash")
@@ -34,6 +37,7 @@ async fn curl_example_prints_the_documented_output() -> Result<()> {
     if !output.status.success() {
         bail!("{text}\n{}", String::from_utf8_lossy(&output.stderr));
     }
+
     for expected in [
         "rotations: 1\n",
         "replays: 99\n",
@@ -41,7 +45,7 @@ async fn curl_example_prints_the_documented_output() -> Result<()> {
         "\"active\":true",
         "{\"active\":false}",
     ] {
-        assert!(text.contains(expected), "{PAGE} promises {expected:?}: {text}");
+        assert!(text.contains(expected), "{PAGE} documents {expected:?}: {text}");
     }
     Ok(())
 }

@@ -1,8 +1,9 @@
-//! Checks that revoked or expired access never returns, and that other users stay logged in.
+//! Checks that revoked or expired access never becomes valid again, and that other users stay
+//! logged in.
 //!
-//! Each test ends every kind of access by every method, triggers one event, and then tries each
-//! kind of access. `docs/reference/ended.md` has the table, and lists the cases in which access
-//! returns.
+//! Each test applies every method of ending access, such as a logout or an expiry. It then triggers
+//! one event, such as a restore, and tries every kind of access. `docs/reference/ended.md` has the
+//! table of expected results, and lists the exceptions in which access becomes valid again.
 
 mod matrix;
 mod methods;
@@ -77,9 +78,11 @@ async fn upgrade_keeps_records_that_an_older_release_restored() -> Result<()> {
     node.client().admin().create_tenant(TENANT, SettingsChange::new(), CALL_TIMEOUT).await?;
     let session = NewRecord::new("session", digest("cookie")).lifetime(user::DAY);
     node.client().tenant(TENANT)?.put_record(session, CALL_TIMEOUT).await?;
+
     node.back_up("backup").await?;
     node.replace_directory(&["backup", "restore"], &node.file("backup")).await?;
     node.upgrade().await?;
+
     let tenant = node.client().tenant(TENANT)?;
     tenant.get_record("session", digest("cookie"), Consistency::Linearizable, CALL_TIMEOUT).await?;
     Ok(())
@@ -94,14 +97,18 @@ async fn revocations_and_exceptions_apply_to_logins_expired_by_a_clock_jump() ->
     let mut support = OauthClient::new(TENANT, "support");
     support.revoke = OauthReach::Any;
     admin.set_oauth_client(&support, Some((secret.hash(), None)), CALL_TIMEOUT).await?;
+
     let tenant = node.client().tenant(TENANT)?;
     let new = |subject| NewFamily::new(subject, "web").lifetime(user::DAY);
     let revoked = tenant.create_family(new("alice"), CALL_TIMEOUT).await?;
     let excepted = tenant.create_family(new("bob"), CALL_TIMEOUT).await?;
 
+    // After this clock jump, both families appear to have expired.
     node.clock_offset = user::DAY * 5;
     node.start().await?;
     let tenant = node.client().tenant(TENANT)?;
+
+    // Revoke Bob's logins except for his family, and revoke Alice's token at the OAuth endpoint.
     tenant
         .revoke_where(Cut::of_subject("bob").except_family(excepted.family), CALL_TIMEOUT)
         .await?;
@@ -110,6 +117,8 @@ async fn revocations_and_exceptions_apply_to_logins_expired_by_a_clock_jump() ->
     let secret = secret.reveal();
     let form = format!("token={token}&client_id=support&client_secret={secret}");
     assert_eq!(node.http("POST /oauth2/revoke", "", &form).await?, 200);
+
+    // Undoing the jump reactivates only the family that was not revoked.
     node.client().admin().set_clock_back(CALL_TIMEOUT).await?;
     assert!(!user::is_active(&tenant, &revoked.token).await?);
     assert!(user::is_active(&tenant, &excepted.token).await?);
@@ -128,29 +137,33 @@ async fn views_keep_revocations_during_a_clock_jump_and_reload_when_it_is_undone
         let subject = Some("alice");
         let position = Some(login.position);
         let claims = Claims { subject, position, ..Claims::default() };
+
         let mut watcher = tenant.watch(Begin::Snapshot, Duration::from_millis(100), CALL_TIMEOUT);
         let mut next = async || timeout(CALL_TIMEOUT, watcher.next()).await;
         tenant.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
         let Notice::Snapshot { entries, .. } = next().await? else { panic!("no snapshot") };
 
+        // The jump exceeds the lifetime of access tokens, so Alice's revocation appears obsolete.
         node.clock_offset = jump;
         node.start().await?;
         let tenant = node.client().tenant(TENANT)?;
         let revoked_at = tenant.revoke_where(Cut::of_subject("bob"), CALL_TIMEOUT).await?;
         let view = tenant.view(ViewOptions::default())?;
         view.fresh(revoked_at, CALL_TIMEOUT).await?;
-        assert!(matches!(view.check(&claims), Verdict::Denied(_)), "a new view, {jump:?}");
-        // A running view drops the entries that have expired by the timestamp of a freshness
-        // notice.
+        assert!(matches!(view.check(&claims), Verdict::Denied(_)), "a new view after {jump:?}");
+
+        // A running view drops a revocation once the timestamp of a freshness notice passes its
+        // expiry. So that timestamp must not follow the clock jump.
         let echoed_at = loop {
             match next().await? {
                 Notice::Fresh { place, .. } if place.position >= revoked_at => break place.at,
-                Notice::Snapshot { .. } => panic!("the watcher has lost its place"),
+                Notice::Snapshot { .. } => panic!("the watcher received an unexpected snapshot"),
                 _ => {}
             }
         };
         assert!(echoed_at < entries[0].until, "a running view, {jump:?}");
 
+        // Undoing the jump makes the node send a new snapshot with corrected times.
         node.client().admin().set_clock_back(CALL_TIMEOUT).await?;
         let new_snapshot = async {
             loop {
@@ -160,9 +173,9 @@ async fn views_keep_revocations_during_a_clock_jump_and_reload_when_it_is_undone
             }
         };
         let [alice, bob] = &timeout(CALL_TIMEOUT, new_snapshot).await?[..] else {
-            panic!("not both")
+            panic!("the snapshot must contain exactly two revocations")
         };
-        assert!(bob.at < alice.until, "the time of a revocation is corrected, {jump:?}");
+        assert!(bob.at < alice.until, "the time of a revocation was not corrected, {jump:?}");
     }
     Ok(())
 }

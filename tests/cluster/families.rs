@@ -1,4 +1,4 @@
-//! Caps and listings under load, through three nodes.
+//! Tests caps and listings of families under concurrent load on three nodes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -62,14 +62,16 @@ type Watcher = tokio::task::JoinHandle<Result<usize, jeton_client::Error>>;
 async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
+
     let stop = Arc::new(AtomicBool::new(false));
     let watchers = watch(&tenants, "alice", &stop);
     let responses = logins(&tenants, "alice", CapPolicy::EvictOldest).await;
     stop.store(true, Ordering::SeqCst);
     for watcher in watchers {
-        assert!(watcher.await?? > 0, "nobody looked");
+        assert!(watcher.await?? > 0, "a watcher never listed the families");
     }
 
+    // A login is *unseen* if it was created, but its caller never received its id.
     let mut created = Vec::new();
     let mut unseen = 0;
     for response in responses {
@@ -82,10 +84,12 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
     }
     created.sort_by_key(|issued: &Issued| issued.position);
     let seen: BTreeSet<FamilyId> = created.iter().map(|issued| issued.family).collect();
-    // In position order, each login after the third evicts the oldest active one. `None` is a login
-    // whose id the caller never received.
+
+    // Replay the logins in position order against a model of the active families. Each login after
+    // the third evicts the oldest active one. `None` stands for an unseen login.
     let mut live: VecDeque<Option<FamilyId>> = VecDeque::new();
-    // After three unseen logins in a row, any number of them may have evicted each other.
+    // Once unseen logins fill the cap, any number of further unseen logins may have evicted each
+    // other without a trace.
     let mut are_uncounted = false;
     for issued in &created {
         let evicted: Vec<_> = issued
@@ -93,6 +97,8 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
             .iter()
             .map(|family| Some(*family).filter(|family| seen.contains(family)))
             .collect();
+
+        // If the reported eviction differs from the model's, an unseen login came in between.
         loop {
             let full = live.len() == FAMILY_CAP as usize;
             let expected: Vec<_> = live.front().filter(|_| full).copied().into_iter().collect();
@@ -100,6 +106,7 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
             if evicted == expected {
                 break;
             }
+
             assert!(unseen > 0, "{evicted:?} instead of {expected:?}");
             unseen -= 1;
             live.push_back(None);
@@ -108,13 +115,17 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
         }
         live.push_back(Some(issued.family));
     }
-    assert!(unseen == 0 || are_uncounted, "each has evicted another one, but not {unseen}");
+    assert!(unseen == 0 || are_uncounted, "{unseen} unseen logins evicted nothing");
+
+    // Every node lists exactly the model's active families.
     let live: Vec<FamilyId> = live.into_iter().flatten().collect();
     for tenant in &tenants {
         let page = tenant.list_families(&Families::of_subject("alice"), None, CALL_TIMEOUT).await?;
         let listed: Vec<FamilyId> = page.value.families.iter().map(|view| view.family).collect();
         assert_eq!(listed, live, "the newest three, in the order of creation");
     }
+
+    // Validate a sample of all tokens, and the three newest.
     for issued in created.iter().step_by(37).chain(created.iter().rev().take(3)) {
         let validation = tenants[0].validate(&issued.token, Check::new(), CALL_TIMEOUT).await?;
         let is_active = matches!(validation, Validation::Active(_));
@@ -127,6 +138,7 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
 async fn deny_policy_admits_exactly_the_cap() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
+
     let mut admitted = Vec::new();
     for response in logins(&tenants, "bob", CapPolicy::Deny).await {
         match response {
@@ -138,14 +150,16 @@ async fn deny_policy_admits_exactly_the_cap() -> Result<()> {
         }
     }
     assert_eq!(admitted.len(), FAMILY_CAP as usize);
-    // When one family is revoked, there is room for one more.
+
+    // After one family is revoked, the cap admits exactly one new family.
     tenants[1].revoke_family(admitted[0].family, None, CALL_TIMEOUT).await?;
     tenants[2].create_family(login("bob", CapPolicy::Deny), CALL_TIMEOUT).await?;
     let Err(full) = tenants[0].create_family(login("bob", CapPolicy::Deny), CALL_TIMEOUT).await
     else {
-        bail!("a fourth was let in")
+        bail!("a fourth family was created despite the cap")
     };
     assert!(matches!(full.refusal(), Some(Refusal::CapReached { .. })), "{full}");
+
     let count = tenants[0].count_families(&Families::of_subject("bob"), CALL_TIMEOUT).await?;
     assert_eq!((count.value.families, count.value.at_least), (u64::from(FAMILY_CAP), false));
     Ok(())
@@ -192,20 +206,23 @@ async fn stable_families_are_listed_exactly_once_under_churn() -> Result<()> {
         }
         Ok::<_, jeton_client::Error>(())
     });
+
     let listings = (0..12).map(|n| {
         let families = Families::of_subject("carol").client(CLIENT).page_size(7 + n);
         let tenant = tenants[n as usize % 3].clone();
         async move { count_listed(&tenant, &families).await }
     });
     let listings = join_all(listings).await;
+
     stop.store(true, Ordering::SeqCst);
     churn.await??;
+
     for occurrences in listings {
         let occurrences = occurrences?;
-        assert!(occurrences.values().all(|times| *times == 1), "something appeared twice");
+        assert!(occurrences.values().all(|times| *times == 1), "a family was listed twice");
         assert!(
             ids.iter().all(|family| occurrences.contains_key(family)),
-            "something was passed over"
+            "a stable family is missing from a listing"
         );
     }
     Ok(())
@@ -216,6 +233,7 @@ async fn count_is_exact_up_to_ten_thousand_and_a_lower_bound_above() -> Result<(
     let world = TestWorld::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
     let tenant = world.tenant_on(1)?;
     let filter = Families::of_subject("dave");
+
     for (more, expected) in [(10_000, (10_000, false)), (1, (10_000, true))] {
         world.create_families("dave", more).await?;
         let count = tenant.count_families(&filter, CALL_TIMEOUT).await?.value;

@@ -1,4 +1,5 @@
-//! A node that can't start prints the cause and the remedy, and exits with a code for scripts.
+//! Tests the configuration and startup errors. A node that can't start must print the cause and the
+//! remedy, and exit with a code that scripts can distinguish.
 
 use std::process::{Command, Output};
 
@@ -31,8 +32,10 @@ fn unknown_config_key_is_named_in_the_error() -> Result<()> {
     let dir = TempDir::new()?;
     let file = dir.path().join("jeton.toml");
     std::fs::write(&file, "data_dirr = \"/tmp/x\"\n")?;
+
     let output = jeton(&["server", "--config", &file.display().to_string()])?;
     let message = output_text(&output);
+    // 78 is EX_CONFIG in sysexits.h.
     assert_eq!(output.status.code(), Some(78), "{message}");
     assert!(message.contains("data_dirr") && message.contains("data_dir"), "{message}");
     assert!(message.contains("jeton.toml"), "the file is not named: {message}");
@@ -46,6 +49,7 @@ async fn node_refuses_to_start_if_its_port_or_data_directory_is_in_use() -> Resu
     let taken = taken.trim_start_matches("http://");
     let dir = TempDir::new()?;
     let unused_dir = dir.path().display().to_string();
+
     let port_taken = jeton(&[
         "server",
         "--data-dir",
@@ -56,6 +60,7 @@ async fn node_refuses_to_start_if_its_port_or_data_directory_is_in_use() -> Resu
         "127.0.0.1:0",
     ])?;
     let message = output_text(&port_taken);
+    // 75 is EX_TEMPFAIL in sysexits.h.
     assert_eq!(port_taken.status.code(), Some(75), "{message}");
     assert!(message.contains(taken), "the address is not named: {message}");
 

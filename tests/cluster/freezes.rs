@@ -22,6 +22,7 @@ async fn frozen_leader_serves_no_stale_reads_after_resuming() -> Result<()> {
         let subject = format!("mallory-{round}");
         let families = world.create_families(&subject, 10).await?;
         load.wait_for_rotations(100).await?;
+
         let frozen = world.cluster.leader(CALL_TIMEOUT).await?;
         let tenant = world.tenant_on(frozen)?;
         // Establish the connection before the freeze.
@@ -30,9 +31,10 @@ async fn frozen_leader_serves_no_stale_reads_after_resuming() -> Result<()> {
 
         world.cluster.process(frozen).freeze()?;
         let other = world.tenant_on((frozen + 1) % 3)?;
-        // Once this is acknowledged, another node leads, and the frozen node has missed the
-        // revocation.
+        // The revocation succeeds only after the other nodes have elected a new leader. The frozen
+        // node knows about neither the election nor the revocation.
         let cut = other.revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT).await?;
+
         let reads: Vec<_> = (0..READS)
             .map(|n| {
                 let tenant = tenant.clone();
@@ -42,16 +44,19 @@ async fn frozen_leader_serves_no_stale_reads_after_resuming() -> Result<()> {
                 )
             })
             .collect();
+
         // Keep the node frozen until the reads are in its socket buffer.
         tokio::time::sleep(Duration::from_millis(200)).await;
         world.cluster.process(frozen).thaw()?;
+
         for read in join_all(reads).await {
             match read?? {
                 Validation::Refused(Refusal::Revoked(by)) => ensure!(by.position == cut),
-                other => bail!("round {round}: a revoked family reads {other:?}"),
+                other => bail!("round {round}: validating a revoked token returned {other:?}"),
             }
         }
     }
+
     let rotations = load.stop().await?;
     println!("{rotations} rotations");
     world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
@@ -69,11 +74,14 @@ async fn a_follower_that_was_frozen_catches_up_before_it_reads() -> Result<()> {
         let tenant = world.tenant_on(frozen)?;
         let before = tenant.validate(&families[0].token, Check::new(), CALL_TIMEOUT).await?;
         ensure!(matches!(before, Validation::Active(_)), "{before:?}");
+
+        // Freeze the follower, so that it misses many writes and the revocation.
         world.cluster.process(frozen).freeze()?;
         let other = world.tenant_on((frozen + 1) % 3)?;
         load.wait_for_rotations(500).await?;
         let cut = other.revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT).await?;
         let term = world.cluster.status((frozen + 1) % 3).await?.term;
+
         world.cluster.process(frozen).thaw()?;
         let reads = families
             .iter()
@@ -81,13 +89,16 @@ async fn a_follower_that_was_frozen_catches_up_before_it_reads() -> Result<()> {
         for read in join_all(reads).await {
             match read? {
                 Validation::Refused(Refusal::Revoked(by)) => ensure!(by.position == cut),
-                other => bail!("round {round}: a revoked family reads {other:?}"),
+                other => bail!("round {round}: validating a revoked token returned {other:?}"),
             }
         }
+
+        // The resumed follower must not force an election.
         load.wait_for_rotations(500).await?;
         let after = world.cluster.status(frozen).await?.term;
-        ensure!(after == term, "a follower that was away deposed the leader: term {term}, {after}");
+        ensure!(after == term, "the follower raised the term from {term} to {after}");
     }
+
     load.stop().await?;
     world.cluster.stop_all(CALL_TIMEOUT).await
 }

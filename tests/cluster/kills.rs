@@ -12,28 +12,32 @@ use jeton_harness::workload::{Drill, Kill, Plan};
 
 use crate::world::{CALL_TIMEOUT, STARTUP_TIMEOUT, binary};
 
-/// Runs a plan on a cluster with these flags, and prints what it did. Two nodes use the native
-/// engine and one uses sled, so equal digests also show that the engines agree.
+/// Runs the workload and the kills of `plan` on a new cluster, and checks the results. Two nodes
+/// use the native storage engine and one uses sled, so equal digests also show that the engines
+/// agree.
 async fn drill(plan: Plan, flags: &[&str]) -> Result<()> {
     let mut spec = ClusterSpec::small(binary()?, 3);
     spec.flags = flags.iter().map(Into::into).collect();
     spec.settings = vec![("1:state_engine".into(), "sled".into())];
     let mut cluster = Cluster::start(spec)?;
     cluster.wait_ready(STARTUP_TIMEOUT).await?;
+
     let seed = plan.seed;
     let drill = Drill::run(plan, &mut cluster, Recorder::default(), |moment| {
         println!("{moment:?}");
     })
     .await;
+
     if drill.as_ref().is_err() || drill.as_ref().is_ok_and(|drill| !drill.verdict.ok()) {
-        cluster.keep().expect("it is kept");
+        cluster.keep().expect("the cluster's directory can be kept");
         println!("seed {seed}; data and logs stay in {}", cluster.dir().display());
     }
+
     let drill = drill?;
     println!("{:?}, {} kills", drill.totals, drill.leader_kills);
     ensure!(drill.leader_kills > 0, "nothing was killed");
     ensure!(drill.totals.rotated > 500, "only {} rotations", drill.totals.rotated);
-    ensure!(drill.totals.reused > 0, "no theft was caught");
+    ensure!(drill.totals.reused > 0, "no token reuse was detected");
     ensure!(drill.verdict.ok(), "seed {seed}: {:#?}", drill.verdict);
     ensure!(drill.digests_equal, "seed {seed}: replicas differ");
     cluster.stop_all(CALL_TIMEOUT).await
@@ -60,7 +64,7 @@ fn plan(seed: u64, kill: Kill) -> Plan {
 
 #[tokio::test]
 async fn nothing_acknowledged_is_lost_when_leaders_die() -> Result<()> {
-    // Rows reach sled only at a checkpoint.
+    // Rows are written to sled only at a checkpoint, so make checkpoints frequent.
     drill(plan(11, Kill::Leader), &["--checkpoint-bytes", "1048576"]).await
 }
 

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use crate::world::{CALL_TIMEOUT, TestWorld, rotate_context};
 
-/// Running callers, each with a family of its own.
+/// A group of background tasks, each of which keeps rotating the token of its own family.
 pub struct Load {
     stop: Arc<AtomicBool>,
     rotations: Arc<AtomicU64>,
@@ -29,8 +29,8 @@ impl Load {
             handles.push(tokio::spawn(async move {
                 let mut token = family.token;
                 while !stop.load(Ordering::Relaxed) {
-                    // Even after retries, the family has one current token, and this caller holds
-                    // it.
+                    // Only this task uses the family, so every rotation must succeed. A retried
+                    // call may be reported as a replay.
                     token = match tenant.rotate(&token, rotate_context(), CALL_TIMEOUT).await? {
                         Rotation::Rotated(issued) | Rotation::Replayed(issued) => issued.token,
                         other => bail!("the only holder of a family received {other:?}"),
@@ -40,6 +40,7 @@ impl Load {
                 Ok(())
             }));
         }
+
         Ok(Self { stop, rotations, callers: handles })
     }
 

@@ -18,22 +18,27 @@ async fn waiters_keep_their_queue_position_across_failovers() -> Result<()> {
     let long_lease = |wait: u64| {
         NewLease::new(lock).ttl(Duration::from_secs(60)).wait(Duration::from_secs(wait))
     };
+
     let Acquisition::Granted(first) = world.tenant()?.acquire(long_lease(0), CALL_TIMEOUT).await?
     else {
-        bail!("a free lock is granted")
+        bail!("a free lock was not granted")
     };
+
+    // Queue three waiters. Each must appear in the queue before the next one starts.
     let mut waiting = Vec::new();
     for queue_position in 1..=3_u32 {
         let tenant = world.clients[queue_position as usize % 3].tenant(TENANT)?;
         let acquire = long_lease(120);
         waiting.push(tokio::spawn(async move { tenant.acquire(acquire, CALL_TIMEOUT).await }));
+
         let deadline = Instant::now() + CALL_TIMEOUT;
         while world.tenant()?.get_lock(lock, Default::default(), CALL_TIMEOUT).await?.value.waiters
             < queue_position
         {
-            ensure!(Instant::now() < deadline, "nobody took place {queue_position}");
+            ensure!(Instant::now() < deadline, "waiter {queue_position} was not queued");
         }
     }
+
     // Kill and restart the leader twice, and then a follower.
     for _ in 0..2 {
         let leader = world.cluster.leader(CALL_TIMEOUT).await?;
@@ -46,16 +51,17 @@ async fn waiters_keep_their_queue_position_across_failovers() -> Result<()> {
     world.cluster.restart(follower)?;
     world.cluster.wait_node_ready(follower, Instant::now() + STARTUP_TIMEOUT).await?;
 
+    // Each release must pass the lock to the next waiter in the original order.
     let mut fence = first.fence();
-    ensure!(first.release(CALL_TIMEOUT).await?, "a minute's lease is kept over failovers");
+    ensure!(first.release(CALL_TIMEOUT).await?, "the lease was lost in a failover");
     for (queue_position, waiting) in waiting.into_iter().enumerate() {
-        let granted = timeout(CALL_TIMEOUT * 2, waiting).await.context("a grant in time")???;
+        let granted = timeout(CALL_TIMEOUT * 2, waiting).await.context("no grant in time")???;
         let Acquisition::Granted(lease) = granted else {
-            bail!("place {queue_position}: {granted:?}")
+            bail!("waiter {queue_position}: {granted:?}")
         };
-        ensure!(lease.fence() > fence, "first come, first served");
+        ensure!(lease.fence() > fence, "the lock was granted out of order");
         fence = lease.fence();
-        ensure!(lease.release(CALL_TIMEOUT).await?, "it was held");
+        ensure!(lease.release(CALL_TIMEOUT).await?, "the lease was lost before its release");
     }
     world.cluster.stop_all(CALL_TIMEOUT).await
 }
@@ -66,6 +72,7 @@ async fn single_flight_that_outlasts_its_callers_deadline_still_shares_its_resul
     let first_tenant = world.tenant_on(0)?;
     let second_tenant = world.tenant_on(1)?;
     let flight = SingleFlight::new("refresh", b"what all callers know");
+
     let (started_sender, started) = tokio::sync::oneshot::channel();
     let slow_work = async |_: &jeton_client::Lease| {
         let _ = started_sender.send(());
@@ -73,6 +80,9 @@ async fn single_flight_that_outlasts_its_callers_deadline_still_shares_its_resul
         Ok::<_, std::io::Error>(b"one".to_vec())
     };
     let second_work = async |_: &jeton_client::Lease| Ok::<_, std::io::Error>(b"two".to_vec());
+
+    // The first caller's work takes 1.2 s, but its timeout is 1 s. The second caller joins
+    // meanwhile.
     let (first, second) = tokio::join!(
         first_tenant.single_flight(&flight, Duration::from_secs(1), slow_work),
         async {
@@ -82,6 +92,7 @@ async fn single_flight_that_outlasts_its_callers_deadline_still_shares_its_resul
             )
         }
     );
+
     let first = first?;
     let second = second?;
     ensure!(*first.result == *second.result && second.shared, "{first:?}, {second:?}");
@@ -94,6 +105,7 @@ async fn a_hundred_callers_on_three_nodes_share_one_flight() -> Result<()> {
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
     let executions = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let mut after = Fence(0);
+
     for round in 0..3 {
         let callers = (0..100).map(|n| {
             let tenant = tenants[n % 3].clone();
@@ -108,17 +120,21 @@ async fn a_hundred_callers_on_three_nodes_share_one_flight() -> Result<()> {
                 tenant.single_flight(&flight, CALL_TIMEOUT, once).await
             })
         });
+
         let mut results = BTreeSet::new();
         for caller in join_all(callers).await {
             let outcome = caller??;
             results.insert((outcome.fence, outcome.result.to_vec()));
         }
-        ensure!(results.len() == 1, "one result for all: {results:?}");
+        ensure!(results.len() == 1, "the callers got different results: {results:?}");
         let done = executions.load(std::sync::atomic::Ordering::SeqCst);
-        ensure!(done == round + 1, "{done} times in round {round}");
+        ensure!(done == round + 1, "{done} executions after round {round}");
+
         // Treat this result as stale, so that the next round needs a newer one.
         after = results.first().context("a result")?.0;
     }
+
+    // No flight is running and no newer result exists, which is reported as `Grounded`.
     let none = tenants[1].await_result("flight", after, Duration::ZERO, CALL_TIMEOUT).await?;
     ensure!(none == Awaited::Grounded, "{none:?}");
     Ok(())

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::load::Load;
 use crate::world::{CALL_TIMEOUT, STARTUP_TIMEOUT, TestWorld};
 
-/// The interval at which a wait polls its condition.
+/// The interval between two checks of a node's state.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Returns the leader's index and status.
@@ -31,29 +31,36 @@ async fn node_bootstrapped_from_a_base_file_serves_and_votes() -> Result<()> {
     let load = Load::start(&world, 16).await?;
     let families = world.create_families("mallory", 2_000).await?;
     load.wait_for_rotations(500).await?;
+
+    // Write a base file on every node (`true`), so that a new member starts from it.
     for node in 0..3 {
         let checkpoint = world.cluster.client(node)?.admin().checkpoint(true, CALL_TIMEOUT).await?;
-        ensure!(checkpoint.base_index.is_some(), "node {node} made no base: {checkpoint:?}");
+        ensure!(checkpoint.base_index.is_some(), "node {node} has no base file: {checkpoint:?}");
     }
+
+    // Add a node as a learner (`false`). It serves reads, but doesn't vote.
     let new = world.cluster.grow()?;
     let id = world.cluster.join(new, false).await?;
     let status = world.cluster.status(new).await?;
-    ensure!(status.base_index.is_some(), "it was not fed by a base: {status:?}");
-    ensure!(!voters(&world).await?.contains(&id), "it votes already");
+    ensure!(status.base_index.is_some(), "the new node received no base file: {status:?}");
+    ensure!(!voters(&world).await?.contains(&id), "the learner is a voter");
     let tenant = world.tenant_on(new)?;
     let read = tenant.validate(&families[0].token, Check::new(), CALL_TIMEOUT).await?;
     ensure!(matches!(read, Validation::Active(_)), "{read:?}");
 
+    // Promote the learner, and make it the leader.
     let (leader, _) = leader_status(&world).await?;
     world.cluster.client(leader)?.admin().promote_member(id, CALL_TIMEOUT).await?;
-    ensure!(voters(&world).await?.contains(&id), "it was not promoted");
+    ensure!(voters(&world).await?.contains(&id), "the learner was not promoted");
     world.cluster.client(leader)?.admin().transfer_leader(Some(id), CALL_TIMEOUT).await?;
     load.wait_for_rotations(200).await?;
+
     // Revoke through the new node, and check the result on an old node.
     let cut = tenant.revoke_where(Cut::of_subject("mallory"), CALL_TIMEOUT).await?;
     let read = world.tenant_on(0)?.validate(&families[1].token, Check::new(), CALL_TIMEOUT).await?;
     let Validation::Refused(Refusal::Revoked(by)) = read else { bail!("{read:?}") };
     ensure!(by.position == cut, "revoked at {:?}, not {cut:?}", by.position);
+
     println!("{} rotations", load.stop().await?);
     world.cluster.stop_all(CALL_TIMEOUT).await
 }
@@ -65,6 +72,7 @@ async fn membership_changes_sent_to_a_follower_reach_the_leader() -> Result<()> 
     let address = world.cluster.peer_address(new);
     let (leader, _) = leader_status(&world).await?;
     let follower = world.cluster.endpoints()[(leader + 1) % 3].clone();
+
     // The client knows only the follower, whose response redirects it to the leader.
     let client = Client::connect(Config::new([&follower])).await?;
     let admin = client.admin();
@@ -78,22 +86,26 @@ async fn membership_changes_sent_to_a_follower_reach_the_leader() -> Result<()> 
         }
     };
     world.cluster.wait_node_ready(new, Instant::now() + STARTUP_TIMEOUT).await?;
-    // Repeat the call, as a caller would after a timeout.
-    ensure!(admin.add_member(&address, false, CALL_TIMEOUT).await? == id, "it was added again");
-    ensure!(!voters(&world).await?.contains(&id), "it votes");
-    ensure!(admin.add_member(&address, true, CALL_TIMEOUT).await? == id, "it was added again");
-    ensure!(voters(&world).await?.contains(&id), "it does not vote");
+
+    // Repeat the call, as a caller would after a timeout. It must return the same id. Repeating it
+    // with `true` also promotes the learner to a voter.
+    ensure!(admin.add_member(&address, false, CALL_TIMEOUT).await? == id, "the id changed");
+    ensure!(!voters(&world).await?.contains(&id), "the learner is a voter");
+    ensure!(admin.add_member(&address, true, CALL_TIMEOUT).await? == id, "the id changed");
+    ensure!(voters(&world).await?.contains(&id), "the new node is not a voter");
     admin.promote_member(id, CALL_TIMEOUT).await?;
+
     // The client caches the leader. After the transfer, the old leader redirects it to the new one.
     let target = world.cluster.status((leader + 2) % 3).await?.node_id;
     ensure!(
         admin.transfer_leader(Some(target), CALL_TIMEOUT).await? == target,
-        "another one leads"
+        "leadership went to another node than the target"
     );
     admin.remove_member(id, CALL_TIMEOUT).await?;
-    ensure!(!voters(&world).await?.contains(&id), "it still votes");
-    // A pinned client can't follow the redirect. Its error names the leader, and the call has no
-    // effect.
+    ensure!(!voters(&world).await?.contains(&id), "the removed node is still a voter");
+
+    // A client that is pinned to one follower can't follow the redirect. The call has no effect,
+    // and its error names the leader.
     let (leader, _) = leader_status(&world).await?;
     let pinned = world.cluster.client((leader + 1) % 3)?.admin();
     let error = pinned.transfer_leader(None, Duration::from_secs(1)).await.unwrap_err();
@@ -106,15 +118,17 @@ async fn membership_changes_sent_to_a_follower_reach_the_leader() -> Result<()> 
 async fn repeated_leadership_transfers_fail_no_calls() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
     let load = Load::start(&world, 32).await?;
+
     for _ in 0..8 {
         load.wait_for_rotations(100).await?;
         let (leader, status) = leader_status(&world).await?;
         let target = status.members.iter().map(|member| member.node_id);
-        let target = target.filter(|id| *id != status.node_id).min().context("nobody else")?;
+        let target = target.filter(|id| *id != status.node_id).min().context("no other member")?;
         let admin = world.cluster.client(leader)?.admin();
         let new_leader = admin.transfer_leader(Some(target), CALL_TIMEOUT).await?;
         ensure!(new_leader == target, "{new_leader} leads, not {target}");
     }
+
     println!("{} rotations", load.stop().await?);
     world.cluster.stop_all(CALL_TIMEOUT).await
 }
@@ -127,6 +141,8 @@ async fn removed_leader_steps_down_and_triggers_no_elections() -> Result<()> {
     let families = world.create_families("mallory", 2).await?;
     let load = Load::start(&world, 16).await?;
     load.wait_for_rotations(100).await?;
+
+    // Remove the leader, and then revoke through a remaining member.
     let (leader, status) = leader_status(&world).await?;
     let removed = world.tenant_on(leader)?;
     world.cluster.client(leader)?.admin().remove_member(status.node_id, CALL_TIMEOUT).await?;
@@ -135,27 +151,32 @@ async fn removed_leader_steps_down_and_triggers_no_elections() -> Result<()> {
         .revoke_where(Cut::of_subject("mallory"), CALL_TIMEOUT)
         .await?;
     load.wait_for_rotations(500).await?;
+
     let (_, after) = leader_status(&world).await?;
-    ensure!(after.node_id != status.node_id, "it still leads");
+    ensure!(after.node_id != status.node_id, "the removed node is still the leader");
     ensure!(after.members.iter().all(|m| m.node_id != status.node_id), "{:?}", after.members);
+
     // The removed node may fail or time out, but must not serve a stale read.
     let read = removed.validate(&families[0].token, Check::new(), Duration::from_secs(2)).await;
     match read {
-        Ok(Validation::Active(_)) => bail!("a removed node answers from before the cut"),
+        Ok(Validation::Active(_)) => bail!("a removed node served a stale read"),
         Ok(Validation::Refused(Refusal::Revoked(by))) => ensure!(by.position == cut),
         Ok(other) => bail!("{other:?}"),
-        Err(error) => println!("the removed node says {error}"),
+        Err(error) => println!("the removed node returned {error}"),
     }
-    // Wait for several election timeouts.
+
+    // Wait for several election timeouts. The removed node must not cause a new term.
     tokio::time::sleep(Duration::from_secs(4)).await;
     let (_, later) = leader_status(&world).await?;
-    ensure!(later.term == after.term, "a removed node disturbs: {} {}", after.term, later.term);
+    ensure!(later.term == after.term, "the term rose from {} to {}", after.term, later.term);
+
     let removed_status = world.cluster.status(leader).await?;
     println!(
         "the removed node: leader {:?}, {:?}",
         removed_status.leader_id, removed_status.not_ready
     );
-    ensure!(removed_status.not_ready.is_some(), "a removed node says that it serves");
+    ensure!(removed_status.not_ready.is_some(), "a removed node reports that it is ready");
+
     println!("{} rotations", load.stop().await?);
     world.cluster.stop_all(CALL_TIMEOUT).await
 }
@@ -164,6 +185,7 @@ async fn removed_leader_steps_down_and_triggers_no_elections() -> Result<()> {
 async fn rolling_restart_fails_no_calls() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
     let load = Load::start(&world, 16).await?;
+
     for node in 0..3 {
         load.wait_for_rotations(100).await?;
         world.cluster.stop(node, CALL_TIMEOUT).await?;
@@ -171,6 +193,7 @@ async fn rolling_restart_fails_no_calls() -> Result<()> {
         world.cluster.restart(node)?;
         world.cluster.wait_node_ready(node, Instant::now() + STARTUP_TIMEOUT).await?;
     }
+
     println!("{} rotations", load.stop().await?);
     world.cluster.stop_all(CALL_TIMEOUT).await
 }
@@ -182,25 +205,29 @@ async fn a_node_that_lost_its_disk_is_refused_and_can_be_replaced() -> Result<()
     let (leader, status) = leader_status(&world).await?;
     let lost = (leader + 1) % 3;
     let id = world.cluster.status(lost).await?.node_id;
+
+    // Without its data, the node could vote twice in a term. It must exit and log the remedy.
     world.cluster.kill(lost).await?;
     std::fs::remove_dir_all(world.cluster.data_dir(lost))?;
     world.cluster.restart(lost)?;
     let deadline = Instant::now() + CALL_TIMEOUT;
     while world.cluster.process(lost).is_running() {
-        ensure!(Instant::now() < deadline, "it goes on without its votes");
+        ensure!(Instant::now() < deadline, "the node keeps running after losing its votes");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     let log = world.cluster.process(lost).log_tail(10);
     ensure!(log.contains(&format!("jeton cluster remove {id}")), "{log}");
     ensure!(log.contains("jeton cluster add"), "{log}");
     load.wait_for_rotations(100).await?;
 
+    // Follow the logged advice: remove the member, and add the node again as a voter.
     let admin = world.cluster.client(leader)?.admin();
     admin.remove_member(id, CALL_TIMEOUT).await?;
     world.cluster.restart(lost)?;
     let new = world.cluster.join(lost, true).await?;
-    ensure!(new != id, "number {id} was given twice");
-    ensure!(voters(&world).await?.contains(&new), "it does not vote");
+    ensure!(new != id, "node id {id} was reused");
+    ensure!(voters(&world).await?.contains(&new), "the new node is not a voter");
     load.wait_for_rotations(100).await?;
     println!("{} rotations, term {}", load.stop().await?, status.term);
     world.cluster.stop_all(CALL_TIMEOUT).await
@@ -213,14 +240,17 @@ async fn node_that_lost_only_its_log_refuses_to_start() -> Result<()> {
     let lost = (world.cluster.leader(CALL_TIMEOUT).await? + 1) % 3;
     let admin = world.cluster.client(lost)?.admin();
     admin.checkpoint(false, CALL_TIMEOUT).await?;
+
     world.cluster.kill(lost).await?;
     std::fs::remove_dir_all(world.cluster.data_dir(lost).join("log"))?;
     world.cluster.restart(lost)?;
+
     let deadline = Instant::now() + CALL_TIMEOUT;
     while world.cluster.process(lost).is_running() {
-        ensure!(Instant::now() < deadline, "it goes on without its votes");
+        ensure!(Instant::now() < deadline, "the node keeps running after losing its votes");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     let log = world.cluster.process(lost).log_tail(10);
     ensure!(log.contains("data/log is lost"), "{log}");
     world.cluster.stop_all(CALL_TIMEOUT).await
@@ -231,6 +261,7 @@ async fn node_that_lost_its_log_and_state_is_refused_and_can_be_replaced() -> Re
     let mut world = TestWorld::new(&[]).await?;
     let load = Load::start(&world, 16).await?;
     load.wait_for_rotations(100).await?;
+
     let (leader, _) = leader_status(&world).await?;
     let lost = (leader + 1) % 3;
     let id = world.cluster.status(lost).await?.node_id;
@@ -239,11 +270,13 @@ async fn node_that_lost_its_log_and_state_is_refused_and_can_be_replaced() -> Re
     for part in ["log", "state"] {
         std::fs::remove_dir_all(data.join(part))?;
     }
+
     // Every start must fail, not only the first.
     for _ in 0..2 {
         world.cluster.restart(lost)?;
         let status = world.cluster.process(lost).wait_for_exit(CALL_TIMEOUT).await?;
         let log = world.cluster.process(lost).log_tail(10);
+        // 74 is EX_IOERR in sysexits.h.
         ensure!(status.code() == Some(74), "{status}: {log}");
         ensure!(log.contains("the votes and acknowledged entries"), "{log}");
         ensure!(log.contains(&format!("jeton cluster remove {id}")), "{log}");
@@ -251,13 +284,14 @@ async fn node_that_lost_its_log_and_state_is_refused_and_can_be_replaced() -> Re
     }
     load.wait_for_rotations(100).await?;
 
+    // Follow the logged advice: remove the member, and add the emptied node again as a voter.
     let (leader, _) = leader_status(&world).await?;
     world.cluster.client(leader)?.admin().remove_member(id, CALL_TIMEOUT).await?;
     std::fs::remove_dir_all(&data)?;
     world.cluster.restart(lost)?;
     let new = world.cluster.join(lost, true).await?;
-    ensure!(new != id, "number {id} was given twice");
-    ensure!(voters(&world).await?.contains(&new), "it does not vote");
+    ensure!(new != id, "node id {id} was reused");
+    ensure!(voters(&world).await?.contains(&new), "the new node is not a voter");
     load.wait_for_rotations(100).await?;
     println!("{} rotations", load.stop().await?);
     world.cluster.stop_all(CALL_TIMEOUT).await
@@ -269,11 +303,13 @@ async fn leader_without_quorum_is_not_ready_until_quorum_returns() -> Result<()>
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     world.cluster.kill_together(&others).await?;
+
     let deadline = Instant::now() + CALL_TIMEOUT;
     while world.cluster.status(leader).await?.not_ready.is_none() {
-        ensure!(Instant::now() < deadline, "it says that it serves, all alone");
+        ensure!(Instant::now() < deadline, "the leader is still ready without a quorum");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     world.cluster.restart(others[0])?;
     world.cluster.wait_node_ready(leader, Instant::now() + STARTUP_TIMEOUT).await?;
     world.create_families("alice", 10).await?;

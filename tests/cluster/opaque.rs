@@ -20,7 +20,7 @@ static TOKEN_COUNTER: AtomicUsize = AtomicUsize::new(0);
 /// Generates a unique opaque token from a counter.
 fn mint() -> OpaqueToken {
     let number = TOKEN_COUNTER.fetch_add(1, Ordering::SeqCst);
-    OpaqueToken::new(&format!("opaque-token-of-this-test-{number}")).expect("long enough")
+    OpaqueToken::new(&format!("opaque-token-of-this-test-{number}")).expect("the token is valid")
 }
 
 /// Rotates all tokens concurrently, each with its own successor, spread over the nodes.
@@ -37,6 +37,7 @@ async fn rotate_all(
             tenant.rotate_opaque(&token, &successor, context(), CALL_TIMEOUT).await
         })
     });
+
     let mut responses = Vec::new();
     for response in join_all(calls).await {
         responses.push(response??);
@@ -54,6 +55,7 @@ struct RotationCounts {
     received_tokens: Vec<OpaqueToken>,
 }
 
+/// Counts the responses by outcome, and checks that all of them refer to `generation`.
 fn count(responses: Vec<OpaqueRotation>, generation: u64) -> Result<RotationCounts> {
     let mut counts = RotationCounts::default();
     for response in responses {
@@ -75,9 +77,10 @@ fn count(responses: Vec<OpaqueRotation>, generation: u64) -> Result<RotationCoun
                 counts.superseded += 1;
                 continue;
             }
-            OpaqueRotation::Refused(refusal) => bail!("a sibling was refused: {refusal:?}"),
+            OpaqueRotation::Refused(refusal) => bail!("a rotation was refused: {refusal:?}"),
         };
-        assert_eq!(issued.generation, Generation(generation), "one path, not a tree");
+
+        assert_eq!(issued.generation, Generation(generation), "the family has forked");
         counts.received_tokens.push(issued.token);
     }
     Ok(counts)
@@ -91,12 +94,15 @@ async fn concurrent_rotations_are_adopted_or_replayed_without_forking_the_family
     let new = NewFamily::new("alice", CLIENT);
     let family = tenants[0].create_opaque_family(new, &first, CALL_TIMEOUT).await?.family;
 
+    // All callers present the same token, and each proposes its own successor. One caller rotates,
+    // up to `ALIASES_MAX` successors are adopted as aliases, and the rest are replays.
     let tokens = vec![first.clone(); CALLERS];
     let first_round = count(rotate_all(&tenants, &tokens, || rotate_context().adopt()).await?, 1)?;
     assert_eq!(first_round.rotated, 1, "exactly one rotation");
-    assert_eq!(first_round.adopted, usize::from(ALIASES_MAX), "as many are adopted as may be");
-    assert_eq!(first_round.replayed.len(), 1, "everyone else holds the winner's");
+    assert_eq!(first_round.adopted, usize::from(ALIASES_MAX), "aliases reach their limit");
+    assert_eq!(first_round.replayed.len(), 1, "all replays return the same successor");
     assert_eq!(first_round.received_tokens.len(), CALLERS, "everyone has a token");
+
     // Every caller's token is valid, also on another node.
     let checks = first_round.received_tokens.iter().enumerate().map(|(n, token)| {
         let tenant = &tenants[(n + 1) % 3];
@@ -105,21 +111,24 @@ async fn concurrent_rotations_are_adopted_or_replayed_without_forking_the_family
     for check in join_all(checks).await {
         assert!(matches!(check?, Validation::Active(_)));
     }
+
     let spent = tenants[1].validate(&first, Check::new(), CALL_TIMEOUT).await?;
     assert!(matches!(spent, Validation::Refused(Refusal::Spent { head: Generation(1) })));
 
-    // Every caller presents the token that it holds: one of them rotates for all.
+    // Every caller presents the token that it received. These tokens all belong to one generation,
+    // so again only one call rotates.
     let second_round = count(
         rotate_all(&tenants, &first_round.received_tokens, || rotate_context().adopt()).await?,
         2,
     )?;
     assert_eq!(second_round.rotated, 1, "exactly one rotation");
     assert_eq!(second_round.adopted, usize::from(ALIASES_MAX));
-    assert!(second_round.replayed.len() <= 1, "nobody holds what nobody sealed for it");
+    assert!(second_round.replayed.len() <= 1, "replays returned different successors");
+
     let view =
         tenants[2].get_family_of(&first, Consistency::Linearizable, CALL_TIMEOUT).await?.value;
     assert_eq!((view.family, view.generation), (family, Generation(2)));
-    assert!(view.opaque && view.dead.is_none(), "nobody was taken for a thief");
+    assert!(view.opaque && view.dead.is_none(), "the family must stay active");
     Ok(())
 }
 
@@ -131,13 +140,15 @@ async fn opaque_stampede_yields_one_successor_and_reuse_is_detected() -> Result<
     let first = mint();
     let new = NewFamily::new("bob", CLIENT).grace(std::time::Duration::from_secs(20));
     let family = tenants[0].create_opaque_family(new, &first, CALL_TIMEOUT).await?.family;
+
     let Err(conflict) =
         tenants[1].create_opaque_family(NewFamily::new("eve", CLIENT), &first, CALL_TIMEOUT).await
     else {
-        bail!("one digest for two families")
+        bail!("two families were created with the same token")
     };
     assert_eq!(conflict.refusal(), Some(&Refusal::DigestInUse));
 
+    // Without adoption, all callers get the same successor, and few commands enter the log.
     let before = world.applied_commands(leader).await?;
     let tokens = vec![first.clone(); CALLERS];
     let first_round = count(rotate_all(&tenants, &tokens, rotate_context).await?, 1)?;
@@ -157,21 +168,22 @@ async fn opaque_stampede_yields_one_successor_and_reuse_is_detected() -> Result<
             tenant.rotate_opaque(&forged, &mint(), rotate_context(), CALL_TIMEOUT).await?;
         assert_eq!(response, OpaqueRotation::Refused(Refusal::NotFound));
         let touched = tenant.touch(&forged, CALL_TIMEOUT).await.map(drop);
-        let error = touched.expect_err("nobody minted it");
+        let error = touched.expect_err("the token was never issued");
         assert_eq!(error.refusal(), Some(&Refusal::NotFound));
         tenant.revoke_token(&forged, CLIENT, CALL_TIMEOUT).await?;
     }
     assert_eq!(world.applied_commands(leader).await?, before);
 
-    // Presenting the first token after the grace counts as theft. The request has no presentation
-    // time, so the current time applies, and a grace of zero has passed.
+    // Set the grace to zero, so that presenting the spent first token is a reuse. The request
+    // carries no presentation time, so the node evaluates it at the current time.
     let change = jeton_client::FamilyUpdate::new(1).grace(std::time::Duration::ZERO);
     tenants[0].update_family(family, change, CALL_TIMEOUT).await?;
     let caught = tenants[2].rotate_opaque(&first, &mint(), rotate_context(), CALL_TIMEOUT).await?;
     let OpaqueRotation::Refused(Refusal::Reused(reuse)) = caught else {
-        bail!("a thief received {caught:?}")
+        bail!("reusing a token returned {caught:?}")
     };
     assert!(reuse.revoked);
+
     let validation =
         tenants[1].validate(&first_round.received_tokens[0], Check::new(), CALL_TIMEOUT).await?;
     assert!(matches!(validation, Validation::Refused(Refusal::Revoked(_))), "{validation:?}");

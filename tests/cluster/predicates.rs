@@ -1,5 +1,5 @@
-//! Revocations by predicates, on real nodes: exactly the matching families stay revoked, even if
-//! members move and nodes are killed during the sweep.
+//! Tests revocations by predicate on real nodes. Exactly the matching families must stay revoked,
+//! even if users change their IP addresses and the leader is killed during the sweep.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TestWorld, rotate_cont
 const FAMILIES: usize = 2_000;
 /// The number of rows per sweep step, out of 4,000 in total.
 const STEP_ROWS: &str = "10";
-/// The timeout for waiting for a frozen node.
+/// The timeout of a `wait_for_all` call that can't succeed, because one node is frozen.
 const FROZEN_NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
 async fn families(world: &TestWorld, subject: &str, network: &str) -> Result<Vec<Issued>> {
@@ -38,7 +38,7 @@ async fn families(world: &TestWorld, subject: &str, network: &str) -> Result<Vec
 
 async fn progress(tenant: &Tenant, revocation: Position) -> Result<SweepProgress> {
     let response = tenant.revocation(revocation, Consistency::Linearizable, CALL_TIMEOUT).await?;
-    response.value.sweep.context("it has no sweep")
+    response.value.sweep.context("the revocation has no sweep")
 }
 
 fn expect_revoked_at(refusal: &Refusal, position: Position) -> Result<()> {
@@ -47,17 +47,18 @@ fn expect_revoked_at(refusal: &Refusal, position: Position) -> Result<()> {
             ensure!(by.position == position && by.cause == RevocationCause::Predicate, "{by:?}");
             Ok(())
         }
-        other => bail!("what was hit reads {other:?}"),
+        other => bail!("expected a revocation, but got {other:?}"),
     }
 }
 
 #[tokio::test]
 async fn predicate_revokes_exactly_its_matches_despite_address_changes_and_failover() -> Result<()>
 {
-    // Steps are so short that the sweep takes hundreds of them.
+    // Use small sweep steps, so that the sweep is still running when the leader is killed.
     let mut world = TestWorld::new(&["--revocation-step-rows", STEP_ROWS]).await?;
     let office = families(&world, "clerk", "10.1").await?;
     let home = families(&world, "clerk", "192.168").await?;
+
     let cut = || Cut::of_whole_tenant().ip("10.0.0.0/8").reason("breach");
     let tenant = world.tenant()?;
     let dry_run = tenant.count_matching(&cut(), CALL_TIMEOUT).await?;
@@ -66,16 +67,18 @@ async fn predicate_revokes_exactly_its_matches_despite_address_changes_and_failo
     let position = revoked.revocation;
     ensure!(revoked.predicate && revoked.matched == Some(dry_run), "{revoked:?}");
 
-    // Immediately rotate some office families from a home address, and vice versa.
+    // Immediately rotate some office families from a home address, and vice versa. Only the address
+    // at the time of the revocation must matter.
     let moved_out = office[..200].iter().map(async |family| {
         tenant.rotate(&family.token, rotate_context().ip("192.168.9.9"), CALL_TIMEOUT).await
     });
     for moved_out in join_all(moved_out).await {
         match moved_out? {
             Rotation::Refused(refusal) => expect_revoked_at(&refusal, position)?,
-            other => bail!("who was hit rotates: {other:?}"),
+            other => bail!("a revoked office family was not refused: {other:?}"),
         }
     }
+
     let moved = home[..200].iter().map(async |family| {
         tenant.rotate(&family.token, rotate_context().ip("10.1.9.9"), CALL_TIMEOUT).await
     });
@@ -83,7 +86,7 @@ async fn predicate_revokes_exactly_its_matches_despite_address_changes_and_failo
     for moved in join_all(moved).await {
         match moved? {
             Rotation::Rotated(issued) | Rotation::Replayed(issued) => moved_in.push(issued),
-            other => bail!("who was not hit doesn't rotate: {other:?}"),
+            other => bail!("a home family did not rotate: {other:?}"),
         }
     }
 
@@ -98,21 +101,24 @@ async fn predicate_revokes_exactly_its_matches_despite_address_changes_and_failo
         ensure!(Instant::now() < deadline, "nothing is swept: {sweep:?}");
     }
     world.cluster.kill(leader).await?;
+
     // A surviving node reports the committed progress: the sweep has not finished.
     let rows = 2 * FAMILIES as u64;
     let survivor = world.tenant_on((leader + 1) % 3)?;
     let taken_over = progress(&survivor, position).await?;
     ensure!(taken_over.done_at.is_none() && taken_over.looked < rows, "{taken_over:?}");
+
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     let mut sweep = taken_over;
     while sweep.done_at.is_none() {
         ensure!(Instant::now() < deadline, "the sweep has stopped: {sweep:?}");
         let before = sweep;
         sweep = progress(&survivor, position).await?;
-        ensure!(sweep.looked >= before.looked, "it goes on where it was: {before:?}, {sweep:?}");
+        ensure!(sweep.looked >= before.looked, "the sweep lost progress: {before:?}, {sweep:?}");
     }
     ensure!(sweep.families == FAMILIES as u64 && sweep.looked >= rows, "{sweep:?}");
 
+    // Every node, including the killed one, must refuse exactly the office families.
     world.cluster.restart(leader)?;
     world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     for node in 0..3 {
@@ -123,12 +129,13 @@ async fn predicate_revokes_exactly_its_matches_despite_address_changes_and_failo
         for response in join_all(office.iter().map(check)).await {
             match response? {
                 Validation::Refused(refusal) => expect_revoked_at(&refusal, position)?,
-                other => bail!("who was at the office is {other:?}"),
+                other => bail!("an office family is {other:?}"),
             }
         }
+
         for response in join_all(home[200..].iter().chain(&moved_in).map(check)).await {
             let response = response?;
-            ensure!(matches!(response, Validation::Active(_)), "who was at home is {response:?}");
+            ensure!(matches!(response, Validation::Active(_)), "a home family is {response:?}");
         }
     }
     world.cluster.stop_all(CALL_TIMEOUT).await
@@ -142,19 +149,22 @@ async fn wait_for_all_reports_the_frozen_node() -> Result<()> {
     let queried = (leader + 2) % 3;
     let tenant = world.tenant_on(queried)?;
     let admin = world.cluster.client(queried)?.admin();
+
     let first_revocation = tenant.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
-    ensure!(admin.wait_for_all(first_revocation, CALL_TIMEOUT).await?.is_none(), "all three run");
+    ensure!(admin.wait_for_all(first_revocation, CALL_TIMEOUT).await?.is_none(), "a node lags");
 
     let id = world.cluster.status(frozen).await?.node_id;
     world.cluster.process(frozen).freeze()?;
     let second_revocation = tenant.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
     let pending = admin.wait_for_all(second_revocation, FROZEN_NODE_TIMEOUT).await?;
     world.cluster.process(frozen).thaw()?;
-    let Some(pending) = pending else { bail!("a node that stands still has applied something") };
+
+    let Some(pending) = pending else { bail!("the frozen node is not reported as pending") };
     let nodes: Vec<u64> = pending.nodes.iter().map(|(node, _)| *node).collect();
-    ensure!(nodes == [id], "{pending:?}, and {id} stood still");
+    ensure!(nodes == [id], "{pending:?}, but the frozen node is {id}");
     ensure!(pending.bounded_reads_safe_after == Duration::from_secs(60), "{pending:?}");
+
     // Once the node runs again, it applies the revocation.
-    ensure!(admin.wait_for_all(second_revocation, CALL_TIMEOUT).await?.is_none(), "it goes on");
+    ensure!(admin.wait_for_all(second_revocation, CALL_TIMEOUT).await?.is_none(), "a node lags");
     world.cluster.stop_all(CALL_TIMEOUT).await
 }

@@ -1,5 +1,6 @@
-//! Many callers redeem a code at once, through three nodes, while the leader is killed: one gets
-//! the value. Many callers change a record at once: no change is lost.
+//! Tests concurrent access to records on three nodes. If many callers redeem a code while the
+//! leader is killed, exactly one gets its value. If many callers update a record, no update is
+//! lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,11 +43,13 @@ async fn stampede(
 ) -> Result<Vec<RequestId>> {
     let tenants = tenants(world)?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
+
     let start = Arc::new(Barrier::new(callers + 1));
     let calls: Vec<_> = (0..callers)
         .map(|nth| {
             let tenant = tenants[nth % tenants.len()].clone();
             let start = Arc::clone(&start);
+            // Derive a request id that is unique to this caller and this code.
             let mut request_id = [0; 16];
             request_id[..8].copy_from_slice(&(nth as u64 + 1).to_be_bytes());
             request_id[8..].copy_from_slice(&digest(code).0[..8]);
@@ -58,21 +61,24 @@ async fn stampede(
             })
         })
         .collect();
+
     start.wait().await;
     if kill {
         world.cluster.kill(leader).await?;
     }
+
     let mut winners = Vec::new();
     for call in calls {
         match call.await? {
             (request_id, Ok(Consumed::First { record, .. })) => {
-                ensure!(record.value == "grant", "the winner gets the value");
+                ensure!(record.value == "grant", "the winner did not get the code's value");
                 winners.push(request_id);
             }
             (_, Ok(Consumed::Refused(Refusal::Already { .. }))) => {}
             (_, other) => bail!("a caller got {other:?}"),
         }
     }
+
     if kill {
         world.cluster.restart(leader)?;
         world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
@@ -86,13 +92,14 @@ async fn code_is_consumed_once_despite_concurrency_and_leader_kills() -> Result<
     for (callers, kill) in [(100, false), (100, true), (1_000, true)] {
         let code = format!("code {callers} {kill}");
         put_code(&world.tenant()?, &code).await?;
+
         // A request from the wrong client doesn't consume the code.
         let wrong_client = Consumption::new(CODE, digest(&code)).precondition("client", "evil");
         let refused = world.tenant()?.consume(wrong_client.clone(), CALL_TIMEOUT).await?;
         ensure!(refused == Consumed::Refused(Refusal::PreconditionFailed), "{refused:?}");
 
         let winners = stampede(&mut world, &code, callers, kill).await?;
-        ensure!(winners.len() == 1, "{} of {callers} were first", winners.len());
+        ensure!(winners.len() == 1, "{} of {callers} callers consumed the code", winners.len());
 
         // The winner's retries get the same response from every node.
         for tenant in tenants(&world)? {
@@ -100,9 +107,11 @@ async fn code_is_consumed_once_despite_concurrency_and_leader_kills() -> Result<
                 .consume(valid_consumption(&code).request_id(winners[0]), CALL_TIMEOUT)
                 .await?;
             let Consumed::First { record, .. } = retry else { bail!("the winner got {retry:?}") };
-            ensure!(record.value == "grant", "with the value");
+            ensure!(record.value == "grant", "the retry did not return the code's value");
         }
-        // And the wrong client doesn't learn that it was used.
+
+        // The wrong client gets the same refusal as before, so it can't learn that the code was
+        // used.
         let refused = world.tenant()?.consume(wrong_client, CALL_TIMEOUT).await?;
         ensure!(refused == Consumed::Refused(Refusal::PreconditionFailed), "{refused:?}");
     }
@@ -117,6 +126,7 @@ async fn increment(tenant: &Tenant) -> Result<u64> {
             tenant.get_record("counter", key, Consistency::Linearizable, CALL_TIMEOUT).await?;
         let text = String::from_utf8(read.value.value.to_vec())?;
         let next = text.parse::<u64>()? + 1;
+
         let new = NewRecord::new("counter", key).at_version(read.value.version);
         match tenant.put_record(new.value(next.to_string()), CALL_TIMEOUT).await {
             Ok(_) => return Ok(next),
@@ -131,14 +141,16 @@ async fn concurrent_compare_and_swap_loses_no_updates() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let new = NewRecord::new("counter", digest("counter")).create_only().value("0");
     world.tenant()?.put_record(new, CALL_TIMEOUT).await?;
+
     let tenants = tenants(&world)?;
     let calls = (0..100).map(|nth| {
         let tenant = tenants[nth % tenants.len()].clone();
         async move { increment(&tenant).await }
     });
+
     let mut numbers = join_all(calls).await.into_iter().collect::<Result<Vec<_>>>()?;
     numbers.sort_unstable();
-    ensure!(numbers.into_iter().eq(1..=100), "1 to 100 without a gap");
+    ensure!(numbers.into_iter().eq(1..=100), "an increment was lost or repeated");
     let record = tenants[0]
         .get_record("counter", digest("counter"), Consistency::Linearizable, CALL_TIMEOUT)
         .await?;
@@ -151,11 +163,14 @@ async fn code_creates_one_family_and_its_replay_revokes_it() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
     put_code(&tenants[0], "redeemed").await?;
+
+    // Of 30 concurrent exchanges of the code, exactly one must create a family.
     let calls = (0..30).map(|nth| {
         let tenant = tenants[nth % tenants.len()].clone();
         let new = NewFamily::new("alice", CLIENT).code(valid_consumption("redeemed"));
         async move { tenant.create_family(new, CALL_TIMEOUT).await }
     });
+
     let mut created = Vec::new();
     for response in join_all(calls).await {
         match response {
@@ -165,6 +180,7 @@ async fn code_creates_one_family_and_its_replay_revokes_it() -> Result<()> {
         }
     }
     ensure!(created.len() == 1, "{} families of one code", created.len());
+
     let family = created[0].family;
     let new =
         NewFamily::new("alice", CLIENT).code(valid_consumption("redeemed").revoke_on_replay());
@@ -179,26 +195,32 @@ async fn code_creates_one_family_and_its_replay_revokes_it() -> Result<()> {
 async fn dpop_proof_is_accepted_once_and_indexed_records_are_listed_once() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
+
     // Read the cluster's clock from a record's creation time.
     put_code(&tenants[0], "clock").await?;
     let seen =
         tenants[0].get_record(CODE, digest("clock"), Consistency::Linearizable, CALL_TIMEOUT);
     let later = UnixMs(seen.await?.value.created_at.0 + 60_000);
+
+    // Of 60 concurrent presentations of one `jti`, exactly one must be accepted.
     let calls = (0..60).map(|nth| {
         let tenant = tenants[nth % tenants.len()].clone();
         async move { tenant.seen_once("dpop", CLIENT, "jti-1", later, CALL_TIMEOUT).await }
     });
     let seen = join_all(calls).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     ensure!(seen.iter().filter(|seen| **seen == Seen::Fresh).count() == 1, "{seen:?}");
+
     let past = tenants[0].seen_once("dpop", CLIENT, "jti-2", UnixMs(1), CALL_TIMEOUT).await?;
     ensure!(past == Seen::Expired, "{past:?}");
 
+    // Store 50 records under one index key, and list them in pages of 7 from changing nodes.
     let puts = (0..50).map(|nth| {
         let new = NewRecord::new("consent", digest(format!("consent {nth}")));
         let tenant = tenants[nth % tenants.len()].clone();
         async move { tenant.put_record(new.index_key(digest("alice")), CALL_TIMEOUT).await }
     });
     join_all(puts).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+
     let mut page = None;
     let mut listed = 0;
     loop {
@@ -211,13 +233,15 @@ async fn dpop_proof_is_accepted_once_and_indexed_records_are_listed_once() -> Re
             break;
         }
     }
-    ensure!(listed == 50, "each is met once: {listed}");
+    ensure!(listed == 50, "{listed} records were listed instead of 50");
+
+    // Deleting by the index key immediately hides the records from listings and from reads.
     let position = tenants[0].delete_records("consent", digest("alice"), CALL_TIMEOUT).await?;
     let found = tenants[1].find_records("consent", digest("alice"), None, 7, CALL_TIMEOUT).await?;
-    ensure!(found.value.records.is_empty() && found.position >= position, "gone at once");
+    ensure!(found.value.records.is_empty() && found.position >= position, "still listed");
     let tenant = tenants.first().context("there are nodes")?;
     let gone =
         tenant.get_record("consent", digest("consent 1"), Consistency::Linearizable, CALL_TIMEOUT);
-    ensure!(matches!(gone.await, Err(Error::Refused(Refusal::NotFound))), "by its key, too");
+    ensure!(matches!(gone.await, Err(Error::Refused(Refusal::NotFound))), "still readable");
     Ok(())
 }

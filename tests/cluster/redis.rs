@@ -1,5 +1,5 @@
-//! Apps that keep sessions, locks, counters and one-time values by the Redis protocol lose nothing
-//! when the leader is killed.
+//! Tests that applications lose no data when the leader is killed. They store sessions, locks,
+//! counters and one-time values over the Redis protocol.
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::world::{CALL_TIMEOUT, TENANT, TestWorld};
 
-/// The leader is killed when an app begins this round.
+/// The round of the applications' workload at whose start the test kills the leader.
 const KILL_ROUND: usize = 3;
 
 #[tokio::test]
@@ -19,6 +19,7 @@ async fn redis_apps_lose_nothing_when_the_leader_is_killed() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
     let nodes = world.cluster.endpoints();
     let rounds = AtomicUsize::new(0);
+
     let apps = timeout(CALL_TIMEOUT * 2, redis_apps::run(&nodes, TENANT, 0, &rounds));
     let kill = async {
         while rounds.load(SeqCst) < KILL_ROUND {
@@ -27,6 +28,7 @@ async fn redis_apps_lose_nothing_when_the_leader_is_killed() -> Result<()> {
         let leader = world.cluster.leader(CALL_TIMEOUT).await?;
         world.cluster.kill(leader).await
     };
+
     let (commands, killed) = join(apps, kill).await;
     println!("{} commands", commands.context("an app hangs")??);
     killed

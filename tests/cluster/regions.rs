@@ -1,4 +1,4 @@
-//! Nodes in three regions, with round trips of 65, 80 and 140 ms.
+//! Tests Redis scripts on nodes in three regions, with round-trip times of 65, 80 and 140 ms.
 
 use anyhow::{Result, bail, ensure};
 use futures::future::try_join_all;
@@ -21,6 +21,7 @@ async fn start_multi_region(flags: &[&str]) -> Result<TestWorld> {
     spec.flags.extend(flags.iter().map(Into::into));
     let world = TestWorld::start(spec).await?;
     wait_for_latest_level(&world.cluster).await?;
+
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     while !world.cluster.status(0).await?.members.iter().all(|member| member.round_trips.len() == 2)
     {
@@ -48,6 +49,7 @@ async fn increment(connection: &mut RedisConnection, keys: &[&str]) -> Result<Ve
 #[tokio::test]
 async fn scripts_on_a_shared_key_run_once_and_in_connection_order() -> Result<()> {
     let world = start_multi_region(&[]).await?;
+
     let callers = (0..6).map(async |caller| {
         let mut connection = redis(&world, caller % 3).await?;
         let caller_key = format!("own-{caller}");
@@ -58,9 +60,11 @@ async fn scripts_on_a_shared_key_run_once_and_in_connection_order() -> Result<()
             ensure!([counted[0], counted[3]] == [2 * round - 1, 2 * round], "{counted:?}");
             seen.extend_from_slice(&counted[1..3]);
         }
-        ensure!(seen.is_sorted(), "a connection has counted {seen:?}");
+        ensure!(seen.is_sorted(), "a connection got counts out of order: {seen:?}");
         Ok(seen)
     });
+
+    // Six callers made ten increments each, and every value must have been returned once.
     let mut all = try_join_all(callers).await?.concat();
     all.sort_unstable();
     ensure!(all == (1..=60).collect::<Vec<_>>(), "{all:?}");
@@ -73,12 +77,14 @@ async fn pipelined_scripts_share_log_entries_and_fail_independently() -> Result<
     let leader = world.cluster.leader(STARTUP_TIMEOUT).await?;
     let mut connection = redis(&world, (leader + 1) % 3).await?;
     let keys: Vec<String> = (0..40).map(|key| key.to_string()).collect();
+
     let before = world.applied_commands(leader).await?;
     let counted =
         increment(&mut connection, &keys.iter().map(String::as_str).collect::<Vec<_>>()).await?;
     let commands = world.applied_commands(leader).await? - before;
     ensure!(counted == [1; 40] && commands < 30, "{counted:?} in {commands} commands");
 
+    // A failing script must not affect its neighbours in the pipeline.
     let count = vec!["EVAL", INCREMENT_SCRIPT, "1", "0"];
     let unknown = vec!["EVALSHA", "nothing", "0"];
     let broken = vec!["EVAL", "error('no')", "0"];
@@ -93,7 +99,9 @@ async fn each_script_of_a_pipeline_counts_once_towards_a_limit() -> Result<()> {
     let world = start_multi_region(&["--limits", r#"[{ tenant = "*", per_second = 50 }]"#]).await?;
     let mut connection =
         redis(&world, (world.cluster.leader(STARTUP_TIMEOUT).await? + 1) % 3).await?;
-    // The scripts don't all fit into one entry, so most are considered for batching several times.
+
+    // The 40 scripts don't fit into one log entry, so the node tries to batch most of them several
+    // times. Counting each attempt would exceed the limit of 50.
     let keys: Vec<String> = (0..40).map(|key| key.to_string()).collect();
     let counted =
         increment(&mut connection, &keys.iter().map(String::as_str).collect::<Vec<_>>()).await?;
@@ -105,7 +113,9 @@ async fn each_script_of_a_pipeline_counts_once_towards_a_limit() -> Result<()> {
 async fn script_queued_at_a_frozen_leader_does_not_run_after_later_commands() -> Result<()> {
     let mut world = start_multi_region(&[]).await?;
     let leader = world.cluster.leader(STARTUP_TIMEOUT).await?;
-    // After this, the followers send their scripts on this key to the leader.
+
+    // Cause contention on the key. From then on, the followers forward scripts for this key to the
+    // leader.
     let contend = (0..3).map(async |node| {
         let mut connection = redis(&world, node).await?;
         for _ in 0..8 {
@@ -114,11 +124,15 @@ async fn script_queued_at_a_frozen_leader_does_not_run_after_later_commands() ->
         anyhow::Ok(connection)
     });
     let mut connection = try_join_all(contend).await?.swap_remove((leader + 1) % 3);
+
     world.cluster.process(leader).freeze()?;
-    // This script's outcome is unknown, unless it ran under the next leader.
+    // The follower forwards this script to the frozen leader. It either runs under the next leader,
+    // or fails with an unknown outcome.
     connection.ask(&[vec!["EVAL", INCREMENT_SCRIPT, "1", "shared"]]).await?;
     let set = connection.ask(&[vec!["SET", "shared", "1000"]]).await?;
     ensure!(set == [RedisAnswer::Ok], "{set:?}");
+
+    // If the old leader ran the queued script now, the next increment would return 1002.
     world.cluster.process(leader).thaw()?;
     world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     let counted = increment(&mut redis(&world, leader).await?, &["shared"]).await?;

@@ -1,8 +1,8 @@
 //! The binaries of earlier releases.
 //!
-//! `JETON_RELEASES` names a folder with one binary for each release, named after its version. A
-//! test that needs one is marked as ignored, so that it counts as skipped, never as passed.
-//! `scripts/test --all` runs these tests if the variable is set.
+//! `JETON_RELEASES` names a folder with one binary for each release, named after its version. Tests
+//! that need such a binary are marked `#[ignore]`, so that without the folder they are reported as
+//! skipped rather than passed. `scripts/test --all` runs them if the variable is set.
 
 use std::path::PathBuf;
 

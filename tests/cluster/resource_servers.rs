@@ -19,7 +19,7 @@ use crate::world::{CALL_TIMEOUT, CLIENT, TENANT, TestWorld};
 const SERVER_ENV: &str = "JETON_TEST_RESOURCE_SERVER";
 const SUBJECT: &str = "alice";
 const MAX_STALENESS: Duration = Duration::from_secs(1);
-/// A longer gap between two checks means that the server was paused.
+/// The gap between two checks above which the resource server assumes that it was paused.
 const PAUSE_THRESHOLD_NS: u128 = 100_000_000;
 
 /// The view's verdict on a session, and the time of the check.
@@ -65,9 +65,11 @@ async fn child_process() -> Result<()> {
     let positions: Vec<Position> =
         positions.split(',').map(|text| Ok(Position(text.parse()?))).collect::<Result<_>>()?;
     let names: Vec<String> = (0..positions.len()).map(session).collect();
+
     let client = Client::connect(Config::new(endpoints.split(','))).await?;
     let options = ViewOptions { max_staleness: MAX_STALENESS, ..ViewOptions::default() };
     let view = client.tenant(TENANT)?.view(options)?;
+
     let mut last_verdicts: Vec<Option<(VerdictKind, u128)>> = vec![None; names.len()];
     // Leave the runtime's workers free to update the view.
     tokio::task::block_in_place(|| {
@@ -86,6 +88,7 @@ async fn child_process() -> Result<()> {
                     Verdict::Denied(_) => VerdictKind::Denied,
                     Verdict::Stale(_) => VerdictKind::Stale,
                 };
+
                 // Report each changed verdict, and the first verdict after a pause.
                 let should_report = last_verdicts[number].is_none_or(|(before, at)| {
                     before != verdict || checked_ns.saturating_sub(at) > PAUSE_THRESHOLD_NS
@@ -110,23 +113,29 @@ async fn paused_resource_server_never_accepts_a_revoked_session_after_the_stalen
     let pauses = [1_500, 2_500, 300, 1_200].map(Duration::from_millis);
     let mut world = TestWorld::new(&[]).await?;
     let tenant = world.tenant()?;
+
     let mut positions = Vec::new();
     for number in 0..pauses.len() {
         let new = NewSession::new(session(number).as_str(), SUBJECT);
         positions.push(tenant.create_session(new, CALL_TIMEOUT).await?.position.0.to_string());
     }
+
     let role = format!("{} {}", world.cluster.endpoints().join(","), positions.join(","));
     let mut server = Server::start(&role, pauses.len())?;
     for (number, pause) in pauses.into_iter().enumerate() {
         while server.last_verdicts[number] != Some(VerdictKind::Active) {
             server.next_decision().await?;
         }
+
+        // End the session while the server is paused.
         server.process.freeze().await?;
         tenant.end_session(session(number).as_str(), None, CALL_TIMEOUT).await?;
         let revoked_ns = clock_ns();
         tokio::time::sleep(pause).await;
         let resumed_ns = clock_ns();
         server.process.thaw().await?;
+
+        // The server may still accept the session within the staleness limit, but never later.
         let late_ns = revoked_ns + MAX_STALENESS.as_nanos();
         let mut first = None;
         while server.last_verdicts[number] != Some(VerdictKind::Denied) {
@@ -134,16 +143,18 @@ async fn paused_resource_server_never_accepts_a_revoked_session_after_the_stalen
             if line.session != number {
                 continue;
             }
+
             let is_outside_pause = !(revoked_ns..resumed_ns).contains(&line.checked_ns);
-            ensure!(is_outside_pause, "it was never stopped: {line:?}");
+            ensure!(is_outside_pause, "the server ran during the pause: {line:?}");
             let is_late = line.verdict == VerdictKind::Active && line.checked_ns > late_ns;
-            ensure!(!is_late, "active {} ns after its end", line.checked_ns - revoked_ns);
+            ensure!(!is_late, "active {} ns after logout", line.checked_ns - revoked_ns);
             if line.checked_ns >= resumed_ns {
                 first = first.or(Some(line.verdict));
             }
         }
-        println!("after a pause of {pause:?} it said {first:?} first, and then that it is denied");
+        println!("after a pause of {pause:?} the verdict was {first:?}, and finally Denied");
     }
+
     drop(server);
     world.cluster.stop_all(CALL_TIMEOUT).await
 }
@@ -164,8 +175,8 @@ impl Server {
     }
 
     async fn next_decision(&mut self) -> Result<Decision> {
-        let line = timeout(CALL_TIMEOUT, self.decisions.recv()).await.context("it says nothing")?;
-        let line = line.context("the resource server has ended")?;
+        let line = timeout(CALL_TIMEOUT, self.decisions.recv()).await.context("no verdict")?;
+        let line = line.context("the resource server has exited")?;
         self.last_verdicts[line.session] = Some(line.verdict);
         Ok(line)
     }

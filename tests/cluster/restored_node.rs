@@ -68,7 +68,8 @@ pub fn start_node(data: &Path, endpoint: &str, peer: &str, log: &Path) -> Result
     Process::start(ProcessSpec { binary: binary()?, args, log: log.to_owned(), network: None })
 }
 
-/// Connects to this node only, once it is ready and has a leader.
+/// Waits until the node at `endpoint` is ready and has a leader. Returns a client that calls only
+/// that node.
 pub async fn connect_when_ready(endpoint: &str) -> Result<Client> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
@@ -82,6 +83,7 @@ pub async fn connect_when_ready(endpoint: &str) -> Result<Client> {
             },
             Err(error) => error.to_string(),
         };
+
         ensure!(Instant::now() < deadline, "{endpoint} does not serve: {reason}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -103,6 +105,7 @@ pub async fn restore_at(
     let endpoint = endpoint.to_owned();
     let peer = free_port()?;
     let data = home.join("data");
+
     let args = [
         "backup",
         "restore",
@@ -117,6 +120,7 @@ pub async fn restore_at(
     let restored = json(&[&args, extra_flags].concat()).await?;
     ensure!(restored["result"] == "RESTORED", "{restored}");
     ensure!(restored["new_cluster"] != restored["cluster"], "{restored}");
+
     let process = start_node(&data, &endpoint, &peer, &home.join("log"))?;
     let client = connect_when_ready(&endpoint).await?;
     Ok(RestoredNode { process, endpoint, client })

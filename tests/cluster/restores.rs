@@ -18,7 +18,7 @@ use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TENANT, TestWorld, rot
 
 /// The tenant that is restored with `--keep`.
 const KEPT_TENANT: &str = "kept";
-/// The number of families per region, which exceeds one sweep step.
+/// The number of families per region. It is large enough that a sweep needs several steps.
 const FAMILIES_PER_REGION: usize = 300;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -53,11 +53,13 @@ async fn create_logins(tenant: &Tenant) -> Result<LoginFixture> {
     };
     let european = create_in_region("eu").await?;
     let american = create_in_region("us").await?;
+
     tenant.create_session(NewSession::new("sid", "bob"), CALL_TIMEOUT).await?;
     let bound = family(tenant, NewFamily::new("bob", CLIENT).session("sid")).await?;
     let unbound = family(tenant, NewFamily::new("bob", CLIENT)).await?;
     let suspended = family(tenant, NewFamily::new("mallory", CLIENT)).await?;
     tenant.suspend(mallory(), Some("fraud"), CALL_TIMEOUT).await?;
+
     let cut = Cut::of_whole_tenant().region("eu").reason("breach");
     let revocation = tenant.revoke_matching(cut, CALL_TIMEOUT).await?.revocation;
     Ok(LoginFixture { european, american, bound, unbound, suspended, revocation })
@@ -70,7 +72,7 @@ async fn validate(tenant: &Tenant, issued: &Issued) -> Result<Validation> {
 async fn expect_active(tenant: &Tenant, issued: &Issued) -> Result<()> {
     match validate(tenant, issued).await? {
         Validation::Active(_) => Ok(()),
-        other => bail!("it was alive, and is {other:?}"),
+        other => bail!("expected an active token, but got {other:?}"),
     }
 }
 
@@ -78,14 +80,15 @@ async fn expect_active(tenant: &Tenant, issued: &Issued) -> Result<()> {
 async fn expect_refused(tenant: &Tenant, issued: &Issued, cause: RevocationCause) -> Result<()> {
     match validate(tenant, issued).await? {
         Validation::Refused(Refusal::Revoked(by)) if by.cause == cause => {}
-        other => bail!("it should be dead by {cause:?}, and is {other:?}"),
+        other => bail!("expected a revocation by {cause:?}, but validation returned {other:?}"),
     }
     match tenant.rotate(&issued.token, rotate_context(), CALL_TIMEOUT).await? {
         Rotation::Refused(Refusal::Revoked(by)) if by.cause == cause => Ok(()),
-        other => bail!("it should be dead by {cause:?}, and rotates: {other:?}"),
+        other => bail!("expected a revocation by {cause:?}, but rotation returned {other:?}"),
     }
 }
 
+/// Waits until the revocation's sweep has finished. Returns the number of families that it revoked.
 async fn wait_for_sweep(tenant: &Tenant, revocation: Position) -> Result<u64> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
@@ -124,12 +127,14 @@ async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> 
     let cut = create_logins(&world.tenant()?).await?;
     let kept = world.clients[0].tenant(KEPT_TENANT)?;
     let kept_logins = create_logins(&kept).await?;
+
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("b");
     let created = back_up(&world.cluster.endpoints()[0], &backup).await?;
     println!("predicates under way: {}", created["kinds"]["predicate"]);
     let mut node = stop_and_restore(&mut world, &backup, &folder.path().join("new")).await?;
 
+    // In the tenant that was restored with `--keep`, every login has its state from the backup.
     let tenant = node.client.tenant(KEPT_TENANT)?;
     let logins = &kept_logins;
     for family in [&logins.european[0], &logins.european[FAMILIES_PER_REGION - 1]] {
@@ -144,12 +149,15 @@ async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> 
         expect_active(&tenant, family).await?;
     }
     expect_refused(&tenant, &logins.suspended, RevocationCause::Suspension).await?;
+
     // The sweep continues where the backup left it, and spares families that are created later.
     let late = family(&tenant, in_region("alice", "eu")).await?;
     ensure!(wait_for_sweep(&tenant, logins.revocation).await? == FAMILIES_PER_REGION as u64);
     expect_active(&tenant, &late).await?;
     expect_refused(&tenant, &logins.european[1], RevocationCause::Predicate).await?;
     expect_active(&tenant, &logins.american[1]).await?;
+
+    // The restored suspension can be lifted, and the restored session still ends its family.
     tenant.resume(mallory(), CALL_TIMEOUT).await?;
     expect_active(&tenant, &logins.suspended).await?;
     let session = tenant.get_session("sid", Consistency::Linearizable, CALL_TIMEOUT).await?;
@@ -166,15 +174,18 @@ async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> 
             Validation::Refused(Refusal::Revoked(by)) => {
                 ensure!(by.cause != RevocationCause::Suspension, "{by:?}");
             }
-            other => bail!("it comes from the backup, and is {other:?}"),
+            other => bail!("a restored family was not revoked: {other:?}"),
         }
     }
+
     let session = tenant.get_session("sid", Consistency::Linearizable, CALL_TIMEOUT).await;
     let dead = session.as_ref().is_ok_and(|session| session.value.dead.is_some());
-    ensure!(dead, "the session comes from the backup: {session:?}");
+    ensure!(dead, "the restored session has not ended: {session:?}");
     let bind = NewFamily::new("bob", CLIENT).session("sid");
     let dead = tenant.create_family(bind, CALL_TIMEOUT).await.err();
     ensure!(matches!(dead, Some(Error::Refused(Refusal::SessionDead { .. }))), "{dead:?}");
+
+    // The suspension still applies. Lifting it permits new logins, but revives no old one.
     let again = NewFamily::new("mallory", CLIENT);
     let refused = tenant.create_family(again, CALL_TIMEOUT).await.err();
     ensure!(matches!(refused, Some(Error::Refused(Refusal::Suspended { .. }))), "{refused:?}");
@@ -184,6 +195,7 @@ async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> 
     for subject in ["mallory", "alice"] {
         expect_active(&tenant, &family(&tenant, in_region(subject, "eu")).await?).await?;
     }
+
     wait_for_sweep(&tenant, logins.revocation).await?;
     node.process.stop(CALL_TIMEOUT).await?;
     Ok(())
@@ -206,6 +218,7 @@ async fn a_watcher_and_a_view_take_a_snapshot_of_the_restored_cluster() -> Resul
     let kept_view = kept.view(ViewOptions::default())?;
     let probe_interval = Duration::from_millis(100);
     let mut watcher = tenant.watch(Begin::Now, probe_interval, Duration::from_secs(1));
+
     let old = family(&tenant, NewFamily::new("alice", CLIENT)).await?;
     let kept_old = family(&kept, NewFamily::new("alice", CLIENT)).await?;
     let revoked = family(&kept, NewFamily::new("dora", CLIENT)).await?;
@@ -214,6 +227,8 @@ async fn a_watcher_and_a_view_take_a_snapshot_of_the_restored_cluster() -> Resul
     kept_view.fresh(before, CALL_TIMEOUT).await?;
     let claims = token_claims("alice", old.position);
     ensure!(view.check(&claims).allows());
+
+    // Remember the watcher's cursor in the old cluster.
     let place = loop {
         if let Notice::Fresh { place, .. } = timeout(CALL_TIMEOUT, watcher.next()).await? {
             break place;
@@ -225,6 +240,7 @@ async fn a_watcher_and_a_view_take_a_snapshot_of_the_restored_cluster() -> Resul
     let endpoint = world.cluster.endpoints().first().context("an endpoint")?.clone();
     back_up(&endpoint, &backup).await?;
     world.cluster.stop_all(CALL_TIMEOUT).await?;
+
     let keep = format!("{KEPT_TENANT}={KEEP_CONFIRMATION}");
     let home = folder.path().join("new");
     // Reuse an endpoint of the old cluster, so that the existing clients reconnect.
@@ -244,11 +260,12 @@ async fn a_watcher_and_a_view_take_a_snapshot_of_the_restored_cluster() -> Resul
         new_place.cluster != place.cluster && new_place.position > place.position,
         "{new_place:?}"
     );
+
     let cuts_all = entries.iter().flat_map(|entry| &entry.changes).any(|change| {
         use jeton_client::Change::Cutoff;
         matches!(change, Cutoff { subject: None, client: None, device: None, session: None, .. })
     });
-    ensure!(cuts_all, "the restore's cut is not in it: {entries:?}");
+    ensure!(cuts_all, "the snapshot lacks the restore's cutoff: {entries:?}");
 
     // The view, which has been stale since the old cluster stopped, reloads as well.
     let restored = node.client.tenant(TENANT)?;

@@ -1,5 +1,5 @@
-//! Revoking a subject takes one command for any number of families, and no concurrent call escapes
-//! it.
+//! Tests the revocation of a subject. It must take one command for any number of families, and must
+//! also cover tokens that concurrent calls issue.
 
 use anyhow::{Result, bail};
 use futures::future::join_all;
@@ -20,17 +20,18 @@ async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
     let families = world.create_families("mallory", FAMILIES).await?;
     let other = world.create_families("trudy", 1).await?.remove(0);
 
-    // On a busy machine, the client may have retried logins, and the duplicates may still be
-    // queued.
+    // Wait until the leader is idle. On a busy machine, the client may have retried logins, and
+    // queued duplicates would distort the command count.
     let deadline = Instant::now() + CALL_TIMEOUT;
     let before = loop {
-        assert!(Instant::now() < deadline, "the leader doesn't come to rest");
+        assert!(Instant::now() < deadline, "the leader never became idle");
         let applied = world.applied_commands(leader).await?;
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         if world.applied_commands(leader).await? == applied {
             break applied;
         }
     };
+
     let started = Instant::now();
     let cut =
         tenant.revoke_where(Cut::of_subject("mallory").reason("stolen"), CALL_TIMEOUT).await?;
@@ -41,7 +42,7 @@ async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
     let started = Instant::now();
     let Rotation::Rotated(_) = tenant.rotate(&other.token, rotate_context(), CALL_TIMEOUT).await?
     else {
-        bail!("another subject's family was hit");
+        bail!("another subject's family did not rotate");
     };
     println!(
         "revoking {FAMILIES} families took {revocation_time:?}, a rotation {:?}",
@@ -60,14 +61,15 @@ async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
                 Validation::Refused(Refusal::Revoked(by)) => {
                     assert_eq!((by.cause, by.position), (RevocationCause::Cutoff, cut));
                 }
-                other => bail!("node {node} answers {other:?} for a revoked family"),
+                other => bail!("node {node} returned {other:?} for a revoked family"),
             }
         }
     }
+
     // The revocation is permanent, but the user can log in again immediately.
     match tenant.rotate(&families[0].token, rotate_context(), CALL_TIMEOUT).await? {
         Rotation::Refused(Refusal::Revoked(_)) => {}
-        other => bail!("a revoked family answers {other:?}"),
+        other => bail!("a revoked family returned {other:?}"),
     }
     let new_login = world.create_families("mallory", 1).await?.remove(0);
     assert!(matches!(
@@ -101,21 +103,23 @@ async fn no_rotation_or_creation_escapes_a_concurrent_cutoff() -> Result<()> {
             tokio::join!(join_all(rotations), join_all(creations), cut);
         let cut = cut?;
 
+        // Each call either was refused, or preceded the cutoff, which then revoked its token.
         let mut issued_tokens = Vec::new();
         for rotation in rotations {
             match rotation? {
                 Rotation::Rotated(issued) => {
-                    assert!(issued.position < cut, "rotated behind the cut");
+                    assert!(issued.position < cut, "rotated after the cutoff");
                     issued_tokens.push(issued.token);
                 }
                 Rotation::Refused(Refusal::Revoked(by)) => assert_eq!(by.position, cut),
-                other => bail!("a family of a revoked subject answers {other:?}"),
+                other => bail!("a family of a revoked subject returned {other:?}"),
             }
         }
+
         for creation in creations {
             match creation {
                 Ok(issued) => {
-                    assert!(issued.position < cut, "created behind the cut from before it");
+                    assert!(issued.position < cut, "created after the cutoff");
                     issued_tokens.push(issued.token);
                 }
                 Err(error) => match error.refusal() {
@@ -124,11 +128,12 @@ async fn no_rotation_or_creation_escapes_a_concurrent_cutoff() -> Result<()> {
                 },
             }
         }
+
         for (n, token) in issued_tokens.iter().enumerate() {
             let response = tenants[n % 3].validate(token, Check::new(), CALL_TIMEOUT).await?;
             assert!(
                 matches!(response, Validation::Refused(Refusal::Revoked(_))),
-                "what was born before the cut lives on: {response:?}"
+                "a token from before the cutoff is not revoked: {response:?}"
             );
         }
     }
@@ -142,11 +147,15 @@ async fn strict_tenant_rejects_conflicting_criteria_and_timestamps_in_seconds() 
     let seconds = UnixMs(1_800_000_000);
     let ann = || Cut::of_subject("ann");
     let twice = ann().attribute("role", "admin").attribute("role", "owner");
+
+    // Only the strict tenant reports these mistakes. The ordinary tenant accepts them.
     for cut in [ann().subject("bob"), twice, ann().created_before(seconds)] {
         let strict = tenant.strict().revoke_where(cut.clone(), CALL_TIMEOUT).await;
         assert!(matches!(strict, Err(Error::InvalidArgument { .. })), "{cut:?}: {strict:?}");
         tenant.revoke_where(cut, CALL_TIMEOUT).await?;
     }
+
+    // Repeating a criterion with the same value is not a conflict.
     tenant.strict().revoke_where(ann().subject("ann"), CALL_TIMEOUT).await?;
     let strict =
         tenant.strict().revoke_access_token("a", CLIENT, Some(seconds), CALL_TIMEOUT).await;

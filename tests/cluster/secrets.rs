@@ -1,4 +1,4 @@
-//! No disk and no log of a node contains anything that gives access.
+//! Tests that the nodes' data files and logs contain no tokens, codes or client secrets.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::world::{CALL_TIMEOUT, CLIENT, TestWorld, rotate_context};
 
-/// The secret of the OAuth client below.
+/// The secret of the OAuth client `web` in [`OAUTH_CLIENTS`].
 const OAUTH_SECRET: &str = "web-secret-0123456789abcdef";
 /// The value of `--gateway-clients` on every node.
 const OAUTH_CLIENTS: &str = "[{ id = \"web\", tenant = \"acme\", revoke = \"own\", introspect = \
@@ -29,6 +29,7 @@ async fn oauth(world: &TestWorld, path: &str, token: &str) -> Result<String> {
          application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
+
     let mut stream = TcpStream::connect(&world.cluster.endpoints()[1]).await?;
     stream.write_all(request.as_bytes()).await?;
     let mut response = String::new();
@@ -44,11 +45,14 @@ const SECRET_OFFSET: usize = 1 + 2 + 4 + 16 + 8;
 fn needles(token: &RefreshToken) -> Vec<Vec<u8>> {
     let exposed = token.expose();
     let text = exposed.expose().as_bytes();
+    // Skip the prefix `jrt_`.
     let body = &text[4..];
     let raw = decode_base64url(body);
     let secret = &raw[SECRET_OFFSET..SECRET_OFFSET + 32];
     let hex = jeton_core::text::hex::encode(secret);
-    // Half a secret counts as a leak. The range 44..80 encodes only bytes of the secret.
+
+    // Also search for parts of the secret, because half a secret is a leak, too. Characters 44..80
+    // of the base64 text encode only bytes of the secret.
     vec![text.to_vec(), body[44..80].to_vec(), secret[..16].to_vec(), hex.into_bytes()]
 }
 
@@ -103,7 +107,8 @@ impl PatternSet {
     }
 }
 
-/// Opaque tokens, codes and the plain text of sealed values.
+/// The texts that must not leak: opaque tokens, authorization codes, and the plaintext of sealed
+/// values.
 const OPAQUE: [&str; 2] = ["dump-opaque-refresh-7f2a91c4d5", "dump-opaque-successor-0b8e6d3f"];
 const CODES: [&str; 2] = ["dump-code-used-5d0c7e2f9a8b", "dump-code-unused-1e6f4c3d8b"];
 const SEALED: [&str; 2] = ["dump-sealed-of-the-used-code", "dump-sealed-of-the-other-code"];
@@ -114,6 +119,7 @@ async fn store_secrets(world: &TestWorld, tenant: &Tenant) -> Result<()> {
     tenant.create_opaque_family(NewFamily::new("alice", CLIENT), &first, CALL_TIMEOUT).await?;
     tenant.rotate_opaque(&first, &second, rotate_context(), CALL_TIMEOUT).await?;
     oauth(world, "introspect", OPAQUE[1]).await?;
+
     let kind = RecordKind::new("code")?;
     for (code, value) in CODES.into_iter().zip(SEALED) {
         let key = digest(code);
@@ -121,11 +127,12 @@ async fn store_secrets(world: &TestWorld, tenant: &Tenant) -> Result<()> {
         let new = NewRecord::new("code", key).create_only().lifetime(CALL_TIMEOUT).value(sealed);
         tenant.put_record(new, CALL_TIMEOUT).await?;
     }
+
     let consumed = tenant.consume(Consumption::new("code", digest(CODES[0])), CALL_TIMEOUT).await?;
-    let Consumed::First { record, .. } = consumed else { anyhow::bail!("not the first") };
+    let Consumed::First { record, .. } = consumed else { anyhow::bail!("the code was refused") };
     let secret = RecordSecret::new(CODES[0]);
     let opened = tenant.open_value(&kind, digest(CODES[0]), &record.value, &secret)?;
-    ensure!(opened[..] == *SEALED[0].as_bytes(), "its holder opens it");
+    ensure!(opened[..] == *SEALED[0].as_bytes(), "the decrypted value differs");
     Ok(())
 }
 
@@ -135,6 +142,7 @@ async fn data_files_and_logs_contain_no_secrets() -> Result<()> {
     let flags = ["--log-filter", filter, "--gateway-clients", OAUTH_CLIENTS];
     let mut world = TestWorld::new(&flags).await?;
     let tenant = world.tenant()?;
+
     let mut tokens = Vec::new();
     for family in world.create_families("alice", 3).await? {
         let mut token = family.token;
@@ -143,15 +151,17 @@ async fn data_files_and_logs_contain_no_secrets() -> Result<()> {
             let Rotation::Rotated(next) =
                 tenant.rotate(&token, rotate_context(), CALL_TIMEOUT).await?
             else {
-                anyhow::bail!("a head did not rotate");
+                anyhow::bail!("the current token did not rotate");
             };
             token = next.token;
             tokens.push(token.clone());
         }
+
         // Replay a rotation, so that a sealed successor passes through the nodes, too.
         tenant.rotate(&tokens[tokens.len() - 2].clone(), rotate_context(), CALL_TIMEOUT).await?;
     }
     store_secrets(&world, &tenant).await?;
+
     // The OAuth endpoints receive complete tokens and the client secret.
     for (path, token) in [("introspect", &tokens[1]), ("revoke", &tokens[20])] {
         let exposed = token.expose();
@@ -161,8 +171,9 @@ async fn data_files_and_logs_contain_no_secrets() -> Result<()> {
     }
     tenant.revoke_token(&tokens[0], crate::world::CLIENT, CALL_TIMEOUT).await?;
     tenant.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
+
     for node in 0..world.cluster.len() {
-        // A base file and a checkpoint on every node, so that they are searched as well.
+        // Write a checkpoint and a base file, so that the search covers both formats.
         world.cluster.client(node)?.admin().checkpoint(true, CALL_TIMEOUT).await?;
     }
     let dir = world.cluster.dir().to_owned();
@@ -171,23 +182,27 @@ async fn data_files_and_logs_contain_no_secrets() -> Result<()> {
     let files = files(&dir)?;
     let names: Vec<String> = files.iter().map(|path| path.display().to_string()).collect();
     ensure!(names.iter().any(|name| name.contains("base")), "no base file among {names:?}");
+
     let secret = OAUTH_SECRET.as_bytes().to_vec();
     let texts = [OPAQUE, CODES, SEALED].concat();
     let texts = texts.iter().map(|text| text.as_bytes().to_vec());
     let tokens = PatternSet::new(tokens.iter().flat_map(needles).chain([secret]).chain(texts));
+
     // Positive control: the search must find the subject, which the files do contain.
     let subject = PatternSet::new([b"alice".to_vec()].into_iter());
+
     let mut searched = 0;
     let mut found_subject = false;
     for path in &files {
         let bytes = std::fs::read(path)?;
-        // Preallocated tails are zeros: nothing to find there.
+        // Skip the zeros at the end of a preallocated file.
         let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         searched += end;
         ensure!(!tokens.is_match(&bytes[..end]), "a token is in {}", path.display());
         found_subject |= subject.is_match(&bytes[..end]);
     }
+
     ensure!(searched > 10_000, "only {searched} bytes were searched");
-    ensure!(found_subject, "the search would not have found anything");
+    ensure!(found_subject, "the search is broken: it did not find the subject");
     Ok(())
 }

@@ -11,7 +11,7 @@ use jeton_core::reply::{Refusal, RevocationCause};
 
 use crate::world::{CALL_TIMEOUT, CLIENT, TestWorld, rotate_context};
 
-/// Families bound to one session.
+/// The number of families that a test binds to one session.
 const BOUND_FAMILIES: usize = 90;
 
 async fn create_bound_families(
@@ -46,7 +46,7 @@ async fn no_call_on_a_session_succeeds_after_it_has_ended() -> Result<()> {
         let offline = NewFamily::new(subject.as_str(), CLIENT);
         let offline = tenants[0].create_family(offline, CALL_TIMEOUT).await?;
 
-        // Rotations on all nodes, new families and touches race with the end.
+        // End the session while all nodes rotate its families, bind new ones to it, and touch it.
         let rotations = families.iter().enumerate().map(|(n, family)| {
             let tenant = tenants[n % 3].clone();
             async move { tenant.rotate(&family.token, rotate_context(), CALL_TIMEOUT).await }
@@ -63,23 +63,26 @@ async fn no_call_on_a_session_succeeds_after_it_has_ended() -> Result<()> {
         let (rotations, creations, touches, ended) =
             tokio::join!(join_all(rotations), join_all(creations), join_all(touches), end);
         let ended = ended?;
+
+        // Each concurrent call must either precede the end of the session, or be refused.
         let mut issued_tokens = Vec::new();
         for rotation in rotations {
             match rotation? {
                 Rotation::Rotated(issued) => {
-                    assert!(issued.position < ended.position, "rotated behind the end");
+                    assert!(issued.position < ended.position, "rotated after the logout");
                     issued_tokens.push(issued.token);
                 }
                 Rotation::Refused(Refusal::Revoked(by)) => {
                     assert_eq!((by.cause, by.position), (RevocationCause::Session, ended.position));
                 }
-                other => bail!("a family of an ended session answers {other:?}"),
+                other => bail!("a family of an ended session returned {other:?}"),
             }
         }
+
         for creation in creations {
             match creation {
                 Ok(issued) => {
-                    assert!(issued.position < ended.position, "bound behind the end");
+                    assert!(issued.position < ended.position, "bound after the logout");
                     issued_tokens.push(issued.token);
                 }
                 Err(Error::Refused(Refusal::SessionDead { by })) => {
@@ -88,26 +91,30 @@ async fn no_call_on_a_session_succeeds_after_it_has_ended() -> Result<()> {
                 Err(error) => return Err(error.into()),
             }
         }
+
         for touch in touches {
             match touch {
-                Ok(used) => assert!(used.position < ended.position, "touched behind the end"),
+                Ok(used) => assert!(used.position < ended.position, "touched after the logout"),
                 Err(Error::Refused(Refusal::Revoked(by))) => {
                     assert_eq!(by.position, ended.position);
                 }
                 Err(error) => return Err(error.into()),
             }
         }
+
+        // The tokens that were issued just before the end are revoked, too.
         for (n, token) in issued_tokens.iter().enumerate() {
             let response = tenants[n % 3].validate(token, Check::new(), CALL_TIMEOUT).await?;
             assert_eq!(revocation_cause(&response), Some(RevocationCause::Session), "{response:?}");
         }
+
         // The response lists the clients to notify, and unbound families stay active.
         let clients: Vec<_> = ended.clients.iter().map(|client| client.as_str()).collect();
         assert!(clients.contains(&CLIENT) && ended.next.is_none(), "{clients:?}");
         let rotated = tenants[1].rotate(&offline.token, rotate_context(), CALL_TIMEOUT).await?;
         assert!(
             matches!(rotated, Rotation::Rotated(_)),
-            "unbound families outlive it: {rotated:?}"
+            "an unbound family ended with the session: {rotated:?}"
         );
     }
     Ok(())
@@ -120,6 +127,7 @@ async fn ending_a_session_with_many_families_is_one_command() -> Result<()> {
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
     tenants[0].create_session(NewSession::new("sid", "alice"), CALL_TIMEOUT).await?;
     create_bound_families(&tenants, "sid", "alice").await?;
+
     let before = world.applied_commands(leader).await?;
     let ended = tenants[leader].end_session("sid", None, CALL_TIMEOUT).await?;
     assert_eq!(
@@ -127,6 +135,7 @@ async fn ending_a_session_with_many_families_is_one_command() -> Result<()> {
         1,
         "the end of a session is one command"
     );
+
     for tenant in &tenants {
         let read = tenant.get_session("sid", Consistency::Linearizable, CALL_TIMEOUT).await?;
         match read.value.dead {
@@ -146,6 +155,8 @@ async fn suspend_and_resume_take_effect_immediately_on_every_node() -> Result<()
         .create_family(NewFamily::new("alice", CLIENT).session("sid"), CALL_TIMEOUT)
         .await?;
     let target = || SubjectId::new("alice").map(Suspendable::Subject).context("a good id");
+
+    // Each round suspends, resumes and rotates through three different nodes.
     for round in 0..9 {
         let suspension = tenants[round % 3].suspend(target()?, Some("fraud"), CALL_TIMEOUT).await?;
         assert!(!suspension.already);
@@ -156,28 +167,32 @@ async fn suspend_and_resume_take_effect_immediately_on_every_node() -> Result<()
                 Some(RevocationCause::Suspension),
                 "node {node}"
             );
+
             match tenant.rotate(&family.token, rotate_context(), CALL_TIMEOUT).await? {
                 Rotation::Refused(Refusal::Revoked(by)) => {
                     assert_eq!(by.position, suspension.position)
                 }
-                other => bail!("node {node} answers {other:?} for what is suspended"),
+                other => bail!("node {node} returned {other:?} for a suspended subject"),
             }
+
             match tenant.create_family(NewFamily::new("alice", CLIENT), CALL_TIMEOUT).await {
                 Err(Error::Refused(Refusal::Suspended(by))) => {
                     assert_eq!(by.position, suspension.position);
                 }
-                other => bail!("node {node} makes {other:?} for a suspended subject"),
+                other => bail!("node {node} returned {other:?} for a suspended subject"),
             }
         }
+
         let resumed = tenants[(round + 1) % 3].resume(target()?, CALL_TIMEOUT).await?;
         assert!(!resumed.already && resumed.position > suspension.position);
         for (node, tenant) in tenants.iter().enumerate() {
             let response = tenant.validate(&family.token, Check::new(), CALL_TIMEOUT).await?;
-            assert!(matches!(response, Validation::Active(_)), "node {node} answers {response:?}");
+            assert!(matches!(response, Validation::Active(_)), "node {node} returned {response:?}");
         }
+
         let rotated =
             tenants[(round + 2) % 3].rotate(&family.token, rotate_context(), CALL_TIMEOUT).await?;
-        let Rotation::Rotated(next) = rotated else { bail!("resumed, it answers {rotated:?}") };
+        let Rotation::Rotated(next) = rotated else { bail!("after resuming: {rotated:?}") };
         family = next;
     }
 
@@ -186,9 +201,10 @@ async fn suspend_and_resume_take_effect_immediately_on_every_node() -> Result<()
     for tenant in &tenants {
         match tenant.rotate(&family.token, rotate_context(), CALL_TIMEOUT).await? {
             Rotation::Refused(Refusal::Revoked(by)) => assert_eq!(by.position, position),
-            other => bail!("an old log-in answers {other:?}"),
+            other => bail!("an old login returned {other:?}"),
         }
     }
+
     let new = NewSession::new("sid-2", "alice").authenticated_at(position);
     tenants[2].create_session(new, CALL_TIMEOUT).await?;
     let new = NewFamily::new("alice", CLIENT).session("sid-2");

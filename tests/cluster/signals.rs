@@ -32,20 +32,23 @@ struct ReceivedEvents {
 }
 
 impl ReceivedEvents {
+    /// Records a signed event and returns its id. Fails if the id was used for another session.
     fn record(&mut self, token: &str) -> Result<String> {
         let claims = token.split('.').nth(1).context("a signed token has three parts")?;
         let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims)?)?;
-        let jti = claims["jti"].as_str().context("it has a name")?;
+        let jti = claims["jti"].as_str().context("the event has no jti")?;
         // A logout token's `jti` is the event id plus a suffix for the delivery attempt.
         let is_logout = claims["sid"].is_string();
         let event = jti.rsplit_once('.').map(|(event, _)| event).filter(|_| is_logout);
         let jti = event.unwrap_or(jti).to_owned();
+
         // Logout tokens and security events carry the session in different claims.
         let session = claims["sid"].as_str().or(claims["sub_id"]["session"]["id"].as_str());
-        let session = session.with_context(|| format!("about a session: {claims}"))?.to_owned();
+        let session = session.with_context(|| format!("no session id: {claims}"))?.to_owned();
+
         match self.sessions.insert(jti.clone(), session.clone()) {
             Some(before) => {
-                ensure!(before == session, "{jti} was {before}, and is {session}");
+                ensure!(before == session, "{jti} names both {before} and {session}");
                 self.duplicates += 1;
             }
             None => self.order.push(jti.clone()),
@@ -68,16 +71,19 @@ async fn post(address: &str, path: &str, body: &Value) -> Result<Value> {
          Content-Length: {}\r\n\r\n{body}",
         body.len()
     );
+
     stream.write_all(request.as_bytes()).await?;
     let mut response = String::new();
     timeout(CALL_TIMEOUT, stream.read_to_string(&mut response)).await??;
-    let (head, body) = response.split_once("\r\n\r\n").context("a whole answer")?;
+
+    let (head, body) = response.split_once("\r\n\r\n").context("the response is incomplete")?;
     let is_success = head.starts_with("HTTP/1.1 200") || head.starts_with("HTTP/1.1 201");
     ensure!(is_success, "{response}");
     Ok(serde_json::from_str(body)?)
 }
 
-/// Polls the nodes in turn. Out of every three responses, drops one and acknowledges only half of
+/// Polls the nodes in turn until `expected_count` events have arrived. To imitate an unreliable
+/// receiver, it ignores one of every three responses, and acknowledges only half the events of
 /// another.
 async fn poll(
     nodes: Vec<String>,
@@ -94,17 +100,20 @@ async fn poll(
             continue;
         };
         confirmed.append(&mut acked);
+
         if round % 3 == 1 {
             continue;
         }
-        let sets = response["sets"].as_object().context("an answer holds events")?;
+
+        let sets = response["sets"].as_object().context("the response has no `sets`")?;
         let mut event_ids = Vec::new();
         for (name, token) in sets {
             let jti = received.record(token.as_str().context("a token is text")?)?;
-            ensure!(jti == *name, "{name} holds {jti}");
-            ensure!(!confirmed.contains(&jti), "{jti} was acknowledged, and came again");
+            ensure!(jti == *name, "event {jti} is listed as {name}");
+            ensure!(!confirmed.contains(&jti), "{jti} was resent after its acknowledgement");
             event_ids.push(jti);
         }
+
         if round % 3 == 2 {
             event_ids.truncate(event_ids.len().div_ceil(2));
         }
@@ -113,18 +122,19 @@ async fn poll(
             return Ok(received);
         }
     }
-    unreachable!("it polls for ever")
+    unreachable!("the range is endless")
 }
 
-/// Serves pushed events. Out of every eight requests, drops the connection for one and returns 503
-/// for another.
+/// Receives pushed events. To force retries, it drops the connection for one of every eight
+/// requests, and responds with 503 to another.
 async fn serve_pushes(listener: TcpListener, received: Arc<Mutex<ReceivedEvents>>) -> Result<()> {
     for round in 0_usize.. {
         let (stream, _) = listener.accept().await?;
-        // A leader may be killed while it calls.
+        // The request is incomplete if the leader was killed while sending it.
         let Some(call) = Call::receive(stream).await? else { continue };
         let token = call.body.trim_start_matches("logout_token=");
-        received.lock().expect("no panic before").record(token)?;
+        received.lock().expect("the lock is not poisoned").record(token)?;
+
         let status = match round % 8 {
             1 => continue,
             5 => 503,
@@ -135,7 +145,7 @@ async fn serve_pushes(listener: TcpListener, received: Arc<Mutex<ReceivedEvents>
     Ok(())
 }
 
-/// Signs users in and out, one after the other, until the test ends.
+/// Creates and ends sessions one at a time until `stop` is set. Returns their ids in order.
 async fn sign_out(tenant: Tenant, stop: watch::Receiver<bool>) -> Result<Vec<String>> {
     let mut ended = Vec::new();
     while !*stop.borrow() {
@@ -157,11 +167,15 @@ async fn receivers_get_every_logout_in_order_despite_leader_kills() -> Result<()
     let nodes = world.cluster.endpoints().into_iter();
     let nodes: Vec<_> =
         nodes.map(|endpoint| endpoint.trim_start_matches("http://").to_owned()).collect();
+
     let change = IssuerChange::new().url(&format!("http://{}", nodes[0]));
     admin.set_issuer(TENANT, &change, CALL_TIMEOUT).await?;
+
+    // Create three streams: one that is polled, one for pushed events and one for logout tokens.
     let created = post(&nodes[0], &format!("/t/{TENANT}/ssf/stream"), &json!({})).await?;
-    let url = created["delivery"]["endpoint_url"].as_str().context("where it polls")?;
-    let path = url.split_once(&*nodes[0]).context("at that node")?.1.to_owned();
+    let url = created["delivery"]["endpoint_url"].as_str().context("no poll URL")?;
+    let path = url.split_once(&*nodes[0]).context("the URL names another host")?.1.to_owned();
+
     let mut push_receivers = Vec::new();
     for logs_out in [false, true] {
         let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await?;
@@ -181,6 +195,8 @@ async fn receivers_get_every_logout_in_order_despite_leader_kills() -> Result<()
     let (expected_count, count_receiver) = watch::channel(usize::MAX);
     let polling = tokio::spawn(poll(nodes, path, count_receiver));
     let ending = tokio::spawn(sign_out(tenant, stopped));
+
+    // Kill the leader three times while sessions end.
     for _ in 0..3 {
         let leader = world.cluster.leader(CALL_TIMEOUT).await?;
         world.cluster.kill(leader).await?;
@@ -188,6 +204,7 @@ async fn receivers_get_every_logout_in_order_despite_leader_kills() -> Result<()
         world.cluster.restart(leader)?;
         world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     }
+
     stop.send_replace(true);
     let ended = timeout(CALL_TIMEOUT, ending).await???;
     ensure!(ended.len() > 20, "only {} logouts", ended.len());
@@ -195,15 +212,17 @@ async fn receivers_get_every_logout_in_order_despite_leader_kills() -> Result<()
 
     let polled = timeout(STARTUP_TIMEOUT, polling).await???;
     ensure!(polled.session_ids() == ended, "polled {:?} of {ended:?}", polled.session_ids());
-    println!("{} logouts; polled, {} came again", ended.len(), polled.duplicates);
+    println!("{} logouts; polled, {} duplicates", ended.len(), polled.duplicates);
+
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     for (id, received, server) in push_receivers {
-        while received.lock().expect("no panic before").order.len() < ended.len() {
+        while received.lock().expect("the lock is not poisoned").order.len() < ended.len() {
             ensure!(!server.is_finished(), "{id}: {:?}", server.await);
             ensure!(Instant::now() < deadline, "{id} did not receive all");
             sleep(RETRY_DELAY).await;
         }
-        let mut received = received.lock().expect("no panic before");
+
+        let mut received = received.lock().expect("the lock is not poisoned");
         // A slow delivery doesn't block later ones, so restore the order by sorting the event ids.
         received.order.sort_unstable();
         ensure!(
@@ -211,7 +230,7 @@ async fn receivers_get_every_logout_in_order_despite_leader_kills() -> Result<()
             "{id} received {:?} of {ended:?}",
             received.session_ids()
         );
-        println!("{id} was called, {} came again", received.duplicates);
+        println!("{id} was called, {} duplicates", received.duplicates);
     }
     world.cluster.stop_all(CALL_TIMEOUT).await
 }

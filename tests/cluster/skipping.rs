@@ -1,5 +1,6 @@
-//! An older release commits a Redis transaction that exhausts every node's memory. This build logs
-//! the command's id, and the manual's procedure recovers the cluster.
+//! Tests the manual's procedure for skipping a command that crashes all nodes. An older release
+//! commits a Redis transaction that exhausts every node's memory. The current build must then log
+//! the command's id, and skip the command when it is configured to.
 //!
 //! Only release 0.2.0 accepts such a transaction.
 
@@ -22,7 +23,7 @@ use crate::world::{
 
 const MEMORY_BYTES: u64 = 500_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// The id in the manual's examples.
+/// The command id in the manual's examples, which the test replaces with the real id.
 const EXAMPLE_COMMAND_ID: &str = "4711-3-2-1-9f2c41d0";
 
 /// Returns the manual's shell block that starts with `prefix`.
@@ -50,6 +51,7 @@ async fn wait_for_majority_crash(cluster: &mut Cluster) -> Result<()> {
         ensure!(Instant::now() < deadline, "nodes still run: {}", cluster.process(0).log_tail(9));
         sleep(POLL_INTERVAL).await;
     }
+
     let running: Vec<usize> = (0..3).filter(|node| cluster.process(*node).is_running()).collect();
     cluster.kill_together(&running).await.map(drop)
 }
@@ -68,6 +70,7 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
     shell(dir, "command -v prlimit").await.context("this test needs prlimit of util-linux")?;
     let old = write_capped_launcher(&released, dir.join("old"))?;
     let new = write_capped_launcher(&binary()?, dir.join("new"))?;
+
     let settings = dir.join("jeton.toml");
     let key = dir.join("disk.key");
     std::fs::write(&key, "aTLbQm0R1rV9wq3cJ8yXe5uKfNhZs7Pd2GvB4oWiE6M=")?;
@@ -80,6 +83,7 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
     let active = world.create_families("alice", 1).await?.remove(0);
     let revoked = world.create_families("mallory", 1).await?.remove(0);
     world.tenant()?.revoke_where(Cut::of_subject("mallory"), CALL_TIMEOUT).await?;
+
     let mut app = redis(&world.cluster, world.cluster.leader(CALL_TIMEOUT).await?).await?;
     let args = |args: &[&str]| args.iter().map(ToString::to_string).collect::<Vec<_>>();
     // Retry, because the cluster may not yet be at the level that supports Redis keys.
@@ -91,37 +95,47 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
         anyhow::Ok(())
     };
     timeout(CALL_TIMEOUT, stored).await??;
+
+    // 9,000 copies of 250 KB far exceed the memory limit.
     let mut transaction = vec![args(&["MULTI"])];
     transaction.extend((0..9_000).map(|n| args(&["COPY", "template", &n.to_string()])));
     transaction.push(args(&["EXEC"]));
     // The node crashes before it replies, or reports that the outcome is unknown.
     let reply = app.ask(&transaction).await.map(|mut replies| replies.pop());
-    ensure!(matches!(reply, Err(_) | Ok(Some(RedisAnswer::Error(_)))), "the nodes had the memory");
+    ensure!(matches!(reply, Err(_) | Ok(Some(RedisAnswer::Error(_)))), "EXEC succeeded");
     let cluster = &mut world.cluster;
     wait_for_majority_crash(cluster).await?;
 
+    // The current build crashes on the committed entry, too, but logs the command's id.
     (0..3).try_for_each(|node| cluster.upgrade(node, &new))?;
     wait_for_majority_crash(cluster).await?;
-    // If the watchdog thread was too late, the next start logs the command.
+
+    // A node may crash before its watchdog thread logs the command. It then logs the command at its
+    // next start, so start the nodes once more.
     (0..3).try_for_each(|node| cluster.restart(node))?;
     wait_for_majority_crash(cluster).await?;
+
+    // Find the id as the manual does, with a stub for `journalctl` that prints the nodes' logs.
     let logs = format!("journalctl() {{ cat {}/node-*/log; }}\n", cluster.dir().display());
     let lines = shell(dir, &format!("{logs}{}", block("journalctl")?)).await?;
     println!("{lines}");
     let line = lines.lines().last().unwrap_or_default();
     let id = line.split_whitespace().find_map(|word| word.strip_prefix("command="));
     let id = id.with_context(|| format!("no id in {line}"))?;
+
     let fields = ["index=", "term=", "place=", "operation=\"run_keys\"", "tenant=\"acme\""];
     ensure!(fields.iter().all(|field| line.contains(field)), "{line}");
-    ensure!(!lines.contains("template"), "the name of a key: {lines}");
+    ensure!(!lines.contains("template"), "the log reveals a key name: {lines}");
 
-    // The nodes share their settings, and the test stops and starts them itself.
+    // Run the manual's commands once, because all nodes share one settings file. `systemctl` is a
+    // stub, because the test restarts the nodes itself.
     let skip = block("sed")?.replace(EXAMPLE_COMMAND_ID, id);
     let skip = skip.replace("/etc/jeton.toml", &settings.display().to_string());
     shell(dir, &format!("systemctl() {{ :; }}\n{skip}")).await?;
     (0..3).try_for_each(|node| cluster.restart(node))?;
     cluster.wait_ready(STARTUP_TIMEOUT).await?;
     wait_for_latest_level(cluster).await?;
+
     let endpoints = format!("export JETON_ENDPOINTS={}\n", cluster.endpoints().join(","));
     let check = endpoints + &block("jeton cluster check")?;
     let deadline = Instant::now() + CALL_TIMEOUT;
@@ -129,12 +143,15 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
         ensure!(Instant::now() < deadline, "{error:#}");
         sleep(POLL_INTERVAL).await;
     }
+
     let lines = shell(dir, &format!("{logs}journalctl | grep 'skips a command'")).await?;
     ensure!(lines.contains(id) && lines.contains("repeat that"), "{lines}");
 
-    // A kill makes the next start apply the entry again, and the setting is gone by then.
+    // After a kill, the nodes apply the entry again. They must still skip the command, although the
+    // setting has been removed.
     cluster.kill_together(&[0, 1, 2]).await?;
     shell(dir, "sed -i '/^skip_commands/d' jeton.toml").await?;
+
     let index = id.split('-').next().unwrap_or_default();
     let inspect = block("jeton inspect")?.replace("4711", index);
     let inspect = inspect.replace("/var/lib/jeton", &cluster.data_dir(0).display().to_string());
@@ -143,9 +160,11 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
         listed.lines().any(|line| line.starts_with(id) && line.ends_with("skipped")),
         "{listed}"
     );
+
     (0..3).try_for_each(|node| cluster.restart(node))?;
     cluster.wait_ready(STARTUP_TIMEOUT).await?;
 
+    // Every node has the earlier data, and none of the transaction's copies.
     for node in 0..3 {
         let tenant = world.tenant_on(node)?;
         for (family, is_active) in [(&active, true), (&revoked, false)] {
@@ -156,6 +175,8 @@ async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction()
         let found = redis(&world.cluster, node).await?.ask(&exists).await?;
         ensure!(found == [RedisAnswer::Int(1), RedisAnswer::Int(0)], "{found:?}");
     }
+
+    // Wait until all nodes report the same digest for a position after a new write.
     let after = world.create_families("bob", 1).await?[0].position;
     let deadline = Instant::now() + CALL_TIMEOUT;
     loop {

@@ -1,4 +1,5 @@
-//! A thousand callers present one token, through three nodes: one rotation, one successor.
+//! Tests a stampede: a thousand callers present the same token to three nodes at once. Exactly one
+//! call must rotate, and all callers must receive the same successor.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,7 +53,8 @@ fn stampede(tenants: &[Tenant], token: &RefreshToken, responses: &Arc<ResponseCo
         .collect()
 }
 
-/// Joins the callers. Returns the number of rotations, the distinct successors, and one successor.
+/// Waits for all callers. Returns how many of them rotated, the set of distinct successor tokens as
+/// text, and the last caller's successor.
 async fn outcome(callers: Callers) -> Result<(usize, BTreeSet<String>, RefreshToken)> {
     let mut rotated = 0;
     let mut successors = BTreeSet::new();
@@ -64,11 +66,12 @@ async fn outcome(callers: Callers) -> Result<(usize, BTreeSet<String>, RefreshTo
                 issued
             }
             Rotation::Replayed(issued) => issued,
-            other => bail!("a sibling got {other:?}"),
+            other => bail!("a caller got {other:?}"),
         };
         successors.insert(issued.token.expose().expose().to_owned());
         token = Some(issued.token);
     }
+
     Ok((rotated, successors, token.context("nobody called")?))
 }
 
@@ -103,18 +106,21 @@ async fn stampede_yields_one_successor_when_the_leader_is_killed() -> Result<()>
             .iter()
             .map(|client| client.tenant(crate::world::TENANT))
             .collect::<Result<_, _>>()?;
+
         let responses = Arc::new(ResponseCounter::default());
         let callers = stampede(&tenants, &token, &responses);
         responses.wait_for(killed_after).await;
         world.cluster.kill(leader).await?;
         let (rotated, successors, successor) = outcome(callers).await?;
 
-        assert_eq!(rotated, 1, "exactly one rotation, killed after {killed_after} answers");
-        assert_eq!(successors.len(), 1, "one successor, killed after {killed_after} answers");
+        assert_eq!(rotated, 1, "exactly one rotation, killed after {killed_after} responses");
+        assert_eq!(successors.len(), 1, "one successor, killed after {killed_after} responses");
         token = successor;
+
         let survivor = world.cluster.leader(CALL_TIMEOUT).await?;
         let commands = world.applied_commands(survivor).await?;
         assert!(commands <= 40, "{commands} commands for a handful of operations");
+
         world.cluster.restart(leader)?;
         world.cluster.wait_ready(crate::world::STARTUP_TIMEOUT).await?;
     }

@@ -40,6 +40,7 @@ pub async fn shell(dir: &Path, lines: &str) -> Result<String> {
     let script = format!("set -euo pipefail\njeton() {{ {} \"$@\"; }}\n{lines}", binary.display());
     let mut bash = Command::new("bash");
     let output = bash.arg("-c").arg(script).current_dir(dir).stdin(Stdio::null()).output().await?;
+
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let printed = text(&output.stdout);
     let errors = text(&output.stderr);
@@ -53,9 +54,11 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
     let [certificates, settings, operator, caller] = &blocks[..] else {
         bail!("the section has {} blocks", blocks.len());
     };
+
     let dir = tempfile::tempdir()?;
     let addresses: Vec<_> =
         (0..3).map(|_| Ok((free_address()?, free_address()?))).collect::<Result<_>>()?;
+    // Replace the manual's example addresses with this test's loopback addresses.
     let localize = |text: &str| {
         (1..).zip(&addresses).fold(text.to_owned(), |text, (node, (client, _))| {
             let text = text.replace(&format!("10.0.0.{node}:7401"), &client.to_string());
@@ -63,6 +66,8 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
         })
     };
     shell(dir.path(), &localize(certificates)).await?;
+
+    // Start three nodes with the manual's settings.
     let join: Vec<String> = addresses.iter().map(|(_, peer)| peer.to_string()).collect();
     let mut nodes = Vec::new();
     for (node, (client, peer)) in (1..).zip(&addresses) {
@@ -85,6 +90,8 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
         let spec = ProcessSpec { binary: binary()?, args, log: home.join("log"), network: None };
         nodes.push(Process::start(spec)?);
     }
+
+    // Wait until the operator can reach the cluster, then run the manual's remaining commands.
     let exports: String = operator
         .lines()
         .filter(|line| line.starts_with("export"))
@@ -95,11 +102,13 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
         ensure!(Instant::now() < deadline, "{error:#}\n{}", nodes[0].log_tail(20));
         sleep(POLL_INTERVAL).await;
     }
+
     let printed = shell(dir.path(), &localize(&format!("{operator}\n{caller}"))).await?;
     let token = printed.split_whitespace().find(|word| word.starts_with("jrt_"));
     let token = token.with_context(|| format!("no token: {printed}"))?.to_owned();
 
     let key = std::fs::read_to_string(dir.path().join("web.key"))?;
+    // Refuse a caller without credentials, with an unknown key, without TLS, or without the role.
     for (caller, message) in [
         ("unset JETON_TLS_CERT JETON_TLS_KEY", "has access control"),
         (
@@ -113,17 +122,21 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
         let refused = shell(dir.path(), &localize(&lines)).await.expect_err(caller);
         assert!(format!("{refused:#}").contains(message), "{caller}: {refused:#}");
     }
+
+    // No secret may appear in the metrics, the logs or the nodes' command lines.
     let metrics = "curl -sS --cacert $JETON_TLS_CA --cert $JETON_TLS_CERT --key $JETON_TLS_KEY \
                    https://10.0.0.1:7401/metrics";
     let metrics = shell(dir.path(), &localize(&format!("{exports}{metrics}"))).await?;
     assert!(metrics.contains("jeton_ready 1"), "{metrics}");
+
     for (node, home) in nodes.iter_mut().zip(1..) {
         let arguments =
             node.pid().map(|pid| std::fs::read_to_string(format!("/proc/{pid}/cmdline")));
-        let arguments = arguments.context("it runs")??;
+        let arguments = arguments.context("the node has exited")??;
         node.stop(CALL_TIMEOUT).await?;
         let log = std::fs::read_to_string(node.log())?;
-        assert!(log.contains("TRACE"), "everything was logged");
+        assert!(log.contains("TRACE"), "trace logging was not enabled");
+
         let pem = std::fs::read_to_string(dir.path().join(format!("node{home}/key.pem")))?;
         let private = pem.lines().nth(1).context("a private key")?;
         for secret in [key.trim(), &token, private] {
@@ -147,6 +160,7 @@ impl Load {
         let stop = Arc::<AtomicBool>::default();
         let rotated = Arc::<AtomicU64>::default();
         let client = Client::connect(config).await?;
+
         let callers = (0..callers).map(|caller| {
             let stop = Arc::clone(&stop);
             let rotated = Arc::clone(&rotated);
@@ -173,9 +187,10 @@ impl Load {
         let before = self.rotated.load(Ordering::Relaxed);
         let deadline = Instant::now() + CALL_TIMEOUT;
         while self.rotated.load(Ordering::Relaxed) < before + 20 {
-            ensure!(Instant::now() < deadline, "callers don't get on");
+            ensure!(Instant::now() < deadline, "the callers make no progress");
             sleep(POLL_INTERVAL).await;
         }
+
         self.stop.store(true, Ordering::Relaxed);
         for caller in self.callers {
             caller.await??;
@@ -184,7 +199,7 @@ impl Load {
     }
 }
 
-/// The files that all nodes of the test share.
+/// The directory with the certificate, key, CA and settings file that all nodes share.
 struct TlsFiles(PathBuf);
 
 impl TlsFiles {
@@ -243,6 +258,7 @@ async fn enabling_tls_and_access_control_and_rotating_the_ca_fails_no_calls() ->
     let endpoints = world.cluster.endpoints();
     let plaintext_load = Load::start(Config::new(endpoints.clone()), 4).await?;
 
+    // Step 1: accept TLS as well as plaintext, and move the callers to TLS.
     let (first, _) = Authority::new("first", DAY)?;
     files.write("ca.pem", first.certificate())?;
     files.issue_certificate(&first)?;
@@ -253,6 +269,7 @@ async fn enabling_tls_and_access_control_and_rotating_the_ca_fails_no_calls() ->
         ensure!(Instant::now() < deadline, "members have no names");
         sleep(POLL_INTERVAL).await;
     }
+
     let authorities = files.0.join("ca.pem");
     let with_tls = {
         let tls = Tls::new().authorities(&authorities);
@@ -261,10 +278,12 @@ async fn enabling_tls_and_access_control_and_rotating_the_ca_fails_no_calls() ->
     let load = Load::start(with_tls(Config::new(endpoints.clone())), 4).await?;
     plaintext_load.finish().await?;
 
+    // Step 2: require TLS.
     world.cluster.set_client_configurator(with_tls.clone());
     files.settings("require", "")?;
     restart_all(&mut world).await?;
 
+    // Step 3: give the callers an API key, and then enable access control.
     let admin = Client::connect(with_tls(Config::new(endpoints.clone()))).await?.admin();
     let key = ApiKey::random(&OsEntropy)?;
     let mut web = Identity::new("web");
@@ -273,27 +292,33 @@ async fn enabling_tls_and_access_control_and_rotating_the_ca_fails_no_calls() ->
     let with_api_key = move |config: Config| with_tls(config).api_key(key.clone());
     let authenticated_load = Load::start(with_api_key(Config::new(endpoints.clone())), 4).await?;
     load.finish().await?;
+
     world.cluster.set_client_configurator(with_api_key.clone());
     files.settings("require", "access_control = true\n")?;
     restart_all(&mut world).await?;
 
-    // Renew the certificate. Then rotate the CA: trust both, switch certificates, and drop the old
-    // CA.
+    // Step 4: renew the certificate. Then rotate the CA: trust both CAs, switch to a certificate
+    // from the new CA, and stop trusting the old one.
     let (second, _) = Authority::new("second", DAY)?;
     let both = format!("{}{}", first.certificate(), second.certificate());
     files.issue_certificate(&first)?;
     reload_all(&mut world)?;
+
     files.write("ca.pem", &both)?;
     reload_all(&mut world)?;
     sleep(Duration::from_secs(1)).await;
+
     files.issue_certificate(&second)?;
     reload_all(&mut world)?;
     sleep(Duration::from_secs(1)).await;
+
     files.write("ca.pem", second.certificate())?;
     reload_all(&mut world)?;
     sleep(Duration::from_secs(1)).await;
+
     let new_client = Client::connect(with_api_key(Config::new(endpoints))).await?;
     new_client.admin().status(CALL_TIMEOUT).await?;
+
     // The nodes must also reconnect to each other with the new certificates.
     restart_all(&mut world).await?;
     authenticated_load.finish().await?;

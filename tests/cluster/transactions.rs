@@ -1,5 +1,6 @@
-//! Transactions on three nodes: an exchange is one entry, a refused transaction leaves nothing, and
-//! a record that a lock protects accepts no late write, whichever node is killed.
+//! Tests transactions on three nodes. A code exchange commits atomically, and a refused transaction
+//! is rolled back. A record that a lock protects accepts no write with a stale fence, even across
+//! failovers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,12 +45,12 @@ fn consent(value: &str) -> NewRecord {
 }
 
 fn created_family(response: &Transacted) -> Result<Issued> {
-    let performed = response.outcome.as_ref().ok().context("it was done")?;
+    let performed = response.outcome.as_ref().ok().context("the transaction was aborted")?;
     let issued = performed.iter().find_map(|step| match step {
         Performed::FamilyCreated(issued) => Some((**issued).clone()),
         _ => None,
     });
-    issued.context("a family was made")
+    issued.context("the transaction created no family")
 }
 
 async fn is_active(tenant: &Tenant, issued: &Issued) -> Result<bool> {
@@ -74,16 +75,18 @@ async fn code_exchange_is_atomic() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
     put_code(&tenants[0], "first").await?;
+
+    // All writes of a successful exchange have the transaction's position.
     let response = exchange(&tenants[0], "first").await?;
-    ensure!(response.unmet.is_none(), "nothing was compared");
+    ensure!(response.unmet.is_none(), "a transaction without conditions reports an unmet one");
     let issued = created_family(&response)?;
-    ensure!(issued.position == response.position, "all of it stands at one position");
+    ensure!(issued.position == response.position, "the token has another position");
     let record =
         tenants[1].get_record("consent", digest("alice"), LINEARIZABLE, CALL_TIMEOUT).await?.value;
-    ensure!(record.created == response.position, "all of it stands at one position");
+    ensure!(record.created == response.position, "the record has another position");
     let family = tenants[2].get_family(issued.family, LINEARIZABLE, CALL_TIMEOUT).await?.value;
-    ensure!(family.created == response.position, "all of it stands at one position");
-    ensure!(is_active(&tenants[1], &issued).await?, "the token is good");
+    ensure!(family.created == response.position, "the family has another position");
+    ensure!(is_active(&tenants[1], &issued).await?, "the new token is not active");
 
     // The consent already exists, so a second exchange fails at that step and is rolled back.
     put_code(&tenants[0], "second").await?;
@@ -120,10 +123,13 @@ async fn token_reuse_revokes_the_family_and_rolls_back_the_transaction() -> Resu
     let Rotation::Rotated(second) =
         tenants[0].rotate(&first.token, rotate_context(), CALL_TIMEOUT).await?
     else {
-        bail!("the head rotates")
+        bail!("the current token did not rotate")
     };
+
     let no_grace = FamilyUpdate::new(1).grace(Duration::ZERO);
     tenants[0].update_family(first.family, no_grace, CALL_TIMEOUT).await?;
+
+    // The last step presents the spent token, which is a reuse now that the grace is zero.
     let response = tenants[1]
         .transact()
         .then(Step::put_record(consent("stolen")))
@@ -131,21 +137,23 @@ async fn token_reuse_revokes_the_family_and_rolls_back_the_transaction() -> Resu
         .then(Step::rotate(&first.token, rotate_context()))
         .send(CALL_TIMEOUT)
         .await?;
-    let Err(stopped) = response.outcome else { bail!("a spent token is none: {response:?}") };
+    let Err(stopped) = response.outcome else { bail!("a spent token rotated: {response:?}") };
     ensure!(stopped.operation == 2, "{stopped:?}");
     let StoppedBy::Refused(Refusal::Reused(reuse)) = stopped.why else { bail!("{stopped:?}") };
     ensure!(reuse.revoked, "{reuse:?}");
+
+    // The revocation persists, although the transaction's other steps are rolled back.
     for tenant in &tenants {
-        ensure!(!is_active(tenant, &second).await?, "the family is dead");
-        ensure!(value(tenant, "consent", "alice").await?.is_none(), "nothing was put");
+        ensure!(!is_active(tenant, &second).await?, "the family is still active");
+        ensure!(value(tenant, "consent", "alice").await?.is_none(), "the record exists");
         let families = Families::of_subject("mallory");
         ensure!(tenant.count_families(&families, CALL_TIMEOUT).await?.value.families == 0);
     }
     Ok(())
 }
 
-/// Many transactions present one token at once, through three nodes, while the leader dies. All get
-/// the identical successor, and each writes its own record.
+/// Sends many transactions that rotate the same token to three nodes, while the leader is killed.
+/// All transactions must get the same successor, and each must write its own record.
 #[tokio::test]
 async fn concurrent_transactions_share_one_rotation_and_all_commit() -> Result<()> {
     const SIBLINGS: usize = 60;
@@ -153,6 +161,7 @@ async fn concurrent_transactions_share_one_rotation_and_all_commit() -> Result<(
     let tenants = tenants(&world)?;
     let first = tenants[0].create_family(NewFamily::new("alice", CLIENT), CALL_TIMEOUT).await?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
+
     let calls = (0..SIBLINGS).map(|nth| {
         let tenant = tenants[nth % tenants.len()].clone();
         let token = first.token.clone();
@@ -168,6 +177,7 @@ async fn concurrent_transactions_share_one_rotation_and_all_commit() -> Result<(
     });
     let calls: Vec<_> = calls.collect();
     world.cluster.kill(leader).await?;
+
     let mut successors = Vec::new();
     let mut rotated = 0;
     for call in calls {
@@ -184,15 +194,17 @@ async fn concurrent_transactions_share_one_rotation_and_all_commit() -> Result<(
             other => bail!("{other:?}"),
         }
     }
+
     ensure!(rotated == 1, "{rotated} have rotated");
-    ensure!(successors.iter().all(|token| *token == successors[0]), "one successor for all");
+    ensure!(successors.iter().all(|token| *token == successors[0]), "the successors differ");
+
     world.cluster.restart(leader)?;
     world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     let records = (0..SIBLINGS).map(|nth| {
         let tenant = &tenants[nth % tenants.len()];
         async move { value(tenant, "sibling", &nth.to_string()).await }
     });
-    ensure!(try_join_all(records).await?.iter().all(Option::is_some), "each wrote its record");
+    ensure!(try_join_all(records).await?.iter().all(Option::is_some), "a record is missing");
     Ok(())
 }
 
@@ -204,10 +216,15 @@ async fn request_id_applies_to_the_whole_transaction() -> Result<()> {
         let put = Step::put_record(consent(value).create_only());
         tenants[nth].transact().then(put).request_id(RequestId([7; 16])).send(CALL_TIMEOUT)
     };
+
     let first = send(0, "one").await?;
-    ensure!(send(1, "one").await? == first, "a retry is answered alike");
+    ensure!(send(1, "one").await? == first, "the retry got a different response");
+
+    // A different transaction with the same request id is refused.
     let other = send(2, "two").await;
     ensure!(matches!(other, Err(Error::Refused(Refusal::NameReused))), "{other:?}");
+
+    // A single step must not have a request id of its own.
     let named = consent("three").request_id(RequestId([8; 16]));
     let error = tenants[0].transact().then(Step::put_record(named)).send(CALL_TIMEOUT).await;
     let Err(Error::InvalidArgument { violations }) = error else { bail!("{error:?}") };
@@ -220,11 +237,12 @@ async fn acquire_and_abandon(tenant: &Tenant, ttl: Duration) -> Result<LeaseName
     let request = NewLease::new("plan").ttl(ttl).wait(CALL_TIMEOUT);
     match tenant.acquire(request, CALL_TIMEOUT).await? {
         Acquisition::Granted(lease) => Ok(lease.into_name()),
-        held @ Acquisition::Held { .. } => bail!("the wait was long enough: {held:?}"),
+        held @ Acquisition::Held { .. } => bail!("timed out waiting for the lock: {held:?}"),
     }
 }
 
-/// Overwrites the guarded record if the lock is held with `fence`. Returns the new version.
+/// Overwrites the guarded record if the lock is held with `fence`. Returns the new version, or
+/// `None` if the fence is stale.
 async fn write(tenant: &Tenant, fence: Fence) -> Result<Option<u64>> {
     let plan = NewRecord::new("plan", digest("p")).value(fence.0.to_string());
     let transaction = tenant.transact().when(When::lock_held("plan", fence));
@@ -235,7 +253,7 @@ async fn write(tenant: &Tenant, fence: Fence) -> Result<Option<u64>> {
             _ => bail!("{performed:?}"),
         },
         Ok(_) => None,
-        Err(stopped) => bail!("nothing refuses it: {stopped:?}"),
+        Err(stopped) => bail!("the transaction was aborted: {stopped:?}"),
     })
 }
 
@@ -244,21 +262,25 @@ async fn a_guarded_record_accepts_no_stale_fence() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
     let ttl = Duration::from_millis(500);
+
     let first = acquire_and_abandon(&tenants[0], ttl).await?;
-    ensure!(write(&tenants[0], first.fence).await?.is_some(), "its holder writes");
+    ensure!(write(&tenants[0], first.fence).await?.is_some(), "the holder can't write");
+
     // The second caller waits until the first lease has expired.
     let second = acquire_and_abandon(&tenants[1], MINUTE).await?;
-    ensure!(second.fence > first.fence, "fences grow");
-    ensure!(write(&tenants[0], first.fence).await?.is_none(), "the first one comes late");
-    ensure!(write(&tenants[1], second.fence).await? == Some(2), "the second one holds it");
+    ensure!(second.fence > first.fence, "the fence did not increase");
+    ensure!(write(&tenants[0], first.fence).await?.is_none(), "a stale fence was accepted");
+    ensure!(write(&tenants[1], second.fence).await? == Some(2), "the new holder can't write");
     for tenant in &tenants {
-        ensure!(write(tenant, first.fence).await?.is_none(), "late by way of every node");
+        ensure!(write(tenant, first.fence).await?.is_none(), "a node accepted a stale fence");
     }
+
     // A failover neither revives an expired lease nor ends a valid one.
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     world.cluster.kill(leader).await?;
-    ensure!(write(&tenants[2], first.fence).await?.is_none(), "late after a failover");
-    ensure!(write(&tenants[2], second.fence).await? == Some(3), "held after a failover");
+    ensure!(write(&tenants[2], first.fence).await?.is_none(), "the expired lease is valid again");
+    ensure!(write(&tenants[2], second.fence).await? == Some(3), "the valid lease was lost");
+
     world.cluster.restart(leader)?;
     world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     let last = value(&tenants[0], "plan", "p").await?;
@@ -275,6 +297,7 @@ async fn slow_holders_never_overwrite_later_holders() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
     let ttl = Duration::from_millis(200);
+
     let holders = (0..HOLDERS).map(|nth| {
         let tenant = tenants[nth % tenants.len()].clone();
         tokio::spawn(async move {
@@ -294,12 +317,14 @@ async fn slow_holders_never_overwrite_later_holders() -> Result<()> {
         })
     });
     let holders: Vec<_> = holders.collect();
+
     for _ in 0..2 {
         let leader = world.cluster.leader(CALL_TIMEOUT).await?;
         world.cluster.kill(leader).await?;
         world.cluster.restart(leader)?;
         world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     }
+
     let mut history = BTreeMap::new();
     let mut late = 0;
     for holder in join_all(holders).await {
@@ -309,6 +334,7 @@ async fn slow_holders_never_overwrite_later_holders() -> Result<()> {
             ensure!(history.insert(version, fence).is_none(), "version {version} was made twice");
         }
     }
+
     let fences: Vec<Fence> = history.into_values().collect();
     ensure!(fences.is_sorted(), "a stale fence was accepted: {fences:?}");
     ensure!(fences.len() > HOLDERS && late > HOLDERS, "{} written, {late} late", fences.len());

@@ -1,5 +1,5 @@
-//! Rolling upgrades from released binaries to this build, under load. Both releases work together
-//! in every role, and new features are enabled only when all nodes support them.
+//! Tests rolling upgrades from released binaries to this build, under load. Either release must
+//! work as leader and as follower, and new features are enabled only when all nodes support them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -20,10 +20,11 @@ use crate::world::{
     CALL_TIMEOUT, STARTUP_TIMEOUT, TestWorld, binary, levels, rotate_context, wait_for_latest_level,
 };
 
-/// The interval at which a wait polls its condition.
+/// The interval between two checks of the cluster's progress or health.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Flags for frequent base files and short logs, so that nodes catch up from both.
+/// Flags that make base files frequent and logs short, so that restarted nodes catch up sometimes
+/// from a base file and sometimes from the log.
 const SMALL_FILE_FLAGS: [&str; 8] = [
     "--checkpoint-bytes",
     "1048576",
@@ -45,7 +46,7 @@ async fn wait_for_rotations(recorder: &Recorder, count: u64) -> Result<()> {
     let target = recorder.totals().rotated + count;
     let deadline = Instant::now() + CALL_TIMEOUT;
     while recorder.totals().rotated < target {
-        ensure!(Instant::now() < deadline, "callers don't get on: {:?}", recorder.totals());
+        ensure!(Instant::now() < deadline, "the callers are stalled: {:?}", recorder.totals());
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
@@ -67,14 +68,16 @@ async fn make_leader(cluster: &Cluster, node: usize) -> Result<()> {
         if leader == node {
             return Ok(());
         }
-        // A node that has just restarted may not be ready to lead.
+
+        // The transfer can fail if the target has just restarted, so retry until the deadline.
         let moved =
             cluster.client(leader)?.admin().transfer_leader(Some(target), CALL_TIMEOUT).await;
         ensure!(Instant::now() < deadline, "{} does not lead: {moved:?}", cluster.name(node));
     }
 }
 
-/// The log messages, in all releases, of a node that stops serving because its state has diverged.
+/// The messages that a node logs when it stops serving because its state has diverged. The wording
+/// differs between releases.
 const FENCED_MESSAGES: [&str; 2] =
     ["this node has stopped serving", "this node serves nothing any more"];
 
@@ -96,9 +99,12 @@ async fn reads_continue_when_a_member_fails_during_an_upgrade() -> Result<()> {
     let released = released::binary(released::OLDEST)?;
     let mut cluster = Cluster::start(spec(&released))?;
     cluster.wait_ready(STARTUP_TIMEOUT).await?;
+
+    // Leave only a new leader and an old follower running.
     restart_with(&mut cluster, 1, &binary()?).await?;
     make_leader(&cluster, 1).await?;
     cluster.kill(2).await?;
+
     let admin = cluster.client(1)?.admin();
     let deadline = Instant::now() + Duration::from_secs(8);
     let mut reads = 0;
@@ -133,34 +139,42 @@ async fn all_nodes_are_healthy_after_upgrading_release_0_2_under_load() -> Resul
 async fn upgrade_under_load(version: &str) -> Result<()> {
     let new = binary()?;
     let mut world = TestWorld::start(spec(&released::binary(version)?)).await?;
+
     // This request is sent before the upgrade and retried after it, as if the response was lost.
     let request = NewRecord::new("consent", digest("alice/web")).grant("g").value("scopes");
     let request = request.lifetime(Duration::from_secs(600)).request_id(RequestId([7; 16]));
     let first = world.tenant()?.put_record(request.clone(), CALL_TIMEOUT).await?;
     world.tenant()?.create_session(NewSession::new("alices", "alice"), CALL_TIMEOUT).await?;
+
     let load = Load::start(&world, 8).await?;
     for node in 0..world.cluster.len() {
         restart_with(&mut world.cluster, node, &new).await?;
-        // All nodes store this refusal with its message, which must be equal in all releases.
+
+        // Provoke a refusal whose message is stored in the state. If the releases worded it
+        // differently, the replicas would diverge.
         let mismatched = NewFamily::new("bob", "web").session("alices");
         let refused = world.tenant()?.create_family(mismatched, CALL_TIMEOUT).await.is_err();
         ensure!(refused, "bob's family was bound to alice's session");
-        // A DPoP proof's issue time needs the new level, but callers may send it before the level
-        // rises.
+
+        // Only the new level supports the issue time of a DPoP proof, but an upgraded node must
+        // already accept requests that contain it.
         let tenant = world.tenant_on(node)?;
         let long_ago = jeton_client::UnixMs(1);
         let seen =
             tenant.seen_once_issued("dpop", "web", "1", long_ago, long_ago, CALL_TIMEOUT).await?;
         ensure!(seen == jeton_client::Seen::Expired, "{seen:?}");
+
         load.wait_for_rotations(200).await?;
         wait_all_healthy(&world.cluster).await.context("in the middle of the upgrade")?;
     }
+
     wait_for_latest_level(&world.cluster).await?;
     wait_all_healthy(&world.cluster).await?;
     for node in 0..world.cluster.len() {
         let retry = world.tenant_on(node)?.put_record(request.clone(), CALL_TIMEOUT).await?;
-        ensure!(retry == first, "node {node} answers a repetition with {retry:?}, not {first:?}");
+        ensure!(retry == first, "node {node} returned {retry:?} for a retry, not {first:?}");
     }
+
     println!("{} rotations", load.stop().await?);
     expect_no_fenced_node(&mut world.cluster)?;
     world.cluster.stop_all(CALL_TIMEOUT).await
@@ -198,6 +212,7 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
     let new = binary()?;
     let mut cluster = Cluster::start(spec(&released))?;
     cluster.wait_ready(STARTUP_TIMEOUT).await?;
+
     let plan = Plan { seed: 21, users: 100, families: 600, callers: 24, ..Plan::default() };
     let recorder = Recorder::default();
     let upgrade = async |cluster: &mut Cluster| {
@@ -205,30 +220,36 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
         let first = cluster.leader(CALL_TIMEOUT).await?;
         let second = (first + 1) % 3;
         let last = (first + 2) % 3;
-        // An old leader with a new follower, and the other way round.
+
+        // Run an old leader with a new follower, and then a new leader with old followers.
         restart_with(cluster, second, &new).await?;
         make_leader(cluster, first).await?;
         wait_for_rotations(&recorder, 200).await?;
         make_leader(cluster, second).await?;
         wait_for_rotations(&recorder, 200).await?;
+
         // A rollback is possible until the level has risen.
         restart_with(cluster, second, &released).await?;
         wait_for_rotations(&recorder, 200).await?;
+
         restart_with(cluster, second, &new).await?;
         restart_with(cluster, first, &new).await?;
         for node in [first, second] {
             wait_healthy(cluster, node).await?;
         }
-        // Two of three are new, and one of them leads for longer than it takes to get all members'
-        // levels.
+
+        // Two of three nodes run the new build. Let one of them lead long enough to learn all
+        // members' levels. It must not raise the level while an old member remains.
         make_leader(cluster, first).await?;
         let deadline = Instant::now() + Duration::from_secs(4);
         while Instant::now() < deadline {
             let levels = levels(cluster).await.unwrap_or_default();
             let risen = levels.iter().any(|level| *level > old_level.0);
-            ensure!(!risen, "an old node is there, and the levels are {levels:?}");
+            ensure!(!risen, "the level rose although an old node remains: {levels:?}");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
+        // Upgrade the last node while it leads. Now the level must rise.
         make_leader(cluster, last).await?;
         wait_for_rotations(&recorder, 200).await?;
         restart_with(cluster, last, &new).await?;
@@ -236,12 +257,14 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
         wait_for_rotations(&recorder, 500).await?;
         Ok(0)
     };
+
     let print = |moment| println!("{moment:?}");
     let drill = Drill::run_while(plan, &mut cluster, recorder.clone(), print, upgrade).await;
     if !drill.as_ref().is_ok_and(|drill| drill.verdict.ok()) {
-        cluster.keep().expect("it is kept");
+        cluster.keep().expect("the cluster's directory can be kept");
         println!("data and logs stay in {}", cluster.dir().display());
     }
+
     let drill = drill?;
     println!("{:?}", drill.totals);
     ensure!(drill.verdict.ok(), "{:#?}", drill.verdict);
@@ -256,7 +279,7 @@ async fn write_base_files(cluster: &Cluster) -> Result<()> {
         let checkpoint = cluster.client(node)?.admin().checkpoint(true, CALL_TIMEOUT).await?;
         ensure!(
             checkpoint.base_index.is_some(),
-            "{} made no base: {checkpoint:?}",
+            "{} wrote no base file: {checkpoint:?}",
             cluster.name(node)
         );
     }
@@ -282,28 +305,29 @@ async fn mixed_releases_exchange_base_files_and_rollback_fails_after_the_level_r
     let Rotation::Rotated(head) =
         world.tenant()?.rotate(&families[0].token, rotate_context(), CALL_TIMEOUT).await?
     else {
-        anyhow::bail!("a head did not rotate")
+        anyhow::bail!("the current token did not rotate")
     };
     restart_with(&mut world.cluster, 0, &new).await?;
 
-    // A base file of the new release for a node of the old one.
+    // A joining node of the old release must accept a base file from a leader of the new release.
     make_leader(&world.cluster, 0).await?;
     write_base_files(&world.cluster).await?;
     let old = world.cluster.grow()?;
     world.cluster.join(old, true).await?;
-    ensure!(world.cluster.status(old).await?.base_index.is_some(), "it was not fed by a base");
+    ensure!(world.cluster.status(old).await?.base_index.is_some(), "no base file arrived");
     expect_active(&world, old, &head).await?;
 
-    // A base file of the old release for a node of the new one.
+    // A joining node of the new release must accept a base file from a leader of the old release.
     make_leader(&world.cluster, 1).await?;
     write_base_files(&world.cluster).await?;
     world.cluster.set_binary_for_new_nodes(&new);
     let new_node = world.cluster.grow()?;
     world.cluster.join(new_node, false).await?;
-    ensure!(world.cluster.status(new_node).await?.base_index.is_some(), "it was not fed by a base");
+    ensure!(world.cluster.status(new_node).await?.base_index.is_some(), "no base file arrived");
     expect_active(&world, new_node, &head).await?;
     load.wait_for_rotations(200).await?;
 
+    // The level stays at 0 until the last old node has been upgraded.
     for node in [1, 2] {
         restart_with(&mut world.cluster, node, &new).await?;
         ensure!(levels(&world.cluster).await?.iter().all(|level| *level == 0), "{node}");
@@ -318,14 +342,16 @@ async fn mixed_releases_exchange_base_files_and_rollback_fails_after_the_level_r
     world.cluster.upgrade(2, &released)?;
     let ended = world.cluster.process(2).wait_for_exit(CALL_TIMEOUT).await?;
     let message = world.cluster.process(2).log_tail(5);
-    println!("the old release says: {message}");
+    println!("the old release reports: {message}");
     ensure!(
         !ended.success() && message.contains("format version 2 is not known"),
         "{ended} {message}"
     );
+
     world.cluster.upgrade(2, &new)?;
     world.cluster.wait_node_ready(2, Instant::now() + STARTUP_TIMEOUT).await?;
 
+    // A new node with the old release can't join anymore, either.
     world.cluster.set_binary_for_new_nodes(&released);
     let late = world.cluster.grow()?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
@@ -335,15 +361,16 @@ async fn mixed_releases_exchange_base_files_and_rollback_fails_after_the_level_r
         let admin = world.cluster.client(leader)?.admin();
         let error = admin.add_member(&address, false, CALL_TIMEOUT).await.err();
         let message = error.context("a node joined that can't read what the cluster writes")?;
-        // The new node may not listen yet.
+        // Retry after other errors, because the joining node may not be listening yet.
         if message.to_string().contains("level") || Instant::now() > deadline {
             break message.to_string();
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    println!("the leader says: {refused}");
+    println!("the leader reports: {refused}");
     ensure!(refused.contains("start it with the release that the members run"), "{refused}");
     world.cluster.kill(late).await?;
+
     println!("{} rotations", load.stop().await?);
     expect_no_fenced_node(&mut world.cluster)?;
     for node in 0..late {
@@ -364,6 +391,7 @@ async fn directories_of_all_releases_open_with_either_engine() -> Result<()> {
         spec.flags = vec!["--config".into(), config.clone().into()];
         let mut world = TestWorld::start(spec).await?;
         let families = world.create_families("alice", 3).await?;
+
         for engine in ["sled", "native"] {
             std::fs::write(&config, format!("state_engine = \"{engine}\""))?;
             restart_with(&mut world.cluster, 0, &binary()?).await?;

@@ -1,5 +1,5 @@
-//! Watchers receive each revocation once, in order, even if nodes fail. A view that is cut off
-//! reports this.
+//! Tests that watchers receive each revocation once and in order, even if nodes fail. A view that
+//! can't reach a quorum must report that it is stale.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TestWorld};
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// Revokes one subject after the other until the test ends, and reports the position of each
-/// revocation.
+/// Revokes one new subject after another until `stop` is set. Returns the position and the subject
+/// of each revocation.
 async fn revoke(tenant: Tenant, stop: watch::Receiver<bool>) -> Result<Vec<(Position, String)>> {
     let mut cuts = Vec::new();
     while !*stop.borrow() {
@@ -28,8 +28,8 @@ async fn revoke(tenant: Tenant, stop: watch::Receiver<bool>) -> Result<Vec<(Posi
     Ok(cuts)
 }
 
-/// Collects revocations up to a final position. Every few events, reconnects and resumes from the
-/// cursor.
+/// Collects revocations until it reaches `final_position`, which the test sets at its end. After
+/// every `events_per_connection` events, reconnects and resumes from its cursor.
 async fn watch_until(
     tenant: Tenant,
     from: FeedPlace,
@@ -43,6 +43,7 @@ async fn watch_until(
         if last.is_some() && received.last().map(|(position, _)| *position) >= last {
             return Ok(received);
         }
+
         let notice = tokio::select! {
             notice = watcher.next() => notice,
             _ = final_position.changed() => continue,
@@ -51,14 +52,15 @@ async fn watch_until(
             Notice::Changed(entry) => {
                 for change in entry.changes {
                     let Change::Cutoff { subject: Some(subject), .. } = change else {
-                        bail!("nobody did that: {change:?}");
+                        bail!("unexpected change: {change:?}");
                     };
                     received.push((entry.position, subject.to_string()));
                 }
             }
             Notice::Fresh { .. } => {}
-            Notice::Snapshot { .. } => bail!("no place is older than a day here"),
+            Notice::Snapshot { .. } => bail!("got a snapshot although the cursor is recent"),
         }
+
         if received.len() % events_per_connection == events_per_connection - 1 {
             let cursor = watcher.place().unwrap_or(from);
             watcher = tenant.watch(Begin::At(cursor), PROBE_INTERVAL, IDLE_TIMEOUT);
@@ -70,18 +72,23 @@ async fn watch_until(
 async fn watcher_gets_every_revocation_once_and_in_order_despite_restarts() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
     let tenant = world.tenant()?;
+
+    // Get a cursor from before the first revocation.
     let mut first = tenant.watch(Begin::Now, PROBE_INTERVAL, IDLE_TIMEOUT);
     let Notice::Fresh { place, .. } = timeout(CALL_TIMEOUT, first.next()).await? else {
-        bail!("nothing was revoked yet");
+        bail!("expected a freshness notice, because nothing was revoked yet");
     };
+
     let (stop, stopped) = watch::channel(false);
     let (last, final_position) = watch::channel(None);
+    // The three watchers reconnect often, occasionally and never.
     let watchers: Vec<_> = [7, 50, 1_000_000]
         .map(|events| {
             tokio::spawn(watch_until(tenant.clone(), place, events, final_position.clone()))
         })
         .into();
     let revoking = tokio::spawn(revoke(tenant.clone(), stopped));
+
     for round in 0..4 {
         let node = match round {
             0 | 2 => world.cluster.leader(CALL_TIMEOUT).await?,
@@ -92,10 +99,12 @@ async fn watcher_gets_every_revocation_once_and_in_order_despite_restarts() -> R
         world.cluster.restart(node)?;
         world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     }
+
     stop.send_replace(true);
     let revoked = timeout(CALL_TIMEOUT, revoking).await???;
     ensure!(revoked.len() > 50, "only {} revocations", revoked.len());
     last.send_replace(revoked.last().map(|(position, _)| *position));
+
     for received in watchers {
         let received = timeout(CALL_TIMEOUT, received).await???;
         ensure!(
@@ -129,6 +138,7 @@ async fn view_denies_a_token_soon_after_its_revocation() -> Result<()> {
         let claims = token_claims(&subject, family.position);
         let family_claims = Claims { family: Some(family.family), ..Claims::default() };
         ensure!(view.check(&claims).allows() && view.check(&family_claims).allows());
+
         // Alternate between revoking the subject and the family.
         let revoked = if round % 2 == 0 {
             tenant.revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT).await?;
@@ -139,6 +149,7 @@ async fn view_denies_a_token_soon_after_its_revocation() -> Result<()> {
             tenant.revoke_family(family.family, None, CALL_TIMEOUT).await?;
             family_claims
         };
+
         let committed = Instant::now();
         while !matches!(view.check(&revoked), Verdict::Denied(_)) {
             ensure!(committed.elapsed() < CALL_TIMEOUT, "still active");
@@ -146,8 +157,9 @@ async fn view_denies_a_token_soon_after_its_revocation() -> Result<()> {
         }
         slowest = slowest.max(committed.elapsed());
     }
+
     // The target is one second, but it isn't asserted, because this machine may be busy.
-    println!("a view denied within {slowest:?} of the answer to the revocation");
+    println!("a view denied within {slowest:?} of the response to the revocation");
     world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
@@ -161,7 +173,9 @@ async fn view_without_quorum_fails_closed_and_recovers() -> Result<()> {
     view.fresh(family.position, CALL_TIMEOUT).await?;
     let claims = token_claims("alice", family.position);
     ensure!(view.check(&claims).allows());
-    // The node that serves the view is now either frozen or without a quorum.
+
+    // Freeze two of the three nodes. The node that serves the view is then either frozen or without
+    // a quorum.
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     for node in [leader, (leader + 1) % 3] {
         world.cluster.process(node).freeze()?;
@@ -171,21 +185,25 @@ async fn view_without_quorum_fails_closed_and_recovers() -> Result<()> {
         ensure!(frozen_at.elapsed() < CALL_TIMEOUT, "a view without a quorum looks fresh");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    println!("a view without a quorum called nothing active after {:?}", frozen_at.elapsed());
+    println!("a view without a quorum became stale after {:?}", frozen_at.elapsed());
+
+    // The reported staleness must keep growing.
     let Verdict::Stale(Some(first)) = view.check(&claims) else {
         bail!("{:?}", view.check(&claims));
     };
     tokio::time::sleep(Duration::from_millis(200)).await;
     let later = view.staleness();
     ensure!(later >= Some(first + Duration::from_millis(200)), "{first:?}, then {later:?}");
+
     for node in [leader, (leader + 1) % 3] {
         world.cluster.process(node).thaw()?;
     }
     let deadline = Instant::now() + CALL_TIMEOUT;
     while !view.check(&claims).allows() {
-        ensure!(Instant::now() < deadline, "it does not come back");
+        ensure!(Instant::now() < deadline, "the view did not recover");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+
     // If only one node is frozen, the view fails over to another.
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let follower = (leader + 1) % 3;
@@ -193,6 +211,7 @@ async fn view_without_quorum_fails_closed_and_recovers() -> Result<()> {
     let cut = world.tenant_on(leader)?.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
     view.fresh(cut, CALL_TIMEOUT).await?;
     ensure!(matches!(view.check(&claims), Verdict::Denied(_)));
+
     world.cluster.process(follower).thaw()?;
     world.cluster.stop_all(CALL_TIMEOUT).await
 }

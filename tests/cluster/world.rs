@@ -11,11 +11,11 @@ use jeton_core::level::Level;
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 use tokio::time::Instant;
 
-/// The client that all families of these tests belong to.
+/// The OAuth client that the tests' families belong to.
 pub const CLIENT: &str = "web";
 /// The tenant of all tests.
 pub const TENANT: &str = "acme";
-/// The interval at which a wait polls its condition.
+/// The interval between two checks of the cluster's level.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The timeout of one call, long enough to span an election.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,8 +24,9 @@ pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the path of the binary under test.
 pub fn binary() -> Result<PathBuf> {
-    let test = std::env::current_exe().context("this test's own path")?;
-    let folder = test.ancestors().nth(2).context("the build folder")?;
+    let test = std::env::current_exe().context("can't find the test binary")?;
+    // The test binary is in `deps/`, below the folder that contains `jeton`.
+    let folder = test.ancestors().nth(2).context("can't find the build folder")?;
     let binary = folder.join("jeton");
     if !binary.exists() {
         bail!("{} does not exist: run `cargo build --workspace` first", binary.display());
@@ -33,7 +34,8 @@ pub fn binary() -> Result<PathBuf> {
     Ok(binary)
 }
 
-/// Three nodes and a tenant without a rotation limit.
+/// A running test cluster, usually of three nodes, with one tenant that has no rate limit for
+/// rotations.
 pub struct TestWorld {
     pub cluster: Cluster,
     /// Clients that know all nodes.
@@ -45,7 +47,9 @@ impl TestWorld {
         let mut spec = ClusterSpec::small(binary()?, 3);
         spec.flags = flags.iter().map(Into::into).collect();
         let world = Self::start(spec).await?;
-        // Raising the level takes an entry, and some tests count entries.
+
+        // The leader raises the level with a log entry. Wait for that entry now, so that it doesn't
+        // disturb tests that count entries.
         wait_for_latest_level(&world.cluster).await?;
         Ok(world)
     }
@@ -60,6 +64,7 @@ impl TestWorld {
     pub async fn start(spec: ClusterSpec) -> Result<Self> {
         let mut cluster = Cluster::start(spec)?;
         cluster.wait_ready(STARTUP_TIMEOUT).await?;
+
         let clients = cluster.callers().await?;
         let no_limit = SettingsChange::new().rotations_per_s(0);
         clients[0].admin().create_tenant(TENANT, no_limit, CALL_TIMEOUT).await?;
@@ -96,7 +101,7 @@ impl TestWorld {
         let mut applied = None;
         loop {
             let now = self.cluster.status(leader).await?.commands_applied;
-            // Calls that a busy client repeated may still be in the log.
+            // Poll until two readings agree, because retried calls may still be waiting in the log.
             if applied.replace(now) == Some(now) {
                 return Ok(now);
             }
@@ -117,7 +122,7 @@ pub async fn levels(cluster: &Cluster) -> Result<Vec<u32>> {
 pub async fn wait_for_latest_level(cluster: &Cluster) -> Result<()> {
     let deadline = Instant::now() + CALL_TIMEOUT;
     loop {
-        // A busy node may time out.
+        // Ignore errors until the deadline, because the status call of a busy node may time out.
         let levels = levels(cluster).await;
         if levels.as_ref().is_ok_and(|levels| levels.iter().all(|level| *level == Level::KNOWN.0)) {
             return Ok(());

@@ -1,4 +1,5 @@
-//! `cargo run` and `cargo test` share one build, and a release build has no planted faults.
+//! Checks the Cargo features: `cargo run` and `cargo test` must share one build, and no package may
+//! enable the faults that are planted for the simulation.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -12,6 +13,7 @@ fn packages(edges: &str) -> BTreeSet<String> {
         .output()
         .expect("cargo tree runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
     let tree = String::from_utf8(output.stdout).expect("cargo tree prints text");
     tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }

@@ -50,6 +50,7 @@ fn paths_in_the_documents_exist() {
         .map(|name| root.join(name))
         .collect();
     documents.extend(super::files(&root.join("docs"), "md"));
+
     for document in documents {
         let text = std::fs::read_to_string(&document).expect("a readable document");
         for name in code_spans(&text) {
@@ -57,7 +58,9 @@ fn paths_in_the_documents_exist() {
             if !is_path || name.contains(['*', '<', ' ', '{']) {
                 continue;
             }
-            // `crates/core/src/family/rotate.rs::judge` names something inside a file.
+
+            // A reference such as `crates/core/src/lib.rs::name` points to an item inside a file.
+            // Only the file is checked.
             let path = name.split("::").next().unwrap_or(&name);
             assert!(
                 root.join(path).exists(),
@@ -67,17 +70,20 @@ fn paths_in_the_documents_exist() {
             checked += 1;
         }
     }
+
     assert!(checked >= 20, "only {checked} paths found: has the notation changed?");
 }
 
-/// Each "How to add" section ends with an example identifier and the files that contain it.
+/// Each "How to add" section of `extending.md` ends with an example identifier and a list of files.
+/// Checks that each of those files contains the identifier.
 #[test]
 fn how_to_examples_appear_in_every_listed_file() {
     let root = super::root();
     let text = std::fs::read_to_string(root.join("docs/contributors/extending.md"))
         .expect("a readable document");
     let lists: Vec<&str> = text.split("\n## How to add ").skip(1).collect();
-    assert!(lists.len() >= 4, "{} lists: has the notation changed?", lists.len());
+    assert!(lists.len() >= 4, "{} sections: has the notation changed?", lists.len());
+
     for list in lists {
         let title = list.lines().next().unwrap_or_default();
         let list = list.split("\n## ").next().unwrap_or_default();
@@ -86,9 +92,10 @@ fn how_to_examples_appear_in_every_listed_file() {
         let spans = code_spans(example.split("\n\n").next().unwrap_or_default());
         let [word, files @ ..] = &spans[..] else { panic!("the example of {title} is empty") };
         assert!(files.len() >= 3, "{title}: {files:?}");
+
         for file in files {
             let source = std::fs::read_to_string(root.join(file)).expect("a readable file");
-            assert!(source.contains(word), "adding {title}: {file} knows nothing of {word}");
+            assert!(source.contains(word), "adding {title}: {file} does not mention {word}");
         }
     }
 }
@@ -99,12 +106,14 @@ fn documentation_links_resolve() {
     let read = |path: &Path| std::fs::read_to_string(path).expect("a readable document");
     let mut anchors = BTreeMap::new();
     let mut checked = 0;
+
     for document in super::files(&root, "md") {
         let text = read(&document);
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             if link.contains("://") || link.contains(' ') {
                 continue;
             }
+
             let (target, heading) = link.split_once('#').unwrap_or((link, ""));
             let target = match target {
                 "" => document.clone(),
@@ -112,6 +121,8 @@ fn documentation_links_resolve() {
             };
             let display_name = super::relative_path(&document);
             assert!(target.exists(), "{display_name} links to {link}, which does not exist");
+
+            // If the link names a heading of a Markdown page, check that the heading exists.
             if heading.is_empty() || target.extension().is_none_or(|kind| kind != "md") {
                 continue;
             }
@@ -125,10 +136,12 @@ fn documentation_links_resolve() {
             checked += 1;
         }
     }
+
     assert!(checked >= 50, "only {checked} headings are linked: has the notation changed?");
 }
 
-/// The paths below `docs/` that released messages, help texts and comments refer to.
+/// The paths below `docs/` that released binaries and packages mention in messages, help texts and
+/// comments. These pages must keep existing.
 const RELEASED_ADDRESSES: &str = include_str!("released_addresses.txt");
 
 #[test]
@@ -140,15 +153,17 @@ fn pages_referenced_from_code_exist() {
     let is_path_char = |c: char| c.is_ascii_alphanumeric() || "/-_.#".contains(c);
     let words = sources.split(|c| !is_path_char(c)).map(|word| word.trim_end_matches('.'));
     let current = words.filter_map(|word| word.strip_prefix("docs/"));
+
     for address in current.filter(|path| path.contains(".md")).chain(RELEASED_ADDRESSES.lines()) {
         let (page, heading) = address.split_once('#').unwrap_or((address, ""));
         let page = root.join("docs").join(page);
-        assert!(page.exists(), "a program names docs/{address}");
+        assert!(page.exists(), "the code refers to docs/{address}, which does not exist");
+
         let text = read(&page);
         let mut headings = prose(&text).filter(|line| line.starts_with('#')).map(anchor);
         assert!(
             heading.is_empty() || headings.any(|candidate| candidate == heading),
-            "docs/{address} is gone"
+            "docs/{address} names a heading that does not exist"
         );
     }
 }
@@ -157,12 +172,14 @@ fn pages_referenced_from_code_exist() {
 fn only_the_table_of_releases_names_commits() {
     for document in super::files(&super::root(), "md") {
         let text = std::fs::read_to_string(&document).expect("a readable document");
+        // A short commit hash has 7 or 8 hex digits. Plain numbers don't count.
         let is_commit = |word: &String| {
             (7..=8).contains(&word.len())
                 && word.chars().all(|c| c.is_ascii_hexdigit())
                 && word.parse::<u32>().is_err()
         };
         let commits: Vec<String> = code_spans(&text).into_iter().filter(is_commit).collect();
+
         let is_table = document.ends_with("docs/reference/releases.md");
         assert_eq!(
             !commits.is_empty(),
@@ -180,6 +197,7 @@ fn every_failure_reason_is_documented() {
     let source = source.expect("the reasons' source");
     let reference = std::fs::read_to_string(root.join("docs/reference/requests.md"));
     let reference = reference.expect("the reference of requests");
+
     let reasons: Vec<&str> = source
         .split_once("mod reason")
         .expect("reasons have a module")
@@ -189,13 +207,14 @@ fn every_failure_reason_is_documented() {
         .filter_map(|rest| rest.split_once(": &str").map(|(name, _)| name))
         .collect();
     assert!(reasons.len() > 15, "only {reasons:?}: has the notation changed?");
+
     for reason in reasons {
         assert!(reference.contains(&format!("`{reason}`")), "{reason} is not explained");
     }
 }
 
-/// Words that hide who does what. "The leader sends the event to the receiver" is clearer than "the
-/// receiver is told".
+/// Words that the documentation must not use, because they hide the actor or the action. "The
+/// leader sends the event to the receiver" is clearer than "the receiver is told".
 const VAGUE_WORDS: &[&str] = &["told", "hears", "heard", "whoever", "somebody", "anybody"];
 
 #[test]
@@ -207,10 +226,13 @@ fn documentation_contains_no_vague_words() {
     for path in super::files(&root, "md").into_iter().chain(texts) {
         let text = std::fs::read_to_string(&path).expect("a readable text");
         let is_api = path.extension().is_some_and(|kind| kind == "proto");
+        // Check only the comments of proto files, and skip indented code in Markdown.
         let is_text = |line: &&str| {
             if is_api { line.trim_start().starts_with("//") } else { !line.starts_with("    ") }
         };
+
         for line in prose(&text).filter(is_text) {
+            // Remove inline code spans.
             let plain: String = line.split('`').step_by(2).collect();
             let vague =
                 plain.split(|c: char| !c.is_alphabetic()).find(|word| VAGUE_WORDS.contains(word));
@@ -219,5 +241,6 @@ fn documentation_contains_no_vague_words() {
             );
         }
     }
+
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// Each workspace crate, with the workspace crates that it may depend on. A new edge needs a
-/// decision record.
+/// Each workspace crate, with the workspace crates that it may depend on. Adding a dependency here
+/// requires a page in `docs/contributors/decisions/`.
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("jeton-types", &[]),
     ("jeton-core", &["jeton-types"]),
@@ -112,6 +112,7 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
 /// Dependencies that the deterministic core must not have.
 const BANNED_IN_CORE: &[&str] = &["tokio", "rand", "getrandom", "prost", "tonic", "tracing"];
 
+/// Returns the direct dependencies of each workspace package, without dev and build dependencies.
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--format-version", "1", "--offline"])
@@ -119,6 +120,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
         .output()
         .expect("cargo metadata runs");
     let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo metadata is JSON");
+
     let packages = metadata["packages"].as_array().expect("packages");
     packages
         .iter()
@@ -143,8 +145,9 @@ fn crates_import_only_what_the_table_allows() {
     assert_eq!(
         dependencies.keys().map(String::as_str).collect::<BTreeSet<_>>(),
         workspace_crates,
-        "the table and the workspace name the same packages"
+        "ALLOWED_IMPORTS must list exactly the packages of the workspace"
     );
+
     for (package, used) in &dependencies {
         for import in used.iter().filter(|name| workspace_crates.contains(name.as_str())) {
             assert!(
@@ -161,9 +164,10 @@ fn heavy_dependencies_are_used_only_by_allowed_crates() {
         for (heavy, allowed) in RESTRICTED_DEPENDENCIES {
             assert!(
                 !used.contains(*heavy) || allowed.contains(&package.as_str()),
-                "{package} imports {heavy}, which only {allowed:?} may know"
+                "{package} imports {heavy}, which only {allowed:?} may use"
             );
         }
+
         if package == "jeton-core" || package == "jeton-types" {
             for banned in BANNED_IN_CORE {
                 assert!(!used.contains(*banned), "{package} must be pure, but imports {banned}");
@@ -182,8 +186,9 @@ fn only_the_codec_uses_bincode() {
     }
 }
 
-/// The only server files that propose commands. The audit log is in a layer below admission
-/// control, and proposes only its own last line.
+/// The only server files that may propose commands to Raft. Callers' commands must pass admission
+/// control and use its permit. The audit log can't, because it is in a lower layer, and it only
+/// proposes its own last line.
 const PROPOSERS: [&str; 2] =
     ["crates/server-base/src/admission/permit.rs", "crates/server-base/src/audit.rs"];
 
@@ -199,6 +204,7 @@ fn only_a_permit_proposes_commands_for_callers() {
             found.push(name);
         }
     }
+
     found.sort();
     assert_eq!(found, PROPOSERS, "get a Permit from Admission::admit, and propose with that");
 }

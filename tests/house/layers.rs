@@ -10,12 +10,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// The comment above the only layer that may contain a cycle, which must be in core. Whether a
-/// family is active depends on its session and on revocations, and revocations visit both.
+/// The comment in core's `lib.rs` that marks the only layer that may contain an import cycle. Its
+/// modules need each other: a family's status depends on its session and on revocations, and
+/// revocations update both families and sessions.
 const CIRCULAR_LAYER: &str = "// The rules that depend on each other.";
 
-/// The file with core's macro that lists each row kind's type. Only higher layers expand those
-/// types.
+/// The file in core whose macro lists the type of each row kind. It is exempt from the check,
+/// because only higher layers expand the macro's references to those types.
 const TABLE_OF_KINDS: &str = "rows/kinds.rs";
 
 /// Returns the maximum number of top-level modules in a crate. `x.rs` and `x/` count as one.
@@ -39,6 +40,7 @@ fn each_crate_keeps_the_layers_that_it_declares() {
     let libraries = super::files(&super::root().join("crates"), "rs");
     let libraries: Vec<_> = libraries.iter().filter(|path| path.ends_with("src/lib.rs")).collect();
     assert!(libraries.len() >= 11, "only {libraries:?}: have the crates moved?");
+
     for folder in libraries.iter().filter_map(|library| library.parent()) {
         let name = folder.iter().nth_back(1).and_then(|name| name.to_str()).expect("a crate");
         let violations = find_violations(name, &read_sources(folder));
@@ -46,6 +48,7 @@ fn each_crate_keeps_the_layers_that_it_declares() {
             report += &format!("\ncrates/{name}:\n  {}", violations.join("\n  "));
         }
     }
+
     assert!(report.is_empty(), "{report}");
 }
 
@@ -65,12 +68,15 @@ fn find_violations(name: &str, sources: &Sources) -> Vec<String> {
     if let Some(max) = top_names_max(name).filter(|max| top_names.len() > *max) {
         violations.push(format!("src has {} names, and may have {max}", top_names.len()));
     }
+
+    // Blank lines separate the layers in `lib.rs`.
     let layers: Vec<&str> = sources["lib.rs"].split("\n\n").collect();
     let layer_by_module: BTreeMap<&str, usize> = (layers.iter().enumerate())
         .flat_map(|(index, layer)| {
             layer.lines().filter_map(declared_module).map(move |m| (m, index))
         })
         .collect();
+
     let mut imports = imports(name, sources);
     for (module, used) in &mut imports {
         let layer = layer_by_module[module];
@@ -85,10 +91,13 @@ fn find_violations(name: &str, sources: &Sources) -> Vec<String> {
                 }
             }
         }
-        // Any other cycle contains an import that goes up, which is reported already.
+
+        // For the cycle search, keep only imports within one layer. A cycle across layers contains
+        // an upward import, which was reported above.
         let may_be_circular = name == "core" && layers[layer].contains(CIRCULAR_LAYER);
         used.retain(|other, _| layer_by_module.get(other) == Some(&layer) && !may_be_circular);
     }
+
     let cycles: BTreeSet<_> =
         imports.keys().filter_map(|start| shortest_cycle(&imports, start)).collect();
     violations.extend(cycles);
@@ -123,9 +132,11 @@ fn imports<'a>(name: &str, sources: &'a Sources) -> Imports<'a> {
         let (file, text) = found.unwrap_or_else(|| panic!("{name} has no file for {path:?}"));
         let code = production_tokens(text);
         pending.extend(submodules(&code).iter().map(|child| [&path[..], &[*child]].concat()));
+
         if name == "core" && file == TABLE_OF_KINDS {
             continue;
         }
+
         let used = imports.entry(path[0]).or_default();
         for owner in names_from_root(&code, path.len()).iter().filter_map(|name| owners.get(name)) {
             if *owner != path[0] {
@@ -149,7 +160,9 @@ fn re_exports<'a>(library: &[&'a str], modules: &[&'a str]) -> BTreeMap<&'a str,
         let Some(module) = statement[..end].iter().find(|token| modules.contains(token)) else {
             continue;
         };
+
         if statement[0] == *module || ["crate", "self"].contains(&statement[0]) {
+            // A re-exported name is the last word before a comma, a closing brace or the semicolon.
             let names = statement[..=end].windows(2).filter(|w| [",", "}", ";"].contains(&w[1]));
             owners.extend(names.filter(|w| is_word(w[0])).map(|w| (w[0], *module)));
         }
@@ -161,7 +174,7 @@ fn re_exports<'a>(library: &[&'a str], modules: &[&'a str]) -> BTreeMap<&'a str,
 /// `depth` is the number of modules between the root and the file's items.
 fn names_from_root<'a>(code: &[&'a str], depth: usize) -> Vec<&'a str> {
     let mut names = Vec::new();
-    // For each open brace, whether it belongs to a module inside the file.
+    // A stack with one entry per open brace, which is true if the brace opens an inline module.
     let mut braces = Vec::new();
     for (index, token) in code.iter().enumerate() {
         match *token {
@@ -171,6 +184,7 @@ fn names_from_root<'a>(code: &[&'a str], depth: usize) -> Vec<&'a str> {
                 names.extend(first_names(&code[index + 2..]));
             }
             "super" => {
+                // The path reaches the crate root if it has one `super::` per enclosing module.
                 let depth = depth + braces.iter().filter(|is_module| **is_module).count();
                 if let Some(rest) = code[index..].strip_prefix(&["super", "::"].repeat(depth)[..]) {
                     names.extend(first_names(rest));
@@ -198,7 +212,8 @@ fn first_names<'a>(path: &[&'a str]) -> Vec<&'a str> {
     names
 }
 
-/// Describes the shortest import cycle through `start`. All modules of a cycle give the same text.
+/// Finds the shortest import cycle through `start` by breadth-first search, and describes it. The
+/// text is the same for every module of the cycle, so that duplicates can be removed.
 fn shortest_cycle(imports: &Imports<'_>, start: &str) -> Option<String> {
     let mut queue = std::collections::VecDeque::from([(start, Vec::new())]);
     let mut reached = BTreeSet::new();
@@ -245,6 +260,7 @@ fn item_length(code: &[&str]) -> usize {
             ("(" | "[" | "{", _) => depth += 1,
             (")" | "]" | "}", 0) => return index,
             ("}", 1) | (";", 0) => return index + 1,
+            // A comma ends a field or a variant, but not an item with generics such as `<A, B>`.
             (",", 0) if !has_generics => return index + 1,
             (")" | "]" | "}", _) => depth -= 1,
             _ => {}
@@ -262,6 +278,7 @@ fn tokens(mut text: &str) -> Vec<&str> {
             text = &text[length..];
             continue;
         }
+
         let word = text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len());
         let length = if text.starts_with("::") { 2 } else { word.max(first.len_utf8()) };
         tokens.extend((!first.is_whitespace()).then_some(&text[..length]));
@@ -279,17 +296,21 @@ fn comment_or_literal_length(text: &str) -> Option<usize> {
     let offset_after = |from: usize, end: &str| {
         text[from..].find(end).map_or(text.len(), |index| from + index + end.len())
     };
+
+    // A raw string ends with a quote and as many hashes as it began with.
     if let Some(raw) = text.strip_prefix("br").or_else(|| text.strip_prefix('r')) {
         let content = raw.trim_start_matches('#').strip_prefix('"')?;
         let hashes = &raw[..raw.len() - content.len() - 1];
         return Some(offset_after(text.len() - content.len(), &format!("\"{hashes}")));
     }
+
     let mut chars = text.char_indices();
     match (chars.next()?.1, chars.clone().next()?.1) {
         ('/', '/') => Some(offset_after(0, "\n")),
         ('/', '*') => Some(offset_after(2, "*/")),
         ('\'', '\\') => Some(offset_after(3, "'")),
-        // Without a second quote, it is a lifetime.
+        // A quote starts a character literal only if a closing quote follows. Otherwise it starts a
+        // lifetime.
         ('\'', _) => chars.nth(1).filter(|(_, c)| *c == '\'').map(|(index, _)| index + 1),
         ('"', _) => loop {
             match chars.next()? {
@@ -302,8 +323,8 @@ fn comment_or_literal_length(text: &str) -> Option<usize> {
     }
 }
 
-/// Returns the violations in an example crate with `files` and three layers: `low`, `a` and `b`,
-/// and `high`.
+/// Returns the violations in an example crate that contains `files`. Its bottom layer is `low`, its
+/// middle layer has `a` and `b`, and its top layer is `high`.
 fn example_violations(name: &str, files: &[(&str, &str)]) -> Vec<String> {
     let library = format!(
         "mod low;\n\n{CIRCULAR_LAYER}\nmod a;\npub mod b;\n\nmod high;\n\npub use high::{{X as Y}};"
@@ -347,6 +368,7 @@ fn only_the_rules_layer_of_core_may_have_a_cycle() {
 
 #[test]
 fn too_many_top_level_modules_are_reported() {
+    // The example crate has four modules already, so 13 more exceed the limit by one.
     let names: Vec<_> = (0..13).map(|number| format!("folder{number}/mod.rs")).collect();
     let files: Vec<_> = names.iter().map(|name| (name.as_str(), "")).collect();
     assert_eq!(example_violations("server-api", &files), ["src has 17 names, and may have 16"]);

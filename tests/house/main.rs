@@ -11,7 +11,7 @@ mod sources;
 
 use std::path::{Path, PathBuf};
 
-/// The root of the project.
+/// Returns the root directory of the repository.
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent").to_path_buf()
 }
@@ -34,6 +34,7 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
             }
         }
     }
+
     found.sort();
     found
 }

@@ -10,7 +10,7 @@ fn source_files_have_module_docs_and_short_lines() {
             let text = std::fs::read_to_string(&path).expect("source is text");
             let name = super::relative_path(&path);
             if !text.starts_with("//!") {
-                violations.push(format!("{name}: does not open with //! and what it is"));
+                violations.push(format!("{name}: does not start with a //! module comment"));
             }
             for (number, line) in text.lines().enumerate() {
                 if line.chars().count() > COLUMNS_MAX {
@@ -19,6 +19,7 @@ fn source_files_have_module_docs_and_short_lines() {
             }
         }
     }
+
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
@@ -56,7 +57,8 @@ fn sources_contain_no_unfinished_work_markers() {
 #[test]
 fn every_field_of_the_api_is_described() {
     let mut violations = Vec::new();
-    // The peer protocol is internal, so only its messages need comments.
+    // Only the public API is checked. The peer protocol is internal, so its fields need no
+    // comments.
     let public = ["proto/jeton/v1", "proto/jeton/admin/v1"];
     for path in public.iter().flat_map(|dir| super::files(&super::root().join(dir), "proto")) {
         let text = std::fs::read_to_string(&path).expect("proto is text");
@@ -66,6 +68,7 @@ fn every_field_of_the_api_is_described() {
                 described = true;
                 continue;
             }
+
             let is_field = line.ends_with(';')
                 && line.contains(" = ")
                 && !["syntax", "option", "reserved"].iter().any(|word| line.starts_with(word));
@@ -77,15 +80,19 @@ fn every_field_of_the_api_is_described() {
             described = false;
         }
     }
+
     assert!(violations.is_empty(), "without a comment:\n{}", violations.join("\n"));
 }
 
-/// The codec recognises some types by name. A type that didn't pin its name would be stored
-/// differently after a renaming, and the compiler wouldn't notice.
+/// The codec recognises some types by their serde name, so each must fix its name with
+/// `#[serde(rename)]`. Otherwise, renaming the type would change its stored form without a compile
+/// error.
 #[test]
 fn each_name_that_the_codec_recognises_is_pinned_once() {
     let core = super::root().join("crates/core/src");
     let read = |path: &std::path::Path| std::fs::read_to_string(path).expect("source is text");
+
+    // Extract the type names from the codec's tables.
     let since = read(&core.join("codec/since.rs"));
     let old = read(&core.join("codec/old.rs"));
     let structures = since.lines().filter(|line| line.contains(": OF_") && !line.contains("cfg"));
@@ -94,6 +101,7 @@ fn each_name_that_the_codec_recognises_is_pinned_once() {
     let enumerations = enumerations.filter_map(|line| line.split('"').nth(1));
     let names: Vec<&str> = structures.chain(enumerations).collect();
     assert!(names.len() >= 20, "only {names:?}: has the notation changed?");
+
     let folders = [core, super::root().join("crates/types/src")];
     let files = folders.iter().flat_map(|folder| super::files(folder, "rs"));
     let source: String = files.map(|path| read(&path)).collect();

@@ -23,9 +23,10 @@ use crate::world::{choose, now};
 pub const TENANT: &str = "acme";
 /// The timeout of one call, long enough to span an election.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum delay between a caller's calls, which leaves time for faults.
+/// The maximum delay between two calls of a caller. The delays stretch a workload, so that faults
+/// occur while it runs.
 pub const CALL_DELAY_MAX: Duration = Duration::from_millis(700);
-/// How often the simulation checks which node leads.
+/// The interval between two polls for the current leader.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Clients of a simulated cluster.
@@ -49,7 +50,7 @@ pub async fn connect(nodes: impl IntoIterator<Item = usize> + Clone) -> Result<C
     loop {
         match Client::connect(config(nodes.clone())).await {
             Ok(client) => return Ok(client),
-            Err(error) if now() > deadline => return Err(error).context("no node answers"),
+            Err(error) if now() > deadline => return Err(error).context("no node responds"),
             Err(_) => sleep(Duration::from_millis(100)).await,
         }
     }
@@ -63,7 +64,8 @@ impl Callers {
             .admin()
             .create_tenant(TENANT, no_limit, CALL_TIMEOUT)
             .await
-            .context("no tenant")?;
+            .context("can't create the tenant")?;
+
         let mut clients = Vec::new();
         for node in 1..=cluster.voters {
             clients.push(connect([node]).await?);
@@ -98,6 +100,8 @@ impl Callers {
                 never = self.track_leader() => match never {},
             };
         }
+
+        // These workloads and checks run concurrently, under random faults.
         let workloads = (0..OBJECT_KINDS).map(|kind| self.run_workload(kind));
         let workloads =
             async { join_all(workloads).await.into_iter().collect::<Result<Vec<()>>>() };
@@ -111,6 +115,8 @@ impl Callers {
             result = try_join3(workloads, self.change_members(), checks) => drop(result?),
             never = self.track_leader() => match never {},
         }
+
+        // The liveness check stops the random faults. The later checks request specific faults.
         invariants::liveness::verify(self).await?;
         invariants::late_copies::verify(self).await?;
         invariants::latency::verify(self).await?;
@@ -122,24 +128,28 @@ impl Callers {
         invariants::replicas::verify(self).await
     }
 
-    /// Runs the workload `kind` on one object after another, until enough operations are done.
+    /// Runs the workload `kind` in rounds, each on a new object such as a family or a lock, until
+    /// the seed's minimum number of operations is reached.
     async fn run_workload(&self, kind: usize) -> Result<()> {
         let mut tenants = vec![self.tenant()?];
         for node in 1..=self.cluster.voters {
             tenants.push(self.tenant_on(node)?);
         }
+
         for round in 0.. {
             // Skip removed nodes, whose calls would time out. The handle at index 0 uses all nodes.
             let used = self.initial_voters();
             let serving = std::iter::once(0).chain(used.iter().copied());
             let serving: Vec<Tenant> = serving.map(|node| tenants[node].clone()).collect();
             self.control.nodes_in_use.borrow_mut().insert(kind, used.into_iter().collect());
+
             let object = (round * OBJECT_KINDS + kind) as u64;
             let setup = Setup { tenants: &serving, max_delay: CALL_DELAY_MAX };
             let calls = exercise_object(kind, setup, object).await;
             self.control.nodes_in_use.borrow_mut().remove(&kind);
             self.control
                 .add_operations(calls.with_context(|| format!("at {} ms", now().as_millis()))?);
+
             if self.control.operations.get() >= self.cluster.operations_min {
                 break;
             }
@@ -161,7 +171,8 @@ impl Callers {
         }
     }
 
-    /// Returns the leader and the most recent cluster status.
+    /// Returns the leader's node number, and the most up-to-date status that any ready voter
+    /// reports.
     pub async fn leader_status(&self) -> Result<(usize, ClusterStatus)> {
         let deadline = now() + CALL_TIMEOUT;
         loop {
@@ -170,6 +181,7 @@ impl Callers {
                 let admin = self.clients[node - 1].admin();
                 all.extend(admin.status(Duration::from_millis(500)).await.ok());
             }
+
             all.retain(|status| status.not_ready.is_none());
             let newest = all
                 .into_iter()
@@ -180,7 +192,8 @@ impl Callers {
             {
                 return Ok((node, status));
             }
-            ensure!(now() < deadline, "nobody leads");
+
+            ensure!(now() < deadline, "the cluster has no leader");
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -195,6 +208,7 @@ impl Callers {
         if !self.cluster.changes_members {
             return Ok(());
         }
+
         let spare = self.cluster.voters + 1;
         let address = peer_address(spare).to_string();
         let deadline = now() + CALL_TIMEOUT * 4;
@@ -205,19 +219,23 @@ impl Callers {
             match known {
                 Some(member) if member.voter => break member.node_id,
                 Some(_) => sleep(Duration::from_millis(50)).await,
-                // After a failure, the next status shows whether the node was added.
+                // Add the node as a voter. Ignore errors, because the next status shows whether the
+                // call took effect.
                 None => drop(
                     self.cluster_client.admin().add_member(&address, true, CALL_TIMEOUT / 10).await,
                 ),
             }
         };
-        // Another node may have become leader meanwhile.
+
+        // The transfer may fail, because another node may have become leader meanwhile.
         let _ = self.cluster_client.admin().transfer_leader(Some(id), CALL_TIMEOUT / 10).await;
         self.control.member_changes.set(1);
+
+        // Remove one of the initial followers, as soon as no workload uses it.
         let (_, status) = self.leader_status().await?;
         let leaving = status.members.iter().find(|member| !member.leader && member.node_id != id);
-        let leaving = leaving.context("a node follows")?;
-        self.control.drain(self.node_number(&leaving.peer_address).context("a founder")?).await;
+        let leaving = leaving.context("there is no follower to remove")?;
+        self.control.drain(self.node_number(&leaving.peer_address).context("unknown node")?).await;
         loop {
             ensure!(now() < deadline, "the member is not removed");
             let _ =

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// A request from the callers to the fault injector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultRequest {
-    /// All faults end, and no new ones begin.
+    /// Ends all current faults, and stops injecting random ones.
     HealAll,
     /// Partitions this node from the others.
     Isolate(usize),
@@ -17,11 +17,11 @@ pub enum FaultRequest {
     Delay(usize),
     /// Freezes this node until `HealAll`, leaving requests in its sockets.
     Freeze(usize),
-    /// These two nodes can only talk to each other.
+    /// Partitions these two nodes from the other nodes, but not from each other.
     IsolatePair(usize, usize),
     /// Makes each fsync on this node take one second.
     StallDisk(usize),
-    /// All nodes but this one lose their power, and start again.
+    /// Cuts the power of all nodes except this one, and restarts them immediately.
     PowerCycleExcept(usize),
     /// Cuts the power of all nodes, except the given one, until `HealAll`.
     OutageExcept(Option<usize>),
@@ -30,17 +30,20 @@ pub enum FaultRequest {
 #[derive(Default)]
 pub struct FaultControl {
     request: Cell<Option<FaultRequest>>,
-    /// The node that led at the last check.
+    /// The number of the node that was the leader at the last poll.
     pub leader: Cell<Option<usize>>,
     /// The nodes that were or will be removed from the cluster, and may therefore stop.
     pub removed: RefCell<BTreeSet<usize>>,
     /// The nodes that each workload is currently using.
     pub nodes_in_use: RefCell<BTreeMap<usize, BTreeSet<usize>>>,
-    /// Whether any clock has been skewed. After a full outage, the leader trusts the earlier of two
-    /// clocks until the third voter reports, so lifetimes may last longer.
+    /// Whether any node's clock has been skewed during the run. If so, items may expire late: after
+    /// an outage of all nodes, the leader uses the earlier of two voters' clocks until the third
+    /// voter reports its time.
     pub clock_was_skewed: Cell<bool>,
     /// The number of operations that the callers have completed.
     pub operations: Cell<usize>,
+    /// The number of completed membership changes: 1 after the spare node has been added, and 2
+    /// after another node has been removed.
     pub member_changes: Cell<usize>,
 }
 
@@ -75,8 +78,8 @@ impl FaultControl {
         }
     }
 
-    /// Returns whether the node's removal is complete. Until then it votes, and must restart after
-    /// crashes.
+    /// Returns whether the node's removal is complete. Until then, the node is still a voter, so
+    /// the fault injector must restart it after a crash.
     pub fn is_removed(&self, node: usize) -> bool {
         self.member_changes.get() == 2 && self.removed.borrow().contains(&node)
     }

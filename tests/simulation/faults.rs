@@ -1,6 +1,8 @@
-//! Injects faults in an order that the seed determines. Faults may overlap, and prefer the leader.
+//! Injects faults in an order that the seed determines. Faults may overlap, and hit the leader more
+//! often than other nodes.
 //!
-//! Safety must hold under all of them. One clock at a time may be skewed by any amount.
+//! The safety invariants must hold under all faults. Only one clock is skewed at a time, but by any
+//! amount.
 
 use std::fmt;
 use std::rc::Rc;
@@ -20,8 +22,9 @@ use crate::node::{CALLERS_HOST, Machine, address};
 use crate::work;
 use crate::world::{chance, choose, now, trace, with_independent_rng};
 
-/// The interval between faults, and the duration of a fault.
+/// The range of the interval between two faults.
 const FAULT_INTERVAL_MS: std::ops::Range<u64> = 200..1_600;
+/// The range of a fault's duration.
 const FAULT_DURATION_MS: std::ops::Range<u64> = 100..4_000;
 /// An upper bound on a fault's duration, including the restart after it.
 const FAULT_DURATION_MAX: Duration = Duration::from_secs(5);
@@ -29,8 +32,9 @@ const FAULT_DURATION_MAX: Duration = Duration::from_secs(5);
 const QUICK_RESTART_DELAY_MS: std::ops::Range<u64> = 0..100;
 /// The free space that remains on a full disk.
 const FULL_DISK_FREE_BYTES: std::ops::Range<u64> = 0..600_000;
-/// How long nodes rely on a peer's last clock report, plus a margin. A corrected clock counts as
-/// skewed until then, so no other clock may be skewed.
+/// The time for which nodes rely on a peer's last clock report, plus a margin. After correcting one
+/// clock, the injector waits this long before it skews another. Otherwise the nodes would see two
+/// skewed clocks at once.
 const CLOCK_REPORT_TTL: Duration = Duration::from_millis(3_500);
 /// The bounds from which a clock fault picks its maximum skew.
 const CLOCK_SKEW_BOUNDS_MS: [i64; 3] = [5_000, 3_600_000, 86_400_000];
@@ -41,7 +45,8 @@ const FREEZE_PERCENT: u32 = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FaultKind {
     Crash,
-    /// Power fails between a write and its fsync.
+    /// The disk stops after a few more operations, and the node then crashes. This simulates a
+    /// power failure between a write and its fsync.
     StoppedDisk,
     PowerFailure,
     Partition,
@@ -75,7 +80,7 @@ pub struct FaultCounts {
     pub partitions: usize,
     pub disks: usize,
     pub clocks: usize,
-    /// Nodes that started again with a newer release.
+    /// The number of nodes that restarted with a newer release.
     pub upgrades: usize,
 }
 
@@ -85,7 +90,8 @@ enum ScheduledAction {
     /// Crashes a machine whose disk has already stopped.
     Crash(usize),
     Start(usize),
-    /// Skews a node's clock by the given milliseconds, once the previous skew has been forgotten.
+    /// Skews a node's clock by the given milliseconds. The action is delayed by
+    /// [`CLOCK_REPORT_TTL`], so that the peers' reports of the previous skew have expired.
     Clock(usize, i64),
     HealPartition,
     RepairDisk(usize),
@@ -169,9 +175,11 @@ impl FaultInjector {
             let (_, action) = self.scheduled.remove(index);
             self.run_action(sim, action);
         }
+
         match self.control.pending_request() {
             None if self.is_disabled || now() < self.next_fault_at => {}
-            // Every call that lasts for `CALL_TIMEOUT` spans a complete recovery window.
+            // Pause the faults regularly, so that every call can succeed within `CALL_TIMEOUT`. The
+            // recovery window starts when all current faults have ended.
             None if now() >= self.next_recovery_at => {
                 if self.scheduled.is_empty() {
                     self.record_event(format_args!("a majority can recover"));
@@ -190,10 +198,12 @@ impl FaultInjector {
                 for (_, action) in std::mem::take(&mut self.scheduled) {
                     self.run_action(sim, action);
                 }
-                // A scheduled crash in the loop above has scheduled a restart.
+                // Run the actions again, because each crash in the loop above has scheduled a
+                // restart.
                 for (_, action) in std::mem::take(&mut self.scheduled) {
                     self.run_action(sim, action);
                 }
+
                 self.heal_partitions(sim);
                 self.machines.iter().for_each(|machine| machine.set_clock(0));
                 self.machines.iter().for_each(|machine| machine.set_fsync_delay(0));
@@ -213,6 +223,7 @@ impl FaultInjector {
             }
             Some(FaultRequest::OutageExcept(spared)) => self.cut_power(sim, spared, Duration::MAX),
         }
+
         self.control.complete_request();
         Ok(())
     }
@@ -243,10 +254,12 @@ impl FaultInjector {
             if machine.is_down.get() || sim.is_host_running(address(number)) {
                 continue;
             }
+
             let reason = machine.stop_reason.borrow_mut().take();
             let may_stop =
                 machine.may_stop.get() || self.control.removed.borrow().contains(&number);
             ensure!(may_stop, "node {number} stopped at {} ms: {reason:?}", now().as_millis());
+
             machine.is_down.set(true);
             self.scheduled
                 .push((now() + Duration::from_millis(200), ScheduledAction::Start(number)));
@@ -263,7 +276,7 @@ impl FaultInjector {
             self.round.extend(FAULT_ROUND);
             choose(|rng| self.round.shuffle(rng));
         }
-        self.round.pop().expect("it was filled")
+        self.round.pop().expect("an empty round was refilled above")
     }
 
     /// Picks a running node at random, with a bias towards the leader.
@@ -283,6 +296,7 @@ impl FaultInjector {
             .collect();
         let Some(node) = self.pick_victim(&up) else { return };
         let ends_at = now() + random_duration(FAULT_DURATION_MS);
+
         match self.next_kind() {
             FaultKind::Crash => self.crash(sim, node),
             FaultKind::StoppedDisk => {
@@ -340,6 +354,7 @@ impl FaultInjector {
                     .push((now() + CLOCK_REPORT_TTL, ScheduledAction::Clock(node, ahead)));
             }
         }
+
         let is_any_frozen =
             self.scheduled.iter().any(|(_, action)| matches!(action, ScheduledAction::Unfreeze(_)));
         if self.has_random_freezes && !is_any_frozen && chance(FREEZE_PERCENT) {
@@ -359,21 +374,26 @@ impl FaultInjector {
         (1..=self.machines.len()).chain([CALLERS_HOST]).filter(move |other| *other != node)
     }
 
-    /// Picks the links to block: one pair, one node, a minority, one direction only, or all except
-    /// neighbours in a ring. The callers' host may count as a node.
+    /// Picks the links to block for a partition that involves node `first`. The callers' host takes
+    /// part in half of the partitions.
     fn partition(&self, first: usize) -> Vec<BlockedLink> {
         let mut nodes: Vec<usize> = self.machines.iter().map(|machine| machine.number).collect();
         nodes.extend(chance(50).then_some(CALLERS_HOST));
         choose(|rng| nodes.shuffle(rng));
+        // Move `first` to the front, and keep the random order of the other nodes.
         nodes.sort_by_key(|node| *node != first);
         let target = nodes[0];
         let others = &nodes[1..];
         let minority = choose(|rng| rng.random_range(1..=nodes.len() / 2));
+
         match choose(|rng| rng.random_range(0..6)) {
+            // Block a single link, in both directions or in one.
             0 => vec![BlockedLink::Both(target, others[0])],
             1 => vec![BlockedLink::OneWay(target, others[0])],
+            // Block all messages from the target, or all messages to it.
             2 => others.iter().map(|other| BlockedLink::OneWay(target, *other)).collect(),
             3 => others.iter().map(|other| BlockedLink::OneWay(*other, target)).collect(),
+            // Arrange the nodes in a ring, and let only neighbours communicate.
             4 if nodes.len() > 3 => {
                 let far = |a: usize, b: usize| b - a != 1 && b - a != nodes.len() - 1;
                 let pairs =
@@ -381,6 +401,7 @@ impl FaultInjector {
                 let pairs = pairs.filter(|(a, b)| far(*a, *b));
                 pairs.map(|(a, b)| BlockedLink::Both(nodes[a], nodes[b])).collect()
             }
+            // Split the nodes into two groups.
             _ => {
                 let (few, many) = nodes.split_at(minority);
                 let pairs =
@@ -403,8 +424,8 @@ impl FaultInjector {
         self.cuts.extend(cuts);
     }
 
-    /// Heals all partitions. A frozen node's links stay blocked, because no real node runs with
-    /// stopped clocks.
+    /// Heals all partitions, except for the links of a frozen node. Otherwise that node would
+    /// process messages while its clocks are stopped, which no real node does.
     fn heal_partitions(&mut self, sim: &mut Sim<'_>) {
         for cut in std::mem::take(&mut self.cuts) {
             let (BlockedLink::Both(a, b) | BlockedLink::OneWay(a, b)) = cut;
@@ -422,8 +443,11 @@ impl FaultInjector {
 
     /// Kills a process or cuts its machine's power, and schedules a restart.
     fn crash(&mut self, sim: &mut Sim<'_>, node: usize) {
+        // A killed process loses no written data. A power cut loses a random part of the unsynced
+        // data.
         let loss = if chance(30) { Loss::Nothing } else { Loss::Some(choose(Rng::random)) };
         self.crash_with_loss(sim, node, loss);
+
         let delay = if chance(30) {
             random_duration(QUICK_RESTART_DELAY_MS)
         } else {

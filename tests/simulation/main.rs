@@ -3,15 +3,15 @@
 //! replayed.
 //!
 //! ```text
-//!  seed.rs     one seed, from its cluster to its report    work.rs      background work, in turns
+//!  seed.rs     sets up, runs and reports a single seed     work.rs      background job scheduling
 //!  faults.rs   what fails, and when                        network.rs   connections
 //!  callers.rs  what clients and operators do meanwhile     node.rs      a server and its machine
 //!  invariants  what must hold                              world.rs     time, choices, trace
 //!  regions.rs  distances between the nodes
 //! ```
 //!
-//! Each seed has a process of its own, because the system's random generator is replaced
-//! (`mad_turmoil`), and with it the order of hash maps and of `select!`.
+//! Each seed runs in its own process, because `mad_turmoil` replaces the system's random generator
+//! for the whole process. That makes the order of hash maps and of `select!` deterministic, too.
 
 #![allow(clippy::disallowed_methods)] // tests read their own files
 
@@ -38,15 +38,18 @@ use parking_lot::Mutex;
 
 /// The environment variable that selects a single seed to simulate in this process.
 const SEED_ENV: &str = "JETON_SIMULATION_SEED";
-/// The environment variable that selects a fault to plant.
+/// The environment variable that selects a planted fault: a deliberate bug that the simulation must
+/// detect.
 const FAULT_ENV: &str = "JETON_SIMULATION_FAULT";
-/// Short seeds that the tests always run. Each planted fault must fail one of them.
+/// The short seeds that the tests always run. A planted fault counts as detected if it makes one of
+/// them fail.
 const SEEDS: [u64; 6] = [12, 1, 6, 11, 10, 2];
 /// Seeds that the tests run for local checks and their planted faults.
 const LOCAL_SEEDS: [u64; 3] = [1_000_012, 1_000_026, 1_000_001];
 /// Seeds that the tests run for long outages and their faults.
 const OUTAGE_SEEDS: [u64; 1] = [2_000_000];
-/// The faults that the first seed doesn't find, each with the seed to try first.
+/// The planted faults that the first of [`SEEDS`] doesn't detect. Each comes with a seed that is
+/// likely to detect it, and that is tried first.
 const LIKELY_SEEDS: [(Fault, u64); 7] = [
     (Fault::DivergentReplica, 11),
     (Fault::ForgottenReply, 1),
@@ -77,12 +80,15 @@ enum Check {
     Planted(Fault),
 }
 
-/// Runs one seed, or the tests that are named.
+/// Simulates the seed in [`SEED_ENV`] if that variable is set. Otherwise acts as a test harness,
+/// and runs the tests that the arguments select.
 fn main() -> Result<()> {
     if let Ok(seed) = std::env::var(SEED_ENV) {
         println!("{}", seed::run(seed.parse().context(SEED_ENV)?, planted()?)?);
         return Ok(());
     }
+
+    // Parse the arguments that `cargo test` and nextest pass to a test binary.
     let args: Vec<String> = std::env::args().skip(1).collect();
     let has_flag = |arg: &str| args.iter().any(|given| given == arg);
     let mut names: Vec<&String> = Vec::new();
@@ -97,23 +103,28 @@ fn main() -> Result<()> {
             _ => names.push(arg),
         }
     }
+
     let exact = has_flag("--exact");
     let is_selected = |test: &Test| {
         let name = test.to_string();
         let is_match = |part: &&String| if exact { name == **part } else { name.contains(*part) };
         (names.is_empty() || names.iter().any(is_match)) && !skipped.iter().any(is_match)
     };
+
     let mut tests = tests()?;
     tests.retain(|test| is_selected(test) && (test.is_scheduled || !has_flag("--ignored")));
     if has_flag("--list") {
         tests.iter().for_each(|test| println!("{test}: test"));
         return Ok(());
     }
+
     if !has_flag("--ignored") && !has_flag("--include-ignored") {
         for test in tests.extract_if(.., |test| test.is_scheduled) {
             println!("{test}: ignored: it takes long, and runs with --ignored");
         }
     }
+
+    // Run the tests on one worker thread per CPU.
     let queue = Mutex::new(tests.into_iter());
     let failed = AtomicBool::new(false);
     let work = || {
@@ -129,6 +140,7 @@ fn main() -> Result<()> {
             }
         }
     };
+
     std::thread::scope(|threads| {
         for _ in 0..std::thread::available_parallelism().map_or(1, NonZero::get) {
             threads.spawn(work);
@@ -144,14 +156,16 @@ fn tests() -> Result<Vec<Test>> {
     let list = std::fs::read_to_string(list)?;
     let regressions = list.lines().filter(|line| !line.starts_with('#'));
     let regressions =
-        regressions.map(|line| line.parse().with_context(|| format!("no seed: {line}")));
+        regressions.map(|line| line.parse().with_context(|| format!("invalid seed: {line}")));
     let regressions: Vec<u64> = regressions.collect::<Result<_>>()?;
     let older_regressions =
         &regressions[..regressions.len().saturating_sub(RECENT_REGRESSION_COUNT)];
+
     let planted = Fault::ALL.iter().map(|fault| Test {
         check: Check::Planted(*fault),
         is_scheduled: LIKELY_SEEDS.iter().any(|(slow, _)| slow == fault),
     });
+
     let seeds =
         SEEDS.iter().chain(&regressions).chain(&LOCAL_SEEDS).chain(&OUTAGE_SEEDS).enumerate();
     let seeds = seeds.map(|(index, &seed)| Test {
@@ -196,17 +210,19 @@ impl Check {
                     Fault::UnnoticedOutage | Fault::MissingPulse => &OUTAGE_SEEDS,
                     _ => &SEEDS,
                 };
+
                 let mut seeds = seeds.to_vec();
                 if let Some(&(_, likely)) = LIKELY_SEEDS.iter().find(|(other, _)| *other == fault) {
                     seeds.retain(|seed| *seed != likely);
                     seeds.insert(0, likely);
                 }
+
                 for &seed in &seeds {
                     if let Err(error) = simulate(seed, Some(fault))? {
                         return Ok(format!("seed {seed}: {}", reason(&error)));
                     }
                 }
-                bail!("the seeds {seeds:?} don't find it")
+                bail!("the seeds {seeds:?} don't detect the fault")
             }
         }
     }
@@ -215,7 +231,7 @@ impl Check {
 /// Extracts the cause of a failure from a seed's output.
 fn reason(output: &str) -> &str {
     let mut lines = output.lines().skip_while(|line| !line.starts_with("Error:"));
-    let error = lines.next().unwrap_or("it ended");
+    let error = lines.next().unwrap_or("the process failed without an error message");
     lines.skip_while(|line| *line != "Caused by:").nth(1).unwrap_or(error).trim()
 }
 
@@ -223,17 +239,20 @@ fn planted() -> Result<Option<Fault>> {
     let Ok(name) = std::env::var(FAULT_ENV) else { return Ok(None) };
     ensure!(Fault::CAN_BE_PLANTED, NOT_PLANTABLE);
     let fault = Fault::ALL.iter().find(|fault| format!("{fault:?}") == name);
-    Ok(Some(*fault.with_context(|| format!("no fault {name}"))?))
+    Ok(Some(*fault.with_context(|| format!("unknown fault {name}"))?))
 }
 
-/// Simulates a seed in a process of its own. Returns its report, or why it fails.
+/// Simulates a seed in a child process. The inner result is the seed's report, or its whole output
+/// if the seed failed.
 fn simulate(seed: u64, fault: Option<Fault>) -> Result<Result<String, String>> {
     let mut run = Command::new(std::env::current_exe()?);
-    // The gate rechecks the saved histories of real clusters. Simulations would add too many.
+    // Don't save linearizability histories. CI rechecks every saved history, and simulations would
+    // produce too many.
     run.env(SEED_ENV, seed.to_string()).env_remove("JETON_LINEAR_HISTORIES");
     if let Some(fault) = fault {
         run.env(FAULT_ENV, format!("{fault:?}"));
     }
+
     let output = run.output()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     Ok(match text.lines().last() {

@@ -44,6 +44,7 @@ impl Connector for SimulatedNetwork {
 pub async fn listen(port: u16) -> io::Result<Incoming> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
     let (accepted, incoming) = mpsc::channel(ACCEPT_BACKLOG);
+
     tokio::spawn(async move {
         loop {
             let next = listener.accept().await;
@@ -54,6 +55,7 @@ pub async fn listen(port: u16) -> io::Result<Incoming> {
             }
         }
     });
+
     Ok(incoming)
 }
 

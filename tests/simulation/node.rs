@@ -20,7 +20,7 @@ use crate::network::{SimulatedNetwork, listen};
 use crate::regions::Regions;
 use crate::{work, world};
 
-/// The port for clients; the next one is for peers.
+/// The client port of every node. The peer port is `CLIENT_PORT + 1`.
 const CLIENT_PORT: u16 = 7_401;
 /// The host number on which all callers run.
 pub const CALLERS_HOST: usize = 100;
@@ -39,7 +39,8 @@ pub struct Machine {
     fsync_delay_ms: Rc<Cell<u64>>,
     /// Whether the server is known to be down.
     pub is_down: Cell<bool>,
-    /// Whether a disk fault was injected, which allows the server to stop.
+    /// Whether a disk fault was injected. If so, a server that stops by itself doesn't fail the
+    /// test.
     pub may_stop: Cell<bool>,
     /// Why the server has stopped.
     pub stop_reason: RefCell<Option<String>>,
@@ -50,15 +51,17 @@ pub struct Machine {
 pub struct ClusterConfig {
     pub voters: usize,
     pub timing: Timing,
-    /// Without regions, each message takes a random time.
+    /// The round-trip times between the nodes' regions. If `None`, each message has a random
+    /// latency.
     pub regions: Option<Regions>,
     /// Whether the membership changes. If so, a spare node waits to be added.
     pub changes_members: bool,
-    /// Whether all members know the commands of the Redis protocol.
+    /// Whether all members run a release that supports the Redis protocol.
     pub supports_redis: bool,
     /// Whether callers test local checks instead of running the workloads.
     pub local_checks: bool,
-    /// Whether callers only test long outages, on nodes that write neither sweeps nor digests.
+    /// Whether the callers only test long outages. Sweeps and digests are then disabled, so that
+    /// their log entries don't mask an idle period.
     pub only_outages: bool,
     /// The minimum number of workload calls. Each workload runs on at least one object.
     pub operations_min: usize,
@@ -82,7 +85,7 @@ impl SimulatedClock {
 
 impl Clock for SimulatedClock {
     fn wall(&self) -> UnixMs {
-        let now = EPOCH_MS + u64::try_from(self.now().as_millis()).expect("a short simulation");
+        let now = EPOCH_MS + u64::try_from(self.now().as_millis()).expect("the time fits a u64");
         UnixMs(now.saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed)))
     }
 
@@ -93,7 +96,7 @@ impl Clock for SimulatedClock {
 
 /// Returns a node's IP address.
 pub fn address(number: usize) -> IpAddr {
-    IpAddr::V4(Ipv4Addr::new(10, 0, 0, u8::try_from(number).expect("few nodes")))
+    IpAddr::V4(Ipv4Addr::new(10, 0, 0, u8::try_from(number).expect("host numbers fit a byte")))
 }
 
 /// Returns the address of a node's client port.
@@ -125,7 +128,8 @@ impl Machine {
         self.clock.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }
 
-    /// Stops the clocks that the process sees, or lets them jump to the present.
+    /// Freezes or unfreezes the node's clocks. When unfrozen, they jump to the current simulated
+    /// time.
     pub fn set_frozen(&self, is_frozen: bool) {
         let since = is_frozen.then(|| self.clock.now());
         *self.clock.frozen_since.lock() = since;
@@ -135,7 +139,8 @@ impl Machine {
         self.clock.frozen_since.lock().is_some()
     }
 
-    /// Installs the newest release for the next start. Returns whether it was an older one.
+    /// Installs the newest release for the next start. Returns whether the machine had an older
+    /// release before.
     pub fn upgrade(&self) -> bool {
         self.level.replace(Level::KNOWN) < Level::KNOWN
     }
@@ -156,7 +161,7 @@ impl Machine {
         work::register_fsync_delay(Rc::clone(&self.fsync_delay_ms));
         let result = self.run(cluster).await;
         *self.stop_reason.borrow_mut() = Some(match result {
-            Ok(()) => "it ended".to_owned(),
+            Ok(()) => "the server stopped without an error".to_owned(),
             Err(error) => format!("{error:#}"),
         });
         Ok(())
@@ -172,6 +177,7 @@ impl Machine {
             level: self.level.get(),
             ..Seams::default()
         };
+
         let mut config = Config::default();
         config.data_dir = PathBuf::from("/data");
         config.client_listen = client_address(self.number);
@@ -183,17 +189,23 @@ impl Machine {
         } else {
             config.bootstrap_expect = 0;
         }
+
         if cluster.only_outages {
             config.sweep_every_ms = 0;
             config.digest_every_ms = 0;
         }
+
+        // Start no threads, because the whole simulation must run on one.
         config.consensus_threads = 0;
         config.state_memory_bytes = 64 << 20;
-        // Small, so that there are many segments, checkpoints and base files.
+
+        // Use small files, so that even a short run creates many log segments, checkpoints and base
+        // files.
         config.log_segment_bytes = 256 << 10;
         config.checkpoint_bytes = 128 << 10;
         config.overlay_bytes_max = 4 << 20;
         config.base_bytes_min = 256 << 10;
+
         let app = App::build_simulated(seams, listen(CLIENT_PORT).await?, config).await?;
         Ok(app.run(std::future::pending()).await?)
     }

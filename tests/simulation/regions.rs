@@ -10,7 +10,8 @@ use crate::world::choose;
 
 /// Round trips in milliseconds between the regions 0–1, 0–2 and 1–2. Region 0 is the centre.
 const ROUND_TRIP_PRESETS: [[u64; 3]; 3] = [[65, 80, 140], [50, 110, 150], [90, 100, 170]];
-/// The region of each node. Five voters are 2 + 2 + 1, and the first leader is not at the centre.
+/// The region of each node, starting with node 1. Five voters are spread as 2 + 2 + 1. Node 1, the
+/// first leader, is not in the central region, so the leadership has to move.
 const NODE_REGIONS: [usize; 6] = [1, 0, 2, 0, 1, 2];
 /// The maximum random latency that is added to each message.
 const JITTER: Duration = Duration::from_millis(2);
@@ -32,6 +33,7 @@ impl Regions {
     pub fn round_trip(self, a: usize, b: usize) -> Duration {
         let a = NODE_REGIONS[a - 1];
         let b = NODE_REGIONS[b - 1];
+        // `a + b - 1` maps the region pairs 0–1, 0–2 and 1–2 to the indexes 0, 1 and 2.
         Duration::from_millis(if a == b { 0 } else { self.0[a + b - 1] })
     }
 
@@ -40,7 +42,7 @@ impl Regions {
         Duration::from_millis(self.0[0])
     }
 
-    /// Sets the delays of all links. Callers are near to every node.
+    /// Sets the latency of every link. Links between the callers and a node have only jitter.
     pub fn set_latencies(self, sim: &Sim<'_>, nodes: usize) {
         let set = |a, b, round_trip: Duration| {
             sim.set_link_latency(address(a), address(b), round_trip / 2);

@@ -31,7 +31,8 @@ const FIRST_LOCAL_CHECKS_SEED: u64 = 1_000_000;
 const FIRST_OUTAGE_SEED: u64 = 2_000_000;
 /// The simulated time after which a run counts as hung.
 const SIMULATION_TIMEOUT: Duration = Duration::from_secs(1_800);
-/// Futures of unoptimized servers are large.
+/// The stack size of the simulation's thread. The servers' futures are very large in an unoptimized
+/// build.
 const STACK_BYTES: usize = 256 << 20;
 
 /// The summary of a successful run.
@@ -64,6 +65,7 @@ pub fn run(seed: u64, planted: Option<Fault>) -> Result<Report> {
     if let Some(fault) = planted {
         fault.plant();
     }
+
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
     let simulated = thread.spawn(move || simulate(seed))?.join();
@@ -76,6 +78,8 @@ fn simulate(seed: u64) -> Result<Report> {
     tracing_subscriber::fmt().with_env_filter(filter).without_time().init();
     world::init(seed);
     work::install();
+
+    // Derive the cluster's configuration from the seed.
     let delay_ms = choose(|rng| *[1, 5, 20, 75, 150].choose(rng).unwrap_or(&1));
     let has_regions = seed % 2 == 1;
     let mut cluster = ClusterConfig {
@@ -88,6 +92,7 @@ fn simulate(seed: u64) -> Result<Report> {
         only_outages: seed >= FIRST_OUTAGE_SEED,
         operations_min: if seed < FIRST_LONG_SEED { 0 } else { 2_000 },
     };
+
     // Some members may run an older release.
     let older = Level(choose(|rng| rng.random_range(0..Level::KNOWN.0)));
     let old_percent = if chance(30) && seed < FIRST_LOCAL_CHECKS_SEED { 50 } else { 0 };
@@ -95,6 +100,7 @@ fn simulate(seed: u64) -> Result<Report> {
     cluster.regions = has_regions.then(Regions::random);
     let tick_ms = if has_regions { 2 } else { (delay_ms / 5).clamp(1, 5) };
     println!("{cluster:?}; without regions, messages take up to {delay_ms} ms");
+
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
         .simulation_duration(SIMULATION_TIMEOUT)
@@ -104,6 +110,8 @@ fn simulate(seed: u64) -> Result<Report> {
         .max_message_latency(Duration::from_millis(delay_ms))
         .enable_random_order()
         .build();
+
+    // Add one host per node, and one for all callers.
     let nodes = cluster.voters + usize::from(cluster.changes_members);
     let machines = (1..=nodes).map(|number| {
         let is_old = number <= cluster.voters && chance(old_percent);
@@ -115,6 +123,7 @@ fn simulate(seed: u64) -> Result<Report> {
         let machine = Rc::clone(machine);
         sim.host(address(machine.number), move || Rc::clone(&machine).serve(cluster));
     }
+
     let control = FaultControl::new();
     let callers_control = Rc::clone(&control);
     sim.client(address(CALLERS_HOST), async move {
@@ -122,9 +131,12 @@ fn simulate(seed: u64) -> Result<Report> {
         Ok(callers.run().await?)
     });
     cluster.regions.inspect(|regions| regions.set_latencies(&sim, nodes));
+
     let mut faults =
         FaultInjector::new(machines, Rc::clone(&control), FIRST_FAULT_DELAY, cluster.timing);
     faults.has_random_freezes = seed >= FIRST_LONG_SEED;
+
+    // Alternate between a tick of the simulation and the fault injector, until the callers finish.
     loop {
         world::set_now(sim.elapsed());
         if sim.step().map_err(|error| anyhow!("at {} ms: {error:?}", now().as_millis()))? {
@@ -132,9 +144,10 @@ fn simulate(seed: u64) -> Result<Report> {
         }
         faults.step(&mut sim)?;
     }
+
     let FaultCounts { crashes, partitions, .. } = faults.counts;
     let is_long = (FIRST_LONG_SEED..FIRST_LOCAL_CHECKS_SEED).contains(&seed);
-    ensure!(!is_long || crashes > 0 && partitions > 0, "too little has failed");
+    ensure!(!is_long || crashes > 0 && partitions > 0, "too few faults were injected");
     Ok(Report {
         seed,
         elapsed: now(),

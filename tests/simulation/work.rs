@@ -11,7 +11,8 @@ use tokio::runtime::{Handle, Id};
 
 use crate::world::{chance, choose};
 
-/// The fsync delay of a stalled disk. Unlike other delays, it applies in full to every fsync.
+/// The fsync delay that stands for a stalled disk. Other delays are upper bounds for a random
+/// delay, but every fsync takes exactly this long.
 pub const STALLED_FSYNC_MS: u64 = 1_000;
 
 thread_local! {
@@ -30,17 +31,20 @@ pub fn register_fsync_delay(fsync_delay_ms: Rc<Cell<u64>>) {
 }
 
 fn schedule(name: &str, work: Work) {
-    // Without a runtime the node has just crashed.
+    // If there is no runtime, the node has just crashed, so drop the job.
     let Ok(runtime) = Handle::try_current() else { return };
+
     let fsync_delay_ms = FSYNC_DELAYS_MS
         .with_borrow(|delays| delays.get(&runtime.id()).map_or(0, |slow| slow.get()));
     let delay_max_ms = match name {
         "jeton-log" => fsync_delay_ms.max(3),
-        // This job polls a full disk at intervals.
+        // While the disk is full, this job retries in a loop, so give it a longer delay.
         "jeton-log-spare" => fsync_delay_ms.max(50),
         _ => 2,
     };
-    // Draw for a stalled disk, too, so that existing seeds keep their random sequence.
+
+    // Draw this random value even for a stalled disk, which ignores it, so that existing seeds keep
+    // their random sequence.
     let is_immediate = chance(60);
     let delay_ms = if delay_max_ms == STALLED_FSYNC_MS {
         STALLED_FSYNC_MS
@@ -49,6 +53,7 @@ fn schedule(name: &str, work: Work) {
     } else {
         choose(|rng| rng.random_range(0..=delay_max_ms))
     };
+
     runtime.spawn(async move {
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         work();

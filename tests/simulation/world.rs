@@ -25,7 +25,7 @@ pub fn init(seed: u64) {
     SEED.set(seed);
     RNG.set(StdRng::seed_from_u64(seed));
     let file = std::env::var_os(TRACE_FILE_ENV);
-    TRACE_FILE.set(file.map(|file| std::fs::File::create(file).expect("a file for the trace")));
+    TRACE_FILE.set(file.map(|file| std::fs::File::create(file).expect("trace file is writable")));
 }
 
 /// Returns the time since the simulation started, which is equal on all nodes.
@@ -42,8 +42,8 @@ pub fn choose<T>(choice: impl FnOnce(&mut StdRng) -> T) -> T {
     RNG.with_borrow_mut(choice)
 }
 
-/// Runs `choices` with a generator that depends only on the seed and `nth`, so that unrelated
-/// changes don't alter its results.
+/// Runs `choices` with a random generator that depends only on the seed and `nth`. Its results then
+/// stay the same if other code draws more or fewer random numbers.
 pub fn with_independent_rng(nth: u64, choices: impl FnOnce()) {
     let independent = StdRng::seed_from_u64(SEED.get() ^ ((nth + 1) << 32));
     let previous = RNG.replace(independent);
@@ -62,6 +62,7 @@ pub fn trace(event: &dyn Display, bytes: &[u8]) {
         hasher.write(bytes);
         hasher.write_u128(now().as_nanos());
     });
+
     TRACE_FILE.with_borrow_mut(|trace_file| {
         use std::io::Write as _;
         if let Some(file) = trace_file {
@@ -70,7 +71,7 @@ pub fn trace(event: &dyn Display, bytes: &[u8]) {
             let now = now().as_millis();
             let len = bytes.len();
             let digest = event_hasher.finish();
-            writeln!(file, "{now:>7} {event} {len} {digest:016x}").expect("written");
+            writeln!(file, "{now:>7} {event} {len} {digest:016x}").expect("the trace is writable");
         }
     });
 }

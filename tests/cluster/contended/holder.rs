@@ -1,9 +1,10 @@
 //! A process that competes for locks, holds them, writes the records that they protect, and reports
 //! all of this.
 //!
-//! It is this test's own binary, in another role. Most holders are careful: they check their lease
-//! before each write, and some hold it for longer than its ttl, renewed meanwhile. Others write
-//! without checking. Now and then, one uses the fence of an earlier grant.
+//! The process runs the test binary, with the ignored test [`child_process`] as its entry point.
+//! Most holders are *careful*: they check their lease before each write, and some renew it to hold
+//! the lock for longer than the TTL. *Reckless* holders write without checking. Occasionally, a
+//! holder writes with the *spent* fence of its previous grant.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -26,9 +27,9 @@ use crate::world::{CALL_TIMEOUT, TENANT};
 
 /// The environment variable that passes the seed and the cluster's endpoints to a holder.
 const HOLDER_ENV: &str = "JETON_TEST_HOLDER";
-/// Tasks of one process, spread over the locks.
+/// The number of tasks in each holder process. They are spread evenly over the locks.
 const TASKS: usize = 8;
-/// How long a task waits in a lock's queue.
+/// The maximum time that a task waits in a lock's queue.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The duration of a short hold, and the delay before each write of a long hold.
 const SHORT_HOLD_DURATION: Duration = Duration::from_millis(3);
@@ -65,10 +66,13 @@ fn report(line: HolderReport) {
 #[ignore = "not a test: the process that another test starts and kills"]
 async fn child_process() -> Result<()> {
     let role = std::env::var(HOLDER_ENV).context(HOLDER_ENV)?;
-    let (seed, endpoints) = role.split_once(' ').context("a seed and endpoints")?;
+    let (seed, endpoints) = role.split_once(' ').context("expected a seed and endpoints")?;
     let seed: u64 = seed.parse()?;
-    // End the line that the test framework has started.
+
+    // The test framework has printed the test's name without a newline. Add one, so that the first
+    // report begins on its own line.
     println!();
+
     let tenant = Client::connect(Config::new(endpoints.split(','))).await?.tenant(TENANT)?;
     let tasks = (0..TASKS).map(|task| {
         let rng = SeededEntropy::new(seed + task as u64);
@@ -77,6 +81,7 @@ async fn child_process() -> Result<()> {
             Contender { tenant: tenant.clone(), lock, rng, previous_fence: None, write_count: 0 };
         tokio::spawn(contender.run())
     });
+
     for task in join_all(tasks).await {
         task??;
     }
@@ -103,14 +108,20 @@ impl Contender {
             else {
                 continue;
             };
+
             let lock = self.lock;
             let fence = lease.fence();
             report(HolderReport::Granted { lock, fence: fence.0, at_ns: clock_ns() });
+
+            // After one grant in four, write with the previous fence, which the cluster must
+            // refuse.
             if let Some(previous_fence) = self.previous_fence.replace(fence)
                 && random_below(&self.rng, 4)? == 0
             {
                 self.write(previous_fence, Writer::Spent, || false).await;
             }
+
+            // Of 24 holds, two are reckless, one needs a renewal, and the rest are short.
             match random_below(&self.rng, 24)? {
                 0 | 1 => self.hold_recklessly(lease).await?,
                 2 => self.hold_carefully(lease, LEASE_TTL * 3 / 2).await?,
@@ -125,8 +136,10 @@ impl Contender {
         let fence = lease.fence();
         let deadline = Instant::now() + duration;
         let mut until_ns = 0;
+
         loop {
-            // Read the clock first: a lease that is held afterwards was held at this time.
+            // Read the clock before checking the lease. If the check succeeds, the lease was
+            // certainly valid at `now_ns`.
             let now_ns = clock_ns();
             if !lease.is_held() {
                 break;
@@ -135,15 +148,18 @@ impl Contender {
             if Instant::now() >= deadline {
                 break;
             }
+
             // Leave a window between the check and the write, in which a pause can hit the process.
             tokio::time::sleep(WRITE_DELAY.min(duration)).await;
             self.write(fence, Writer::Careful, || lease.is_held()).await;
         }
+
         let ran_out = !lease.is_held();
         if ran_out {
             until_ns = instant_ns(lease.until());
         }
         report(HolderReport::Held { lock, fence: fence.0, until_ns, ran_out });
+
         if ran_out {
             // Don't release the lock, so that the test sees when the cluster expires it.
             drop(lease.into_name());
@@ -159,17 +175,21 @@ impl Contender {
         let lock = self.lock;
         let fence = lease.fence();
         let until_ns = instant_ns(lease.until());
+
         // Stop renewing the lease.
         drop(lease.into_name());
         report(HolderReport::Held { lock, fence: fence.0, until_ns, ran_out: true });
+
+        // Sleep for between half the TTL and twice the TTL.
         let delay = LEASE_TTL / 20 * (10 + random_below(&self.rng, 31)? as u32);
         tokio::time::sleep(delay).await;
         self.write(fence, Writer::Reckless, || false).await;
         Ok(())
     }
 
-    /// Overwrites the guarded record on condition that the lock is held with `fence`. After a
-    /// refusal, `held` returns whether the writer still considers its lease valid.
+    /// Overwrites the guarded record on condition that the lock is held with `fence`, and reports
+    /// the result. If the write is refused, calls `is_held` to report whether the writer still
+    /// considers its lease valid.
     async fn write(&mut self, fence: Fence, writer: Writer, held: impl Fn() -> bool) {
         self.write_count += 1;
         let lock = self.lock;
@@ -177,11 +197,13 @@ impl Contender {
         let value = format!("{}/{}", fence.0, self.write_count);
         let put = NewRecord::new(KIND, digest(&name)).value(value);
         let guarded = self.tenant.transact().when(When::lock_held(&name, fence));
+
         report(HolderReport::Sent { lock, writer });
-        // The outcome of a failed write is unknown.
+        // A failed write may or may not have taken effect, so there is no result to report.
         let Ok(response) = guarded.then(Step::put_record(put)).send(CALL_TIMEOUT).await else {
             return;
         };
+
         let fence = fence.0;
         let position = response.position.0;
         match response.outcome.as_deref() {
@@ -213,16 +235,18 @@ impl Holder {
             .stderr(Stdio::null())
             .kill_on_drop(true)
             .spawn()?;
-        let stdout = child.stdout.take().context("its standard output")?;
+
+        let stdout = child.stdout.take().context("the holder's stdout is not piped")?;
         tokio::spawn(async move {
             let mut lines = BufReader::new(stdout).lines();
             while let Ok(Some(line)) = lines.next_line().await {
                 if let Some(line) = HolderReport::parse(&line) {
-                    // The test has ended.
+                    // Sending fails only if the test has ended and dropped the receiver.
                     let _ = reports.send(line);
                 }
             }
         });
+
         Ok(Self { child })
     }
 
@@ -233,9 +257,9 @@ impl Holder {
         self.signal("-CONT").await
     }
 
-    /// Sends a signal to this process only.
+    /// Sends `signal` to the holder process, but not to its process group.
     async fn signal(&self, signal: &str) -> Result<()> {
-        let pid = self.child.id().context("the holder runs")?.to_string();
+        let pid = self.child.id().context("the holder has exited")?.to_string();
         let sent = Command::new("kill").args([signal, &pid]).status().await?;
         ensure!(sent.success(), "can't signal a holder");
         Ok(())

@@ -1,5 +1,5 @@
-//! The reports of a lock's holders about the lock and its record, and the rules that they must obey
-//! together.
+//! The reports that holders print about a lock and the record that it guards, and the checks that
+//! the combined reports must pass.
 //!
 //! All times come from the machine's monotonic clock.
 
@@ -14,7 +14,7 @@ pub enum Writer {
     Careful,
     /// A holder that doesn't check its lease, which may have expired or passed to another holder.
     Reckless,
-    /// A holder that presents the fence of an earlier hold, while it holds the lock anew.
+    /// A holder that has acquired the lock again, but presents the fence of its previous grant.
     Spent,
 }
 
@@ -73,6 +73,7 @@ impl HolderReport {
     pub fn parse(line: &str) -> Option<Self> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let lock = words.get(1)?.parse().ok()?;
+
         Some(match words[..] {
             ["granted", _, fence, at] => {
                 Self::Granted { lock, fence: fence.parse().ok()?, at_ns: at.parse().ok()? }
@@ -120,7 +121,7 @@ struct Version {
     position: u64,
 }
 
-/// The end of a hold.
+/// The time at which a holder stopped relying on its lease, and whether the lease expired.
 #[derive(Debug, Clone, Copy)]
 struct HoldEnd {
     until_ns: u128,
@@ -134,11 +135,13 @@ pub struct LockHistory {
     grants: BTreeMap<u64, u128>,
     /// The end of each hold, by fence.
     ends: BTreeMap<u64, HoldEnd>,
-    /// The record's history, as far as it was acknowledged.
+    /// The acknowledged writes of the guarded record, by the version that each created.
     versions: BTreeMap<u64, Version>,
+    /// The number of writes that were sent, including those whose response was lost.
     sent: u64,
-    /// The number of refused writes by reckless holders, and with spent fences.
+    /// The number of refused writes by reckless holders.
     pub refused_reckless: u64,
+    /// The number of refused writes that presented the fence of a previous grant.
     pub refused_spent: u64,
     /// The number of refused writes by careful holders, which were paused after checking their
     /// lease.
@@ -157,12 +160,12 @@ impl LockHistory {
             }
             HolderReport::Sent { .. } => self.sent += 1,
             HolderReport::Wrote { fence, writer, version, position, .. } => {
-                ensure!(writer != Writer::Spent, "a write under {fence} came after its next grant");
+                ensure!(writer != Writer::Spent, "a write with spent fence {fence} was accepted");
                 let before = self.versions.insert(version, Version { fence, position });
-                ensure!(before.is_none(), "version {version} was made twice");
+                ensure!(before.is_none(), "version {version} was written twice");
             }
             HolderReport::Refused { fence, writer, held, .. } => {
-                ensure!(!held, "{fence} was over in the store, and its holder's guard held it");
+                ensure!(!held, "fence {fence} was refused before its holder's local deadline");
                 *match writer {
                     Writer::Careful => &mut self.refused_careful,
                     Writer::Reckless => &mut self.refused_reckless,
@@ -193,6 +196,7 @@ impl LockHistory {
         let mut min_margin = None;
         for ((fence, at), (next, next_at)) in self.grants.iter().zip(self.grants.iter().skip(1)) {
             ensure!(at < next_at, "{next} is larger than {fence} and was granted before it");
+
             // No holder reported the end of this hold.
             let Some(end) = self.ends.get(fence) else { continue };
             ensure!(
@@ -200,6 +204,7 @@ impl LockHistory {
                 "{next} was granted at {next_at} ns, {fence} was held until {} ns",
                 end.until_ns
             );
+
             if end.ran_out {
                 let margin = next_at - end.until_ns;
                 min_margin =
@@ -220,8 +225,10 @@ impl LockHistory {
                 "version {version} is {current:?}, and {next_version} is {next:?}"
             );
         }
+
+        // A fence is the position of its grant, so fences and positions are comparable.
         for (version, Version { fence, position }) in &self.versions {
-            ensure!(fence < position, "version {version} was made before its fence {fence}");
+            ensure!(fence < position, "version {version} was written before its fence {fence}");
             let newer = self.grants.range(fence + 1..*position).next();
             ensure!(newer.is_none(), "version {version} under {fence}, after the grant {newer:?}");
         }
@@ -232,21 +239,25 @@ impl LockHistory {
     /// write that a holder sent.
     pub fn check_final_version(&self, version: u64, value: &str) -> Result<()> {
         let known = self.versions.last_key_value().map_or(0, |(version, _)| *version);
-        ensure!(known <= version, "version {known} was acknowledged, and {version} is the last");
+        ensure!(known <= version, "version {known} was acknowledged, but {version} is stored");
+
+        // Each version that wasn't acknowledged must come from a write whose response was lost.
         let refused = self.refused_careful + self.refused_reckless + self.refused_spent;
         let unknown = self.sent - self.writes() - refused;
         let unanswered = version - self.writes();
         ensure!(
             unanswered <= unknown,
-            "{unanswered} versions without an answer, {unknown} such writes"
+            "{unanswered} versions were not acknowledged, but only {unknown} responses were lost"
         );
+
+        // The stored value begins with the fence of its writer.
         let fence = value.split('/').next().and_then(|fence| fence.parse::<u64>().ok());
-        let fence = fence.with_context(|| format!("{value:?} is none of our values"))?;
+        let fence = fence.with_context(|| format!("{value:?} was not written by a holder"))?;
         match self.versions.get(&version) {
-            Some(last) => ensure!(last.fence == fence, "{last:?} was written, and {value:?} is"),
+            Some(last) => ensure!(last.fence == fence, "wrote {last:?}, but read {value:?}"),
             None => {
                 let before = self.versions.last_key_value().map_or(0, |(_, last)| last.fence);
-                ensure!(before <= fence, "{value:?} was written over {before}");
+                ensure!(before <= fence, "{value:?} overwrote the larger fence {before}");
             }
         }
         Ok(())
@@ -272,7 +283,7 @@ mod tests {
     fn history(lines: &[HolderReport]) -> LockHistory {
         let mut history = LockHistory::default();
         for line in lines {
-            history.add(*line).expect("nothing is wrong with a line");
+            history.add(*line).expect("each report is valid by itself");
         }
         history
     }
@@ -296,13 +307,14 @@ mod tests {
     fn overlapping_holds_are_detected() {
         let good = [granted(1, 10), held(1, 20), granted(5, 25), held(5, 30), granted(9, 31)];
         assert_eq!(history(&good).check_holds().unwrap(), Some(1));
+
         let overlap = [granted(1, 10), held(1, 26), granted(5, 25)];
-        assert!(history(&overlap).check_holds().is_err(), "two at once");
+        assert!(history(&overlap).check_holds().is_err(), "two holds overlap");
         assert!(
             history(&[granted(1, 10), granted(5, 9)]).check_holds().is_err(),
-            "a fence goes back"
+            "the fence decreases"
         );
-        assert!(history(&good).add(granted(5, 40)).is_err(), "a fence comes twice");
+        assert!(history(&good).add(granted(5, 40)).is_err(), "a fence is granted twice");
     }
 
     #[test]
@@ -310,10 +322,12 @@ mod tests {
         let grants = [granted(10, 1), granted(20, 2)];
         let with =
             |writes: &[HolderReport]| history(&[&grants[..], writes].concat()).check_versions();
+
         with(&[wrote(10, 1, 12), wrote(20, 2, 22)]).unwrap();
-        assert!(with(&[wrote(20, 1, 22), wrote(10, 2, 23)]).is_err(), "over a newer one's");
-        assert!(with(&[wrote(10, 1, 21)]).is_err(), "late, although nobody else wrote");
-        assert!(with(&[wrote(10, 2, 12), wrote(10, 1, 13)]).is_err(), "versions run back");
+        assert!(with(&[wrote(20, 1, 22), wrote(10, 2, 23)]).is_err(), "the fence decreases");
+        assert!(with(&[wrote(10, 1, 21)]).is_err(), "the write follows the next grant");
+        assert!(with(&[wrote(10, 2, 12), wrote(10, 1, 13)]).is_err(), "the version decreases");
+
         let spent = HolderReport::Wrote {
             lock: 0,
             fence: 10,
@@ -321,7 +335,7 @@ mod tests {
             version: 3,
             position: 23,
         };
-        assert!(history(&grants).add(spent).is_err(), "a spent fence was taken");
+        assert!(history(&grants).add(spent).is_err(), "a spent fence was accepted");
     }
 
     #[test]
@@ -336,14 +350,16 @@ mod tests {
     fn the_last_version_must_come_from_a_holder() {
         let sent = HolderReport::Sent { lock: 0, writer: Writer::Reckless };
         let lines = [granted(10, 1), sent, wrote(10, 1, 12), sent];
+
         history(&lines).check_final_version(1, "10/0").unwrap();
-        history(&lines).check_final_version(2, "10/1").expect("a write whose answer was lost");
-        assert!(history(&lines).check_final_version(3, "10/1").is_err(), "one too many");
+        history(&lines).check_final_version(2, "10/1").expect("the second response was lost");
+
+        assert!(history(&lines).check_final_version(3, "10/1").is_err(), "more versions than writes");
         assert!(
             history(&lines).check_final_version(0, "10/0").is_err(),
-            "an acknowledged one is lost"
+            "an acknowledged write is lost"
         );
-        assert!(history(&lines).check_final_version(1, "11/0").is_err(), "another one's value");
-        assert!(history(&lines).check_final_version(2, "9/0").is_err(), "a fence goes back");
+        assert!(history(&lines).check_final_version(1, "11/0").is_err(), "the fence differs");
+        assert!(history(&lines).check_final_version(2, "9/0").is_err(), "the fence decreases");
     }
 }

@@ -25,7 +25,7 @@ const BATCH_OPERATIONS_MAX: usize = 32;
 pub const DEADLINE_MS: u64 = 10_000;
 
 static API: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    DescriptorPool::decode(jeton_wire::DESCRIPTORS).expect("the build has made the descriptors")
+    DescriptorPool::decode(jeton_wire::DESCRIPTORS).expect("the built-in descriptors are valid")
 });
 
 /// Finds a method by name in any service.
@@ -43,7 +43,7 @@ pub fn json_request(method: &MethodDescriptor, body: &Template) -> Request {
     Request { protocol: Protocol::Http(Some(method.clone())), ..request }
 }
 
-/// A method with its request.
+/// An API method and its request, encoded both as JSON and as protobuf.
 pub struct Call {
     method: MethodDescriptor,
     json: Template,
@@ -51,9 +51,11 @@ pub struct Call {
 }
 
 impl Call {
-    /// Adds the tenant and a request id to `fields`, if the method has them.
+    /// Encodes a call of the method `name`. Adds the tenant and a request id to `fields`, if the
+    /// method's request has such fields.
     pub fn new(name: &str, mut fields: Value) -> Result<Self> {
         let method = method(name)?;
+
         let id = json!(UNIQUE_ID);
         let common = [("tenant", json!(COSTLY)), ("request", json!({"id": id})), ("requestId", id)];
         for (name, value) in common {
@@ -61,8 +63,9 @@ impl Call {
                 fields[name] = value;
             }
         }
+
         let message = DynamicMessage::deserialize(method.input(), &fields);
-        let message = message.with_context(|| format!("no request of {name}"))?;
+        let message = message.with_context(|| format!("invalid request for {name}"))?;
         let protobuf = Template::new(message.encode_to_vec());
         Ok(Self { method, json: Template::new(fields.to_string()), protobuf })
     }
@@ -87,40 +90,49 @@ impl Call {
     pub fn pipeline(&self, count: usize) -> Result<Request> {
         let field = self.operation().context("this method can't be in a pipeline")?;
         let length = self.protobuf.bytes.len();
+        // Reserve 20 bytes per operation for its tag, its deadline and the field headers.
         let count = count.min(MESSAGE_BYTES_MAX / (length + 20));
+
+        // Only the prefix differs between operations. The same encoded request follows each prefix.
         let heads = (0..count as u64).map(|tag| {
             let operation = v1::Operation { tag, deadline_ms: DEADLINE_MS, ..Default::default() };
             let head = [operation.encode_to_vec(), field_header(field.number(), length)].concat();
             Template::fixed([field_header(1, head.len() + length), head].concat())
         });
         let heads: Vec<_> = heads.collect();
+
         let template = Template::join(heads.iter().flat_map(|head| [head, &self.protobuf]));
         Ok(Request { protocol: Protocol::Grpc(method("Pipeline")?), template, operations: count })
     }
 
     /// Builds a JSON batch that repeats this call `count` times, or as often as fits.
     fn batch(&self, field: &FieldDescriptor, count: usize) -> Result<Request> {
+        // Reserve 64 bytes per operation for its field name and punctuation.
         let count = count.min(MESSAGE_BYTES_MAX / (self.json.bytes.len() + 64));
+
         let name = field.json_name();
         let first = Template::fixed(format!(r#"{{"operations":[{{"{name}":"#));
         let next = Template::fixed(format!(r#"}},{{"{name}":"#));
         let end = Template::fixed("}]}");
+
         let others = (1..count).flat_map(|_| [&next, &self.json]);
         let body = Template::join([&first, &self.json].into_iter().chain(others).chain([&end]));
         Ok(Request { operations: count, ..json_request(&method("Pipeline")?, &body) })
     }
 
     /// Encodes the call for each protocol that supports it, at most `batch_size` times per request.
-    /// A slice picks one protocol at random.
+    /// In a short run (a slice), returns only one of these requests, chosen at random.
     pub fn for_all_protocols(&self, rng: &InputRng, batch_size: usize) -> Result<Vec<Request>> {
         let mut requests = vec![self.grpc(), self.json()];
         if let Some(field) = self.operation() {
             let batch_size = rng.scaled(batch_size);
             requests.push(self.pipeline(rng.near(batch_size.min(PIPELINE_OPERATIONS_MAX)))?);
+            // Listings are left out of JSON batches.
             if !["List", "Find"].iter().any(|listing| self.method.name().starts_with(listing)) {
                 requests.push(self.batch(&field, batch_size.min(BATCH_OPERATIONS_MAX))?);
             }
         }
+
         if rng.is_slice {
             requests = vec![requests.swap_remove(rng.below(requests.len()))];
         }
@@ -140,7 +152,8 @@ pub fn field_header(number: u32, length: usize) -> Vec<u8> {
 pub fn fields(mut bytes: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         loop {
-            // The API has no fixed-width fields.
+            // The API has no fixed-width fields, so a varint follows every key: either the value or
+            // its length.
             let (number, kind) = decode_key(&mut bytes).ok()?;
             let value = decode_varint(&mut bytes);
             if kind == WireType::LengthDelimited {
@@ -157,6 +170,7 @@ pub fn protobuf_outcome(message: &MessageDescriptor, bytes: &[u8]) -> Outcome {
         let field = message.get_field(number)?;
         let kind = field.kind();
         let inner = kind.as_message()?;
+
         match (field.name(), inner.name()) {
             ("failure", _) => Some(Outcome::from_failure(&v1::Failure::decode(bytes).ok()?.into())),
             ("refusal", _) => {
@@ -168,6 +182,7 @@ pub fn protobuf_outcome(message: &MessageDescriptor, bytes: &[u8]) -> Outcome {
             _ => None,
         }
     });
+
     outcomes.max().unwrap_or(Outcome::Answered)
 }
 

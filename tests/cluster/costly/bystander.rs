@@ -1,7 +1,9 @@
-//! The other tenant. It logs users out at a steady rate, and takes a lock by Redis scripts.
+//! The bystander: the tenant that must not suffer from the expensive requests. It logs users out at
+//! a steady rate, and acquires locks with Redis scripts.
 //!
-//! It has a thread of its own, so that building requests doesn't delay it. Each call is timed from
-//! when it was due, so a stall counts for every call that it held up.
+//! The bystander has its own thread, so that building the expensive requests doesn't delay it. Each
+//! latency is measured from the call's scheduled time, so a stall shows in every call that it
+//! delayed.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -22,14 +24,14 @@ use tokio::time::{Instant, interval, timeout};
 use super::{BYSTANDER, Options};
 use crate::world::CLIENT;
 
-/// The lock is taken once for this many revocations.
+/// The number of revocations that the bystander sends for each lock that it acquires.
 const REVOCATIONS_PER_LOCK: u32 = 5;
 const ACQUIRE_SCRIPT: &str =
     "return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', 600000) and 1 or 0";
 const RELEASE_SCRIPT: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] \
                        then return redis.call('DEL', KEYS[1]) end return 0";
 
-/// One call of the bystander.
+/// The scheduled time, the latency and the result of one call of the bystander.
 pub struct Sample {
     pub due: Instant,
     pub latency: Duration,
@@ -59,13 +61,16 @@ impl Bystander {
         let (ready_sender, ready) = oneshot::channel();
         let per_s = options.revocations_per_s;
         let response_timeout = options.response_timeout;
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::spawn(move || {
             runtime.block_on(async {
                 let call_interval = Duration::from_secs(1) / per_s;
+                // Log in enough users for five seconds of revocations.
                 let users =
                     Arc::new(Users::new(&addresses, per_s as usize * 5, response_timeout).await?);
                 let _ = ready_sender.send(());
+
                 let locks = locks(
                     &addresses,
                     call_interval * REVOCATIONS_PER_LOCK,
@@ -77,9 +82,11 @@ impl Bystander {
                 Ok(Samples { revocations, locks })
             })
         });
+
         let bystander = Self { stop, thread };
         match ready.await {
             Ok(()) => Ok(bystander),
+            // The thread exited before it was ready, so return its error.
             Err(closed) => Err(bystander.stop().err().unwrap_or_else(|| closed.into())),
         }
     }
@@ -91,7 +98,7 @@ impl Bystander {
     }
 }
 
-/// Users who are logged in.
+/// The bystander's logged-in users, and the clients that log them out.
 struct Users {
     /// One tenant handle per node, so that a slow follower is detected, too.
     nodes: Vec<Tenant>,
@@ -106,6 +113,7 @@ impl Users {
             let config = Config::new([address.clone()]).reach(Reach::Configured);
             nodes.push(Client::connect(config).await?.tenant(BYSTANDER)?);
         }
+
         let users = Self { nodes, logins: Mutex::default(), response_timeout };
         try_join_all((0..count).map(|number| users.log_in(format!("first-{number}")))).await?;
         Ok(users)
@@ -118,6 +126,8 @@ impl Users {
         Ok(())
     }
 
+    /// Revokes one login every `call_interval` until `stop` is set. Returns a sample per
+    /// revocation.
     async fn log_out(
         self: Arc<Self>,
         call_interval: Duration,
@@ -125,6 +135,7 @@ impl Users {
     ) -> Vec<Sample> {
         let mut ticks = interval(call_interval);
         let mut calls = JoinSet::new();
+
         while !*stop.borrow() && stop.has_changed().is_ok() {
             let due = ticks.tick().await;
             let users = Arc::clone(&self);
@@ -133,6 +144,9 @@ impl Users {
                 let login = users.logins.lock().pop();
                 let revoked = users.revoke(number, login.as_ref()).await;
                 let latency = due.elapsed();
+
+                // Verify the revocation and log in a replacement. Neither counts towards the
+                // latency.
                 let follow_up = async {
                     revoked?;
                     if let Some((_, issued)) = &login {
@@ -143,6 +157,7 @@ impl Users {
                 Sample::new(due, latency, follow_up.await)
             });
         }
+
         calls.join_all().await
     }
 
@@ -157,7 +172,8 @@ impl Users {
             (Some((_, issued)), 1) => {
                 node.revoke_family(issued.family, None, response_timeout).await?;
             }
-            // After a long stall all users are logged out, and the rate must not drop.
+            // After a long stall, no login may be left. Revoke an unknown subject then, to keep up
+            // the rate of revocations.
             _ => {
                 let subject = login.map_or("nobody", |(subject, _)| subject);
                 node.revoke_where(Cut::of_subject(subject), response_timeout).await?;
@@ -170,14 +186,15 @@ impl Users {
     async fn check(&self, number: usize, revoked: &Issued) -> Result<()> {
         let node = &self.nodes[(number + 1) % self.nodes.len()];
         let response = node.validate(&revoked.token, Check::new(), self.response_timeout).await;
-        let response = response.context("the check afterwards")?;
+        let response = response.context("can't validate the revoked token")?;
         let is_revoked = matches!(response, Validation::Refused(Refusal::Revoked(_)));
-        ensure!(is_revoked, "it took no effect: {response:?}");
+        ensure!(is_revoked, "the token is not revoked: {response:?}");
         Ok(())
     }
 }
 
-/// Takes and releases a lock at each node in turn. It opens another connection if all are busy.
+/// Acquires and releases a lock every `call_interval`, cycling through the nodes, until `stop` is
+/// set. Returns a sample per lock.
 async fn locks(
     addresses: &[String],
     call_interval: Duration,
@@ -188,6 +205,7 @@ async fn locks(
     let mut calls = JoinSet::new();
     let pools: Vec<_> =
         addresses.iter().map(|address| Arc::new((address.clone(), Mutex::default()))).collect();
+
     while !*stop.borrow() && stop.has_changed().is_ok() {
         let due = ticks.tick().await;
         let number = calls.len();
@@ -195,12 +213,14 @@ async fn locks(
         calls.spawn(async move {
             let result =
                 timeout(response_timeout, lock(&pool.0, &pool.1, &format!("lock-{number}"))).await;
-            Sample::new(due, due.elapsed(), result.context("no answer").flatten())
+            Sample::new(due, due.elapsed(), result.context("no response").flatten())
         });
     }
+
     calls.join_all().await
 }
 
+/// Acquires and releases the lock `name`. Opens a new connection if `pool` has no idle one.
 async fn lock(address: &str, pool: &Mutex<Vec<RedisConnection>>, name: &str) -> Result<()> {
     let idle = pool.lock().pop();
     let mut connection = match idle {
@@ -208,14 +228,16 @@ async fn lock(address: &str, pool: &Mutex<Vec<RedisConnection>>, name: &str) -> 
         None => {
             let mut connection = RedisConnection::connect(address, None).await?;
             let replies = connection.ask(&[vec!["AUTH", BYSTANDER, "any"]]).await?;
-            ensure!(replies == [RedisAnswer::Ok], "the login was answered {replies:?}");
+            ensure!(replies == [RedisAnswer::Ok], "AUTH returned {replies:?}");
             connection
         }
     };
+
     for script in [ACQUIRE_SCRIPT, RELEASE_SCRIPT] {
         let replies = connection.ask(&[vec!["EVAL", script, "1", name, "holder"]]).await?;
-        ensure!(replies == [RedisAnswer::Int(1)], "the script answered {replies:?}");
+        ensure!(replies == [RedisAnswer::Int(1)], "the script returned {replies:?}");
     }
+
     pool.lock().push(connection);
     Ok(())
 }

@@ -20,7 +20,8 @@ use super::COSTLY;
 use super::api::{self, DEADLINE_MS};
 use super::request::{Commands, Protocol, Request};
 
-/// Larger JSON responses contain pages or values, and aren't searched for refusals.
+/// The size of the largest JSON response that is searched for refusals. Larger responses contain
+/// pages or values.
 const PARSED_BYTES_MAX: usize = 32 * 1024;
 
 /// The outcome of a request, ordered from best to worst. A request with several commands has the
@@ -41,8 +42,8 @@ impl Outcome {
         Self::Refused(format!("{} {limit}", code.trim_start_matches("CODE_")))
     }
 
-    /// Returns whether the tenant's rate limit refused the request, which depends on the machine's
-    /// speed.
+    /// Returns whether the tenant's rate limit refused the request. Whether a run reaches that
+    /// limit depends on the machine's speed.
     pub fn is_rate_limited(&self) -> bool {
         let Self::Refused(reason) = self else { return false };
         reason.contains("too many costly") || reason.starts_with("TRYAGAIN")
@@ -76,7 +77,7 @@ impl Outcome {
     }
 }
 
-/// A caller of one node. It opens a socket for a protocol when it first needs one.
+/// A client of one node. It opens one socket per protocol, on first use.
 pub struct Connection {
     address: String,
     database: usize,
@@ -118,8 +119,8 @@ impl Connection {
         Ok(socket)
     }
 
-    /// Sends commands and reads their replies. With `disconnect_after`, disconnects without
-    /// reading.
+    /// Sends Redis commands and reads `reply_count` replies. If `disconnect_after` is set, reads
+    /// nothing and disconnects after that delay.
     async fn redis(
         &mut self,
         bytes: &[u8],
@@ -129,6 +130,7 @@ impl Connection {
         let mut socket = match self.redis.take() {
             Some(socket) => socket,
             None => {
+                // A new connection sends AUTH and SELECT first, and reads their two replies.
                 let mut socket = self.open().await?;
                 let select = Commands::line(format!("SELECT {}", self.database));
                 let login = Commands::new(["AUTH", COSTLY, "any"]).then(&select).request();
@@ -142,10 +144,12 @@ impl Connection {
                 }
             }
         };
+
         let (reader, writer) = socket.split();
         if let Some(after) = disconnect_after {
             return exchange(writer, bytes, sleep(after).map(|()| Ok(Outcome::Answered))).await;
         }
+
         let reader = ResponseReader::new(reader, &mut self.buffer, self.response_timeout);
         let outcome = exchange(writer, bytes, reader.redis(reply_count)).await?;
         self.redis = Some(socket);
@@ -157,18 +161,24 @@ impl Connection {
             Some(socket) => socket,
             None => self.open().await?,
         };
+
         let (reader, writer) = socket.split();
         let reader = ResponseReader::new(reader, &mut self.buffer, self.response_timeout);
         let (status, is_reusable) = exchange(writer, bytes, reader.http()).await?;
         self.http = is_reusable.then_some(socket);
+
+        // The JSON API reports refusals with a success status, so its small responses are parsed.
         if status < 400 && !(is_api && self.buffer.len() <= PARSED_BYTES_MAX) {
             return Ok(Outcome::Answered);
         }
+
         let body: Value = serde_json::from_slice(&self.buffer)
             .with_context(|| format!("status {status} came without JSON"))?;
+        // The JSON API and the OAuth endpoints use different field names for errors.
         let text = |names: [&str; 2]| names.iter().find_map(|name| body[name].as_str());
         let reason = text(["reason", "error"]).unwrap_or_default();
         let message = text(["detail", "error_description"]).unwrap_or_default();
+
         Ok(match status {
             ..400 => api::json_outcome(&body),
             429 => Outcome::Refused(format!("{reason} {message}")),
@@ -189,17 +199,20 @@ impl Connection {
                 timeout(self.response_timeout, endpoint.connect()).await??
             }
         };
+
         let mut grpc = tonic::client::Grpc::new(self.grpc.insert(channel).clone())
             .max_decoding_message_size(usize::MAX);
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name()).parse()?;
-        // Streams are never closed, so the nodes accumulate idle streams that once carried large
-        // messages.
+
+        // Never close a request stream. The nodes then accumulate idle streams, which must not
+        // retain the memory of their large messages.
         let is_streaming = method.is_client_streaming();
         let rest = stream::pending().take(usize::from(is_streaming));
         let mut request = tonic::Request::new(stream::iter([message]).chain(rest));
         if !is_streaming {
             request.set_timeout(Duration::from_millis(DEADLINE_MS));
         }
+
         let call = async {
             grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
             let mut responses = grpc.streaming(request, path, BytesCodec).await?.into_inner();
@@ -214,10 +227,12 @@ impl Connection {
             }
             Ok(if is_streaming { Outcome::Lost("the stream ended early".into()) } else { outcome })
         };
+
         let outcome =
-            timeout(self.response_timeout, call).await.context("the node stayed silent")?;
+            timeout(self.response_timeout, call).await.context("the node did not respond")?;
         Ok(outcome.unwrap_or_else(|status: Status| match status.code() {
-            // The channel gives up at the deadline, too.
+            // The client's channel enforces the deadline, too, and may time out before the node
+            // does.
             tonic::Code::Cancelled if status.message() == "Timeout expired" => Outcome::Late,
             // The node's gRPC library refuses a message that is too large, without Jeton's details.
             tonic::Code::OutOfRange => Outcome::from_reason("OUT_OF_RANGE", status.message()),
@@ -256,7 +271,7 @@ impl<'a, S: AsyncRead + Unpin> ResponseReader<'a, S> {
     async fn read_more(&mut self) -> Result<()> {
         self.buffer.reserve(256 * 1024);
         match timeout(self.response_timeout, self.socket.read_buf(self.buffer)).await {
-            Err(_) => bail!("the node stayed silent"),
+            Err(_) => bail!("the node did not respond"),
             Ok(Ok(0) | Err(_)) => bail!("the node closed the connection"),
             Ok(Ok(_)) => Ok(()),
         }
@@ -268,11 +283,14 @@ impl<'a, S: AsyncRead + Unpin> ResponseReader<'a, S> {
         let mut outcome = Outcome::Answered;
         let mut offset = 0;
         while remaining > 0 || offset > self.buffer.len() {
+            // Find the end of the line that begins at `offset`.
             let bytes = self.buffer.as_slice();
             let mut end = offset;
             while end < bytes.len() && bytes[end] != b'\n' {
                 end += 1;
             }
+
+            // If the line is incomplete, discard the parsed bytes and read more.
             if end >= bytes.len() {
                 let consumed = offset.min(bytes.len());
                 self.buffer.drain(..consumed);
@@ -280,12 +298,15 @@ impl<'a, S: AsyncRead + Unpin> ResponseReader<'a, S> {
                 self.read_more().await?;
                 continue;
             }
+
             let first = bytes[offset];
             let start = offset + 1;
             (remaining, offset) = (remaining - 1, end + 1);
             let length = || str::from_utf8(&bytes[start..end - 1]).ok()?.parse::<usize>().ok();
             match first {
+                // Each element of an array is one more reply to skip.
                 b'*' => remaining += length().unwrap_or(0),
+                // Skip the content of a bulk string and its CRLF.
                 b'$' => offset += length().map_or(0, |length| length + 2),
                 b'-' if outcome == Outcome::Answered => {
                     outcome = Outcome::from_redis_error(&bytes[start..end - 1]);
@@ -320,19 +341,25 @@ impl<'a, S: AsyncRead + Unpin> ResponseReader<'a, S> {
     /// the socket is reusable. An event stream is read up to the end of its snapshot.
     async fn http(mut self) -> Result<(u16, bool)> {
         let head = self.read_until(b"\r\n\r\n").await?;
+        // The status code follows "HTTP/1.1 ".
         let status = head.get(9..12).context("this is not HTTP")?.parse()?;
+
         if !head.contains("transfer-encoding: chunked") {
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
             self.read_at_least(length.unwrap_or("0").parse()?).await?;
             return Ok((status, status < 400 && !head.contains("connection: close")));
         }
+
+        // Each chunk consists of its length in hex, CRLF, its data and another CRLF.
         let mut body = Vec::new();
         let is_event_stream = head.contains("text/event-stream");
         loop {
             let length = usize::from_str_radix(&self.read_until(b"\r\n").await?, 16)?;
             self.read_at_least(length + 2).await?;
             let chunk = &self.buffer[..length];
-            // The event that ends a snapshot is short, and nothing but short events follows it.
+
+            // Search only the end of the chunk for the event that completes a snapshot. That event
+            // is short, and so are all events after it.
             let tail = &chunk[length.saturating_sub(512)..];
             let ends = ["event: complete", "event: fresh", "event: end"];
             if length == 0
@@ -342,6 +369,7 @@ impl<'a, S: AsyncRead + Unpin> ResponseReader<'a, S> {
                 *self.buffer = body;
                 return Ok((status, status < 400 && !is_event_stream));
             }
+
             if !is_event_stream {
                 body.extend_from_slice(chunk);
             }

@@ -15,6 +15,7 @@ static TEXT_POOL: LazyLock<String> =
 /// The source of all random choices in a phase.
 pub struct InputRng {
     rng: RefCell<SmallRng>,
+    /// Whether this is the short run of the ordinary tests, which uses fewer and smaller inputs.
     pub is_slice: bool,
 }
 
@@ -41,15 +42,16 @@ impl InputRng {
         if self.below(3) == 0 { limit - self.below(limit / 4 + 1) } else { limit }
     }
 
-    /// Returns `limit + 1`, `limit`, and decreasing sizes down to 1. A slice gets only 1 and
-    /// `limit`.
+    /// Returns request sizes to try: `limit + 1`, `limit`, and decreasing sizes down to 1. In a
+    /// short run (a slice), returns only 1 and `limit`.
     ///
-    /// A node refuses requests over its budget, so the most expensive request is the largest that
-    /// it accepts. One of these sizes is at least a third of that request's size.
+    /// The most expensive request is the largest one that fits a node's budget, but its size is
+    /// unknown. Each size is at least a third of the previous size, so one of them comes close.
     pub fn sizes_up_to(&self, limit: usize) -> Vec<usize> {
         if self.is_slice {
             return vec![1, limit];
         }
+
         let mut numbers = vec![limit + 1];
         let mut number = limit;
         while number > 1 {
@@ -60,7 +62,8 @@ impl InputRng {
         numbers
     }
 
-    /// Scales `count` down in a slice, which has no time to store that much data.
+    /// Returns `count` in the soak test, and a fiftieth of it in a short run (a slice), which has
+    /// no time to store much data.
     pub fn scaled(&self, count: usize) -> usize {
         if self.is_slice { count.div_ceil(50) } else { count }
     }
@@ -72,6 +75,7 @@ impl InputRng {
 
     /// Returns `bytes` random bytes, base64-encoded for JSON.
     pub fn base64(&self, bytes: usize) -> String {
+        // Any four alphanumeric characters encode three bytes. The suffix adds the remainder.
         [self.text(bytes / 3 * 4), ["", "AA==", "AAA="][bytes % 3]].concat()
     }
 }

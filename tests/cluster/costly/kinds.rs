@@ -1,5 +1,5 @@
-//! The kinds of expensive requests. Each is a function that stores what it needs, and returns the
-//! requests to repeat. Its comment says where the cost lies.
+//! The kinds of expensive requests. Each kind is a function that stores its test data, and returns
+//! the requests to repeat. The function's comment explains why they are expensive.
 
 mod keys;
 mod operations;
@@ -50,6 +50,7 @@ pub fn matching_prefixes(prefixes: &str) -> Result<Vec<Kind>> {
         let is_known = names.iter().any(|name| name.starts_with(prefix));
         ensure!(is_known, "no kind begins with {prefix}: choose among {}", names.join(", "));
     }
+
     let is_selected =
         |kind: &&Kind| prefixes.split(',').any(|prefix| kind.name.starts_with(prefix));
     Ok(ALL.iter().filter(is_selected).copied().collect())

@@ -33,7 +33,10 @@ impl Nodes {
         let binary = options.binary.canonicalize();
         let binary = binary.with_context(|| format!("can't find {}", options.binary.display()))?;
         std::os::unix::fs::symlink(binary, files.path().join("jeton"))?;
-        // RLIMIT_DATA needs no privileges. It must be set before the allocator reserves memory.
+
+        // Cap the memory with RLIMIT_DATA, which needs no privileges. The limit must be set before
+        // the allocator reserves memory, so a wrapper script sets it. The script then strips
+        // `-capped` from its own path to find the binary.
         let capped = files.path().join("jeton-capped");
         let limits = format!("ulimit -c 0 && ulimit -d {}", cap / 1_024);
         std::fs::write(&capped, format!("#!/bin/sh\n{limits} && exec \"${{0%-*}}\" \"$@\"\n"))?;
@@ -44,6 +47,7 @@ impl Nodes {
         let flags = flags.into_iter().map(Into::into).collect();
         let mut cluster = Cluster::start(ClusterSpec { flags, ..spec(capped, NODES) })?;
         cluster.wait_ready(STARTUP_TIMEOUT).await?;
+
         for tenant in [COSTLY, BYSTANDER] {
             cluster
                 .client(0)?
@@ -51,6 +55,7 @@ impl Nodes {
                 .create_tenant(tenant, SettingsChange::new(), STARTUP_TIMEOUT)
                 .await?;
         }
+
         let nodes = Self { cluster, _files: files };
         let has_risen = |all: &[ClusterStatus]| {
             let members = all.iter().flat_map(|status| &status.members);
@@ -72,7 +77,7 @@ impl Nodes {
             let statuses = (0..NODES).map(|node| self.cluster.status(node));
             match futures::future::try_join_all(statuses).await {
                 Ok(statuses) if condition(&statuses) => return Ok(statuses),
-                Ok(_) if Instant::now() > deadline => bail!("not within {timeout:?}"),
+                Ok(_) if Instant::now() > deadline => bail!("timed out after {timeout:?}"),
                 Err(error) if Instant::now() > deadline => return Err(error),
                 _ => sleep(POLL_INTERVAL).await,
             }
@@ -82,15 +87,19 @@ impl Nodes {
     /// Waits until all nodes have applied every committed write. Returns the position and the term.
     pub async fn wait_for_catch_up(&self, timeout: Duration) -> Result<(Position, u64)> {
         let tenant = self.cluster.client(0)?.tenant(BYSTANDER)?;
+        // Commit a harmless write to learn a position that follows all earlier writes.
         let position = tenant.revoke_where(Cut::of_subject("nobody"), timeout).await?;
         let statuses =
             self.wait(timeout, |all| all.iter().all(|status| status.position >= position)).await;
         Ok((position, statuses.context("a node doesn't catch up")?[0].term))
     }
 
-    /// Checks that all nodes have the same state after everything that was committed.
+    /// Checks that all nodes have the same state digest once they have applied all committed
+    /// writes.
     pub async fn compare_digests(&self, timeout: Duration) -> Result<()> {
         let (after, _) = self.wait_for_catch_up(timeout).await?;
+
+        // Find a recent position for which every node has reported a digest.
         let common = |all: &[ClusterStatus]| {
             let mut digests: BTreeMap<_, Vec<_>> = BTreeMap::new();
             for (position, digest) in all.iter().flat_map(|status| &status.digests) {
@@ -98,6 +107,7 @@ impl Nodes {
             }
             digests.into_iter().find(|(position, all)| *position >= after && all.len() == NODES)
         };
+
         let statuses = self.wait(timeout, |all| common(all).is_some()).await;
         let (position, digests) = common(&statuses.context("no common digest")?).context("none")?;
         ensure!(
@@ -107,13 +117,14 @@ impl Nodes {
         Ok(())
     }
 
-    /// Kills all nodes, and starts them again under the same cap.
+    /// Kills all nodes, and restarts them with the same memory cap.
     pub async fn restart(&mut self, timeout: Duration) -> Result<()> {
         for node in 0..NODES {
             if self.cluster.process(node).is_running() {
                 self.cluster.kill(node).await?;
             }
         }
+
         (0..NODES).try_for_each(|node| self.cluster.restart(node))?;
         self.cluster.wait_ready(timeout).await
     }
@@ -128,19 +139,22 @@ impl Nodes {
                 let is_cause =
                     |line: &&str| ["alloc", "panic"].iter().any(|keyword| line.contains(keyword));
                 let cause = log.lines().find(is_cause).or(log.lines().last()).unwrap_or_default();
-                exited.push(format!("{} ended: {cause}", self.cluster.name(node)));
+                exited.push(format!("{} exited: {cause}", self.cluster.name(node)));
             }
         }
         exited
     }
 
-    /// Raises `peaks` to the most memory that each node has used since the last call, in bytes.
+    /// Updates `peaks`, the peak memory of each node in bytes, and resets the kernel's measurement
+    /// for the next call.
     pub fn update_memory_peaks(&mut self, peaks: &mut [u64]) {
         for (peak, memory) in peaks.iter_mut().zip(self.cluster.memory()) {
             *peak = memory.map_or(0, |memory| memory.peak_bytes).max(*peak);
         }
+
         for pid in (0..NODES).filter_map(|node| self.cluster.process(node).pid()) {
-            // See proc_pid_clear_refs(5). If this fails, later phases report the earlier peak.
+            // Writing 5 resets the peak resident set size: see proc_pid_clear_refs(5). If the write
+            // fails, later phases report the earlier peak.
             let _ = std::fs::write(format!("/proc/{pid}/clear_refs"), "5");
         }
     }

@@ -1,4 +1,5 @@
-//! One phase: its kinds store what they need, then all connections repeat their requests.
+//! Runs one phase of the test. Each kind of request first stores its test data, and then all
+//! connections repeat the requests.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -21,11 +22,11 @@ use super::request::{Commands, Request};
 /// CPU whenever they refuse quickly.
 const REFUSAL_BACKOFF: Duration = Duration::from_millis(5);
 
-/// The requests that a kind's connections repeat.
+/// The requests of one kind, which the connections send repeatedly during a phase.
 pub struct Flood {
     pub requests: Vec<Request>,
-    /// The phase ends after this many operations. This bounds the disk space of kinds whose
-    /// operations leave something behind.
+    /// The phase ends after this many operations. The limit bounds the disk usage of operations
+    /// that store new data each time.
     pub operations_max: usize,
 }
 
@@ -44,7 +45,8 @@ pub struct Target<'a> {
     pub fixtures: RefCell<BTreeSet<&'static str>>,
 }
 
-/// The context of one kind in one phase. Its keys and its subject's data are deleted afterwards.
+/// The context in which one kind of request is set up and sent. It has its own Redis database and
+/// subject, whose data is deleted after the phase.
 pub struct Setup<'a> {
     target: &'a Target<'a>,
     kind: Kind,
@@ -55,12 +57,14 @@ pub struct Setup<'a> {
 }
 
 impl<'a> Setup<'a> {
-    /// Creates the context for the kind at `index` in a mix.
+    /// Creates the context for `kind`. `index` is its index among the kinds of the phase, and
+    /// selects its Redis database.
     pub fn new(target: &'a Target<'a>, kind: Kind, index: usize, rng: InputRng) -> Self {
         let subject = rng.text(jeton_core::limits::ID_BYTES_MAX).to_owned();
         Self { target, kind, database: index, subject, uses_subject: Cell::new(false), rng }
     }
 
+    /// Returns this context's subject, and records that the cleanup must erase it.
     pub fn subject(&self) -> &str {
         self.uses_subject.set(true);
         &self.subject
@@ -80,11 +84,12 @@ impl<'a> Setup<'a> {
         )
     }
 
-    /// Sends requests sequentially, and skips the rest after the timeout. Returns the connection,
-    /// which holds the last response.
+    /// Sends setup requests one at a time. Once the response timeout has passed, skips the
+    /// remaining requests. Returns the connection, whose buffer holds the last response.
     pub async fn store(&self, requests: impl IntoIterator<Item = Request>) -> Result<Connection> {
         let mut connection = self.connection(self.database);
         let deadline = Instant::now() + self.target.options.response_timeout;
+
         for request in requests {
             let outcome = loop {
                 if Instant::now() > deadline {
@@ -96,6 +101,7 @@ impl<'a> Setup<'a> {
                     outcome => break outcome,
                 }
             };
+
             match outcome {
                 Outcome::Answered => {}
                 Outcome::Lost(reason) => bail!("{reason}"),
@@ -141,18 +147,22 @@ impl<'a> Setup<'a> {
         Ok(requests)
     }
 
-    /// Sends the requests on this many connections, in an order that the seed chooses.
+    /// Sends the requests of `flood` repeatedly on `connections` connections, in a seeded random
+    /// order.
     async fn flood(&self, mut flood: Flood, connections: usize) {
-        // In a slice, the smallest request goes first, so that it isn't queued behind others.
+        // A short run keeps the original order, so that the smallest request isn't queued behind
+        // larger ones.
         if !self.rng.is_slice {
             self.rng.shuffle(&mut flood.requests);
         }
+
         let options = self.target.options;
         let first = self.rng.below(self.target.addresses.len());
         let deadline = Instant::now() + options.phase_duration;
         let requests = &flood.requests;
         let sent = &Cell::new(0);
         let operations = &Cell::new(0);
+
         let should_continue = move || {
             if options.is_slice() {
                 sent.get() < requests.len()
@@ -160,13 +170,16 @@ impl<'a> Setup<'a> {
                 Instant::now() < deadline && operations.get() < flood.operations_max
             }
         };
+
         let callers = (first..first + connections).map(|number| async move {
             let mut connection = self.connection(number);
             while should_continue() {
                 let request = &requests[sent.replace(sent.get() + 1) % requests.len()];
                 operations.set(operations.get() + request.operations);
+
                 let started_at = Instant::now();
-                // Responses to a long pipeline can trickle in for minutes.
+                // Limit the total time, because the responses to a long pipeline can trickle in for
+                // minutes.
                 let sending =
                     timeout_at(deadline + options.response_timeout * 2, connection.send(request));
                 let outcome = sending.await.unwrap_or(Outcome::Late);
@@ -175,6 +188,7 @@ impl<'a> Setup<'a> {
                     &outcome,
                     started_at.elapsed(),
                 );
+
                 match outcome {
                     Outcome::Answered => {}
                     Outcome::Refused(_) | Outcome::Late => sleep(REFUSAL_BACKOFF).await,
@@ -190,12 +204,14 @@ impl<'a> Setup<'a> {
         if self.kind.has_keys() {
             self.run(Commands::line("FLUSHDB")).await?;
         }
+
         let deadline = Instant::now() + self.target.options.response_timeout * 3;
         let mut page = json!("");
         while self.uses_subject.get() {
             ensure!(Instant::now() < deadline, "the erasure of a subject doesn't end");
             let fields = json!({"subject": self.subject, "pageToken": page});
             match self.call("EraseSubject", fields).await?["nextPageToken"].take() {
+                // A response without a page token is an error, so back off and retry.
                 Value::Null => sleep(REFUSAL_BACKOFF * 20).await,
                 next if next == "" => break,
                 next => page = next,
@@ -205,7 +221,7 @@ impl<'a> Setup<'a> {
     }
 }
 
-/// Runs the kinds of a phase at once. They share the connections.
+/// Sets up and runs the kinds of a phase concurrently, dividing the connections among them.
 pub async fn run(setups: &[Setup<'_>]) -> Result<()> {
     let floods = try_join_all(setups.iter().map(|setup| (setup.kind.build)(setup))).await?;
     let floods = setups.iter().zip(floods).map(|(setup, flood)| {

@@ -12,7 +12,7 @@ use super::connection::Outcome;
 
 /// The limit for the p99 latency of the bystander's revocations.
 const P99_MAX: Duration = Duration::from_millis(250);
-/// Reasons are cut to this many characters.
+/// The number of characters to which the report truncates the reason for a refusal or failure.
 const REASON_CHARS_MAX: usize = 110;
 
 /// The measurements of a phase, or of the cleanup after it.
@@ -95,7 +95,8 @@ pub struct Report {
     caller_cpu: Duration,
     elapsed: Duration,
     kinds: BTreeMap<&'static str, OutcomeCounts>,
-    /// Revocations and locks, by the name of the period in which they were due.
+    /// The bystander's latencies as `[revocations, locks]`, by the name of the period in which the
+    /// calls were scheduled.
     bystander: BTreeMap<String, [Latencies; 2]>,
     overall: [Latencies; 2],
     faults: Vec<String>,
@@ -106,6 +107,7 @@ impl Report {
         let counts = self.kinds.entry(kind).or_default();
         counts.sent += 1;
         counts.slowest = counts.slowest.max(elapsed);
+
         match outcome {
             Outcome::Answered => counts.answered += 1,
             Outcome::Late => counts.late += 1,
@@ -146,7 +148,7 @@ impl Report {
         Self { elapsed, caller_cpu, ..self }
     }
 
-    /// Returns the violations that a slow machine can't explain.
+    /// Returns the violations that fail a run on any machine, however slow it is.
     pub fn faults(&self) -> Vec<String> {
         let mut faults = self.faults.clone();
         for (kind, counts) in &self.kinds {
@@ -155,12 +157,13 @@ impl Report {
                 lost.map(|(reason, count)| format!("{kind}: {count} unanswered: {reason}")),
             );
         }
+
         faults.extend(self.failed_calls(0, "revocations"));
         faults
     }
 
-    /// Returns the failed lock calls. A slow machine can cause them, because the nodes set the
-    /// deadline of Redis commands.
+    /// Returns a message for each period in which the bystander's lock calls failed. They can time
+    /// out on a slow machine, because a caller can't extend the deadline of a Redis command.
     pub fn failed_locks(&self) -> Vec<String> {
         self.failed_calls(1, "locks")
     }
@@ -217,6 +220,7 @@ impl Display for Report {
                 [&counts.refused, &counts.lost].map(|reasons| reasons.values().sum::<usize>());
             let slowest = counts.slowest.as_millis();
             writeln!(out, "{kind:24}{sent:9}{answered:9}{refused:9}{late:9}{lost:9}{slowest:12}")?;
+
             let reasons = [
                 ("", &counts.refused),
                 ("lost: ", &counts.lost),
@@ -228,6 +232,7 @@ impl Display for Report {
                     .try_for_each(|(reason, n)| writeln!(out, "{n:10} {label}{reason}"))?;
             }
         }
+
         let columns = "  calls failed    p50    p99    max";
         writeln!(out, "\n{:36}{:36}Nodes", "The other tenant's revocations, ms", "Its locks, ms")?;
         writeln!(out, "{columns} {columns}  peak MB  during")?;
@@ -238,9 +243,11 @@ impl Display for Report {
             let name = name.unwrap_or("the whole run");
             writeln!(out, "{revocations} {locks}{:9}  {name}", peak / 1_000_000)?;
         }
+
         let memory = megabytes(&self.highest(None, |period| &period.peak_bytes));
         let disk = megabytes(&self.highest(None, |period| &period.disk_bytes));
         writeln!(out, "\nThe nodes used up to {memory} MB of memory, and {disk} MB of disk.")?;
+
         let nodes = self.periods.iter().map(|period| period.cpu).sum();
         let [elapsed, nodes, callers] =
             [self.elapsed, nodes, self.caller_cpu].map(|duration| duration.as_secs());
@@ -286,13 +293,17 @@ fn high_revocation_p99_fails_the_run_and_names_the_phase() {
                 term: None,
             });
         }
+
+        // One revocation is due each second, so the last, slow ones fall into the second period.
         let revocations = (0..100).map(|second| {
             let elapsed = if second >= 100 - slow { P99_MAX } else { P99_MAX / 2 };
             Sample { due: started_at + Duration::from_secs(second), latency: elapsed, error: None }
         });
+
         report.record_bystander(Samples { revocations: revocations.collect(), locks: Vec::new() });
         report.slow_revocations()
     };
+
     assert_eq!(verdict(1), None);
     let named = "revocations have a p99 of 250 ms, and were slow during second";
     assert_eq!(verdict(2).as_deref(), Some(named));

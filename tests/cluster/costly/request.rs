@@ -1,4 +1,4 @@
-//! Requests that are encoded once and sent many times, which leaves the CPU to the nodes.
+//! Requests that are encoded once and sent many times, so that the load generator uses little CPU.
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -54,12 +54,13 @@ impl Template {
         if self.placeholders.is_empty() {
             return self.bytes.clone();
         }
+
         let mut bytes = self.bytes.to_vec();
         for offset in &self.placeholders {
             // Multiplying by an odd constant scatters the values across the nodes' indexes without
             // collisions.
             let value = COUNTER.fetch_add(1, Relaxed).wrapping_mul(0x9e37_79b9_7f4b) % (1 << 48);
-            write!(&mut bytes[*offset..], "{value:012x}").expect("a hole has 12 bytes");
+            write!(&mut bytes[*offset..], "{value:012x}").expect("12 digits fit a placeholder");
         }
         bytes.into()
     }
@@ -114,9 +115,10 @@ impl Commands {
         let mut size = 0;
         for arg in args {
             let arg = arg.as_ref();
-            write!(bytes, "${}\r\n{arg}\r\n", arg.len()).expect("a vector has room");
+            write!(bytes, "${}\r\n{arg}\r\n", arg.len()).expect("writing to a Vec can't fail");
             (count, size) = (count + 1, size + arg.len() + 8);
         }
+
         Self { bytes: [format!("*{count}\r\n").into_bytes(), bytes].concat(), count: 1, size }
     }
 
@@ -131,13 +133,13 @@ impl Commands {
         let mut all = self.times(count);
         for (number, bytes) in all.bytes.chunks_mut(self.bytes.len()).enumerate() {
             for offset in &offsets {
-                write!(&mut bytes[*offset..], "{number:05}").expect("there are five places");
+                write!(&mut bytes[*offset..], "{number:05}").expect("the counter fits `#####`");
             }
         }
         all
     }
 
-    /// Replaces each `%%` by these two letters.
+    /// Replaces each `%%` in the commands with the first two characters of `letters`.
     pub fn with_key_prefix(&self, letters: &str) -> Self {
         let bytes = String::from_utf8_lossy(&self.bytes).replace("%%", &letters[..2]).into_bytes();
         Self { bytes, ..*self }
@@ -154,7 +156,8 @@ impl Commands {
         self
     }
 
-    /// Returns how many times the commands fit into a transaction, beside one short command.
+    /// Returns how many repetitions of the commands fit into a transaction that also contains one
+    /// short command.
     pub fn times_max(&self) -> usize {
         ((TRANSACTION_COMMANDS_MAX - 1) / self.count).min((TRANSACTION_BYTES_MAX - 32) / self.size)
     }
@@ -168,6 +171,7 @@ impl Commands {
         Request { protocol: Protocol::Redis, template, operations: self.count }
     }
 
+    /// Builds a request whose client reads no replies, and disconnects after `disconnect_after`.
     pub fn unread(self, disconnect_after: Duration) -> Request {
         Request { protocol: Protocol::RedisUnread(disconnect_after), ..self.request() }
     }

@@ -1,4 +1,5 @@
-//! A whole run: phases in an order that the seed chooses, and the checks afterwards.
+//! Runs all phases in a seeded random order, and then checks that the nodes restart with equal
+//! states.
 //!
 //! If a phase crashes or hangs a node, the run continues with new nodes, so that one run finds
 //! every harmful kind.
@@ -19,7 +20,8 @@ use super::nodes::{NODES, Nodes};
 use super::phase::{self, Setup, Target};
 use super::report::{Period, Report};
 
-/// The number of kinds in a mix. Each runs in its own phase first, then they all run together.
+/// The number of request kinds in a mixed phase. Each kind first runs in a phase of its own, and
+/// then the group runs together.
 const KINDS_PER_MIX: usize = 4;
 /// The name of the period in which a phase's data is deleted.
 const CLEANUP_PERIOD_NAME: &str = "(cleaning up)";
@@ -29,6 +31,7 @@ struct Schedule<'a> {
     options: &'a Options,
     rng: InputRng,
     deadline: Instant,
+    /// The remaining phases of the current round. A round covers every kind.
     round: VecDeque<Vec<Kind>>,
     rounds: usize,
 }
@@ -46,6 +49,7 @@ impl Schedule<'_> {
             }
             self.rounds += 1;
         }
+
         !self.round.is_empty() && (is_once || Instant::now() < self.deadline)
     }
 
@@ -61,12 +65,15 @@ pub async fn run(options: &Options) -> Result<Report> {
     let round = VecDeque::new();
     let mut schedule = Schedule { options, rng, deadline, round, rounds: 0 };
     let report = RefCell::new(Report::default());
+
+    // Each iteration starts a new cluster, and uses it until a phase fails or the run ends.
     while schedule.has_next() {
         let faults = report.borrow().faults().len();
         let mut nodes = Nodes::start(options).await?;
         let addresses = nodes.cluster.endpoints();
         let bystander = Bystander::start(addresses.clone(), options).await?;
         let target = Target { options, addresses, report: &report, fixtures: RefCell::default() };
+
         let mut last_phase = String::new();
         let mut is_healthy = true;
         while let Some(kinds) = schedule.next() {
@@ -78,14 +85,17 @@ pub async fn run(options: &Options) -> Result<Report> {
                 break;
             }
         }
+
         let samples = bystander.stop()?;
         report.borrow_mut().record_bystander(samples);
+
         match check_restart(&mut nodes, is_healthy, options.response_timeout).await {
             Ok(()) => report.borrow_mut().restarts += 1,
             Err(error) => {
                 report.borrow_mut().record_fault(format!("after {last_phase}: {error:#}"))
             }
         }
+
         if report.borrow().faults().len() > faults {
             println!("The nodes' logs stay in {}.", nodes.keep_logs()?);
         }
@@ -104,12 +114,13 @@ async fn phase(
     let setups: Vec<_> =
         setups.map(|(index, kind)| Setup::new(target, *kind, index, rng.split())).collect();
     observe(nodes, target, name, phase::run(&setups)).await?;
+
     let clean = async { try_join_all(setups.iter().map(Setup::clean)).await.map(drop) };
     observe(nodes, target, CLEANUP_PERIOD_NAME, clean).await.context("while cleaning up")
 }
 
-/// Runs and measures `work`, then waits until the nodes have caught up, so that it doesn't affect
-/// the next kind. Fails if a node exits or hangs.
+/// Runs `work` and records its time, memory and disk usage. Then waits until the nodes have caught
+/// up, so that no backlog affects the next phase. Fails if a node exits or hangs.
 async fn observe(
     nodes: &mut Nodes,
     target: &Target<'_>,
@@ -120,6 +131,7 @@ async fn observe(
     let response_timeout = target.options.response_timeout;
     let cpu_before = nodes.cluster.cpu_time();
     let mut peak_bytes = [0; NODES];
+
     let node_exit = async {
         while nodes.exited().is_empty() {
             nodes.update_memory_peaks(&mut peak_bytes);
@@ -130,6 +142,8 @@ async fn observe(
         work_result = work => Some(work_result),
         () = node_exit => None,
     };
+
+    // If a node has exited, it will never catch up, so wait only briefly.
     let settled = nodes
         .wait_for_catch_up(if work_result.is_some() {
             response_timeout
@@ -137,6 +151,7 @@ async fn observe(
             response_timeout / 10
         })
         .await;
+
     nodes.update_memory_peaks(&mut peak_bytes);
     let period = Period {
         name: name.into(),
@@ -150,6 +165,7 @@ async fn observe(
     if name != CLEANUP_PERIOD_NAME {
         println!("{period}");
     }
+
     let mut report = target.report.borrow_mut();
     report.periods.push(period);
     if let Some(Err(error)) = work_result {
@@ -157,6 +173,7 @@ async fn observe(
             "{name}: a request that prepares or cleans up failed: {error:#}"
         ));
     }
+
     match &nodes.exited()[..] {
         [] => settled.map(drop).context("the nodes are stuck"),
         ended => bail!("{}", ended.join("; ")),
@@ -174,10 +191,12 @@ async fn check_restart(
     if is_healthy {
         nodes.compare_digests(timeout).await?;
     }
+
     let started = match nodes.restart(timeout).await {
         Ok(()) => nodes.compare_digests(timeout).await,
         failed => failed,
     };
+
     match &nodes.exited()[..] {
         [] => started.context("the nodes don't start again"),
         ended => bail!("at the next start, {}", ended.join("; ")),

@@ -1,4 +1,5 @@
-//! Checks the test matrix for one event, and reports every mismatch.
+//! Checks every combination of access kind and end method after one event, and reports every result
+//! that differs from the manual.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use crate::world::CALL_TIMEOUT;
 /// The size of an injected clock jump.
 const CLOCK_JUMP: Duration = Duration::from_secs(2 * 3_600);
 
-/// A tenant with two users, in which one method ends the victim's access.
+/// Two users of one tenant: a victim whose access is ended by `method`, and a bystander who must
+/// keep their access.
 struct UserPair {
     method: EndMethod,
     victim: User,
@@ -39,9 +41,9 @@ pub async fn check_matrix(event: Event, initial_binary: PathBuf) -> Result<()> {
     Ok(())
 }
 
-/// Checks the matrix with local checks enabled. One member is unreachable, so every method must
-/// wait until that member can no longer serve local checks. Redis is exempt, because it is never
-/// served locally.
+/// Checks every end method with local checks enabled and one member unreachable. Each method must
+/// block until that member has stopped serving checks from its outdated state. Redis commands are
+/// exempt, because Redis reads are never served locally.
 pub async fn check_matrix_with_local_checks(binary: PathBuf) -> Result<()> {
     let node = Node::new(binary).await?;
     node.client().admin().enable_local_checks(&["token".into()], &[], CALL_TIMEOUT).await?;
@@ -50,6 +52,7 @@ pub async fn check_matrix_with_local_checks(binary: PathBuf) -> Result<()> {
     )
     .await?;
     node.add_unreachable_learner().await?;
+
     let cells = pairs.iter_mut().map(async |pair| {
         let method = pair.method;
         let started_at = Instant::now();
@@ -59,9 +62,11 @@ pub async fn check_matrix_with_local_checks(binary: PathBuf) -> Result<()> {
             has_waited || matches!(method, EndMethod::DeleteKey | EndMethod::Flush),
             "{method:?} doesn't wait"
         );
+
         pair.replace_bystander(&node).await?;
         pair.find_mismatches(&node, Event::LateWrite).await
     });
+
     let mismatches = try_join_all(cells).await?.concat();
     ensure!(mismatches.is_empty(), "{}", mismatches.join("\n"));
     Ok(())
@@ -76,6 +81,8 @@ async fn find_mismatches(node: &mut Node, event: Event) -> Result<Vec<String>> {
         .filter(|method| (event, **method) != (Event::Upgrade, EndMethod::LogOutAllUsers));
     let pairs = methods.map(|method| UserPair::log_in(node, *method, lifetime));
     let mut pairs = try_join_all(pairs).await?;
+
+    // Some events need a preparation before the access is ended.
     match event {
         Event::Restore | Event::RestoreWithoutCredentials | Event::RestoreTenant => {
             node.back_up("backup").await?;
@@ -83,8 +90,10 @@ async fn find_mismatches(node: &mut Node, event: Event) -> Result<Vec<String>> {
         Event::ClockWasWrong => advance_clock(node, CLOCK_JUMP).await?,
         _ => {}
     }
+
     try_join_all(pairs.iter_mut().map(|pair| pair.end(node))).await?;
     trigger_event(node, &pairs, event).await.with_context(|| format!("{event:?}"))?;
+
     let mismatches =
         try_join_all(pairs.iter().map(|pair| pair.find_mismatches(node, event))).await?;
     Ok(mismatches.concat())
@@ -98,6 +107,7 @@ impl UserPair {
         admin.create_tenant(tenant, settings, CALL_TIMEOUT).await?;
         let issuer = IssuerChange::new().url(&format!("https://id.example/{tenant}"));
         admin.set_issuer(tenant, &issuer.algorithm("ES256"), CALL_TIMEOUT).await?;
+
         let mut victim = User::log_in(node, tenant, "victim", "10.0.0.1", lifetime).await?;
         let bystander = User::log_in(node, tenant, "bystander", "10.0.0.2", LIFETIME).await?;
         if method == EndMethod::Expire {
@@ -112,7 +122,8 @@ impl UserPair {
         self.replace_bystander(node).await
     }
 
-    /// Logs in a new bystander if the method has logged out the first one, too.
+    /// Logs in a new bystander if the end method has logged out all users, including the previous
+    /// bystander.
     async fn replace_bystander(&mut self, node: &Node) -> Result<()> {
         if self.method.affects_all_users() {
             let tenant = &self.victim.tenant;
@@ -131,6 +142,8 @@ impl UserPair {
                 mismatches.push(format!("{method:?}: {label} {access_kind:?} {state}"));
             }
         };
+
+        // Check the victim's access.
         let mut ended = Vec::new();
         for access_kind in AccessKind::ALL.iter().copied() {
             let is_login = [AccessKind::RefreshToken, AccessKind::OpaqueToken, AccessKind::Session]
@@ -148,6 +161,8 @@ impl UserPair {
             );
             ended.extend(has_ended.then_some(access_kind));
         }
+
+        // A request that was in flight must not revive the ended access when it writes.
         for access_kind in ended.into_iter().filter(|_| event.has_late_writes()) {
             let works = self.victim.write_late(node, access_kind).await?;
             // Released binaries block writes to an ended Redis session only briefly.
@@ -157,7 +172,9 @@ impl UserPair {
                 || method.ends(access_kind) && access_kind.is_revived_by_late_write(method, event);
             compare("after a late write, the victim's", access_kind, works && !may_return, false);
         }
-        // A bystander who has logged in after the backup is not in it.
+
+        // Check the bystander's access, unless the bystander logged in after the restored backup
+        // was taken.
         for access_kind in
             AccessKind::ALL.iter().copied().filter(|_| !is_restored || !method.affects_all_users())
         {
@@ -183,7 +200,8 @@ impl UserPair {
         Ok(())
     }
 
-    /// Imports each user's opaque token again, and one that only the old store has known.
+    /// Imports two opaque tokens per user: the user's existing token, and a token that Jeton has
+    /// never seen. Checks which of the unseen tokens become active.
     async fn import(&self, node: &Node) -> Result<()> {
         let method = self.method;
         let store = self.victim.store(node)?;
@@ -192,15 +210,18 @@ impl UserPair {
         let now = node.time_in(Duration::ZERO).0;
         let before = now - 600_000;
         let after = now + 60_000;
-        // If the method affects all users, the bystander has logged in afterwards.
+
+        // If the method revoked all users, only a token that was issued later can be active.
         let issued_at = if method.affects_all_users() { after } else { before };
         self.bystander.import(node, &bystander_token, issued_at).await?;
+
         if method == EndMethod::RevokeToken {
             store.revoke_token(&victim_token, &*self.victim.name, CALL_TIMEOUT).await?;
         }
         let imported = self.victim.import(node, &victim_token, before).await;
         let is_suspended = matches!(method, EndMethod::SuspendSubject | EndMethod::SuspendClient);
         ensure!(imported.is_err() == is_suspended, "{method:?}: {imported:?}");
+
         let works =
             [is_active(&store, &victim_token).await?, is_active(&store, &bystander_token).await?];
         ensure!(works == [!method.ends_unknown_tokens(), true], "{method:?}: {works:?}");
@@ -212,6 +233,7 @@ impl UserPair {
         let tenant = &self.victim.tenant;
         let args = ["backup", "restore-tenant", path_str(&backup), tenant, "--replace"];
         let report = node.command(&args).await?;
+
         let access_kind = AccessKind::LastingRecord;
         let is_revived =
             self.method.ends(access_kind) && Event::RestoreTenant.revives(access_kind, self.method);
@@ -278,13 +300,14 @@ async fn trigger_event(node: &mut Node, pairs: &[UserPair], event: Event) -> Res
         Event::DaysPass => {
             advance_until_swept(node, DAY * 5, "family", 4 * pairs.len() as u64).await?
         }
-        // The two cutoffs without criteria stay for ever.
+        // The two cutoffs that cover a whole tenant are never swept, so wait for fewer than three.
         Event::YearsPass => advance_until_swept(node, DAY * 900, "cutoff", 3).await?,
     }
     Ok(())
 }
 
-/// Starts the node with a clock that is further ahead, and lets the store notice that.
+/// Restarts the node with its clock advanced by `offset`. Then commits a harmless write, which
+/// passes the new time to the state machine.
 async fn advance_clock(node: &mut Node, offset: Duration) -> Result<()> {
     node.clock_offset += offset;
     node.start().await?;
@@ -295,8 +318,10 @@ async fn advance_clock(node: &mut Node, offset: Duration) -> Result<()> {
 /// Advances the clock, and waits until the sweep has left fewer than `rows` rows of `kind`.
 async fn advance_until_swept(node: &mut Node, time: Duration, kind: &str, rows: u64) -> Result<()> {
     advance_clock(node, time).await?;
-    // The sweep is suspended for a while after a clock jump. A step doesn't count as a jump if it
-    // stays below a minute, including its restart. A slow restart suspends the sweep again.
+
+    // A clock jump suspends the sweep for `JUMP_DOUBT_PERIOD`. Skip that period in steps of less
+    // than a minute, including the restart, which don't count as jumps. A slow restart can suspend
+    // the sweep again, so allow three times the necessary steps.
     let step = Duration::from_secs(45);
     for _ in 0..3 * JUMP_DOUBT_PERIOD.0 / step.as_millis() as u64 {
         advance_clock(node, step).await?;
@@ -304,6 +329,8 @@ async fn advance_until_swept(node: &mut Node, time: Duration, kind: &str, rows: 
             break;
         }
     }
+
+    // The report of a backup contains the number of rows of each kind.
     let is_swept = async || {
         let kinds = node.back_up("count").await?["kinds"].take();
         std::fs::remove_file(node.file("count"))?;
@@ -319,19 +346,22 @@ fn contains_entry(list: &Value, member: &str, value: &str) -> bool {
 
 /// Checks that a restore's report lists everything that becomes valid again.
 fn check_restore_report(report: &Value, pairs: &[UserPair]) -> Result<()> {
-    let credentials = report["credentials"].as_array().context("a list of credentials")?;
+    let credentials = report["credentials"].as_array().context("no credentials are listed")?;
     for UserPair { method, victim, .. } in pairs {
         let identity = victim.identity();
         let tenant = &*victim.tenant;
         let with_kind = |kind: &str| {
             credentials.iter().filter(|credential| credential["kind"] == kind).collect::<Vec<_>>()
         };
+
         let has_key = with_kind("api_key").iter().any(|credential| credential["name"] == *identity);
         let belongs_to_victim = |credential: &&Value| {
             credential["name"] == *victim.name && credential["tenant"] == tenant
         };
         let has_secret = with_kind("client_secret").iter().any(belongs_to_victim);
+        // The key and the secret are listed unless they had expired before the backup.
         ensure!([has_key, has_secret] == [*method != EndMethod::Expire; 2], "{method:?}: {report}");
+
         ensure!(
             with_kind("stream").iter().filter(|credential| credential["tenant"] == tenant).count()
                 == 2,

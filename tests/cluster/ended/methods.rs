@@ -19,6 +19,7 @@ use crate::world::CALL_TIMEOUT;
 const SHORT_LIFETIME: Duration = Duration::from_secs(1);
 
 impl User {
+    /// Revokes, suspends, deletes or expires the user's access, as `method` specifies.
     pub async fn end(&mut self, node: &Node, method: EndMethod) -> Result<()> {
         let store = self.store(node)?;
         let admin = node.client().admin();
@@ -26,6 +27,7 @@ impl User {
         let tenant = &*self.tenant.clone();
         let revoke = async |cut| store.revoke_where(cut, CALL_TIMEOUT).await.map(drop);
         let suspend = async |target| store.suspend(target, None, CALL_TIMEOUT).await.map(drop);
+
         match method {
             EndMethod::RevokeToken => {
                 store.revoke_token(&self.token, name, CALL_TIMEOUT).await?;
@@ -68,7 +70,7 @@ impl User {
                 let request = format!("POST /t/{tenant}/oauth2/global-token-revocation");
                 let body = format!(r#"{{"sub_id":{{"format":"opaque","id":"{name}"}}}}"#);
                 let status = node.http(&request, node.key.reveal(), &body).await?;
-                ensure!(status == 204, "Global Token Revocation has answered {status}");
+                ensure!(status == 204, "Global Token Revocation returned {status}");
             }
             EndMethod::Erase => {
                 admin.erase_subject(tenant, name, CALL_TIMEOUT).await?;
@@ -93,10 +95,11 @@ impl User {
                 let (identity, client) = self.without_credentials(node).await?;
                 admin.set_identity(&identity, None, CALL_TIMEOUT).await?;
                 admin.set_oauth_client(&client, None, CALL_TIMEOUT).await?;
+
                 let streams = admin.streams(tenant, CALL_TIMEOUT).await?;
                 let user_stream = streams.iter().find(|stream| stream.owner == identity.name);
                 admin
-                    .remove_stream(tenant, &user_stream.context("a stream")?.id, CALL_TIMEOUT)
+                    .remove_stream(tenant, &user_stream.context("no stream")?.id, CALL_TIMEOUT)
                     .await?;
             }
             EndMethod::RemoveOwner => {
@@ -111,6 +114,7 @@ impl User {
                         .await?;
                 }
                 self.redis(node, &["EXPIRE", &self.redis_key(), "1"]).await?;
+
                 let records = self.records.iter().map(|record| record.access_kind);
                 self.wait_for_expiry(node, records.chain([AccessKind::RedisSession])).await?;
             }
@@ -118,7 +122,8 @@ impl User {
         Ok(())
     }
 
-    /// Refreshes both tokens, and presents the spent ones again.
+    /// Rotates the native and the opaque token, and then presents the spent tokens again, which
+    /// revokes both families.
     async fn reuse(&mut self, node: &Node) -> Result<()> {
         let store = self.store(node)?;
         let context = RotateContext::new(&*self.name);
@@ -126,23 +131,27 @@ impl User {
         let opaque = async |next| {
             store.rotate_opaque(&self.opaque, &next, context.clone(), CALL_TIMEOUT).await
         };
+
         let (Rotation::Rotated(new), OpaqueRotation::Rotated(new_opaque)) =
             (native().await?, opaque(opaque_token()?).await?)
         else {
             bail!("the tokens don't refresh");
         };
+
+        // The families have no grace, so the second rotation with the same token is a reuse.
         native().await?;
         opaque(opaque_token()?).await?;
         (self.token, self.opaque) = (new.token, new_opaque.token);
         Ok(())
     }
 
-    /// Replaces the logins and credentials whose expiry is fixed at creation with short-lived ones,
-    /// and waits until they expire.
+    /// Gives the user a short-lived session, tokens and credentials, and waits until they expire.
+    /// The existing ones can't be used, because their expiry is fixed at creation.
     pub async fn replace_with_expired(&mut self, node: &Node) -> Result<()> {
         let store = self.store(node)?;
         let admin = node.client().admin();
         let name = &*self.name;
+
         self.session = format!("{name}-short");
         store
             .create_session(
@@ -150,14 +159,17 @@ impl User {
                 CALL_TIMEOUT,
             )
             .await?;
+
         let new = NewFamily::new(name, name).lifetime(SHORT_LIFETIME);
         self.token = store.create_family(new.clone(), CALL_TIMEOUT).await?.token;
         self.opaque = store.create_opaque_family(new, &opaque_token()?, CALL_TIMEOUT).await?.token;
+
         let (identity, client) = self.without_credentials(node).await?;
         (self.key, self.secret) = (ApiKey::random(&OsEntropy)?, OauthSecret::random(&OsEntropy)?);
         let end = || Some(node.time_in(SHORT_LIFETIME));
         admin.set_identity(&identity, Some((&self.key, end())), CALL_TIMEOUT).await?;
         admin.set_oauth_client(&client, Some((self.secret.hash(), end())), CALL_TIMEOUT).await?;
+
         let logins = [AccessKind::Session, AccessKind::RefreshToken, AccessKind::OpaqueToken];
         self.wait_for_expiry(
             node,
@@ -183,11 +195,13 @@ impl User {
         let admin = node.client().admin();
         let mut identities = admin.identities(CALL_TIMEOUT).await?.into_iter();
         let mut identity =
-            identities.find(|identity| identity.name == self.identity()).context("an identity")?;
+            identities.find(|identity| identity.name == self.identity()).context("no identity")?;
+
         let mut clients = admin.oauth_clients(CALL_TIMEOUT).await?.into_iter();
         let belongs_to_user =
             |client: &OauthClient| client.tenant == self.tenant && client.id == self.name;
-        let mut client = clients.find(belongs_to_user).context("a client")?;
+        let mut client = clients.find(belongs_to_user).context("no OAuth client")?;
+
         identity.keys.clear();
         client.secrets.clear();
         Ok((identity, client))

@@ -39,7 +39,7 @@ pub struct Node {
 pub async fn wait_until(description: &str, done: impl AsyncFn() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     while !done().await? {
-        ensure!(Instant::now() < deadline, "waited in vain until {description}");
+        ensure!(Instant::now() < deadline, "timed out waiting until {description}");
         sleep(Duration::from_millis(50)).await;
     }
     Ok(())
@@ -67,17 +67,20 @@ impl Node {
         self.home.path().join(name)
     }
 
-    /// Installs a new root key by briefly running without access control, as an operator without a
-    /// key must.
+    /// Starts the node with a new root API key. To install the key, the node first runs without
+    /// access control, which is also how an operator recovers from a lost key.
     pub async fn start_with_a_new_key(&mut self) -> Result<()> {
         self.key = ApiKey::random(&OsEntropy)?;
         std::fs::write(self.file("key"), self.key.reveal())?;
+
+        // Start without access control.
         self.launch(false).await?;
         let admin = self.client().admin();
         wait_until("identities can be stored", async || {
             Ok(admin.status(CALL_TIMEOUT).await?.level > 0)
         })
         .await?;
+
         let known = admin
             .identities(CALL_TIMEOUT)
             .await?
@@ -88,10 +91,11 @@ impl Node {
             root.grant(role, None);
         }
         admin.set_identity(&root, Some((&self.key, None)), CALL_TIMEOUT).await?;
+
         self.start().await
     }
 
-    /// Kills the node if it runs, and starts it.
+    /// Starts the node with access control, killing it first if it is running.
     pub async fn start(&mut self) -> Result<()> {
         self.launch(true).await
     }
@@ -105,9 +109,10 @@ impl Node {
 
     async fn launch(&mut self, has_access_control: bool) -> Result<()> {
         self.kill().await?;
+
         let clock = self.file("clock");
         std::fs::write(&clock, self.clock_offset.as_millis().to_string())?;
-        // Released binaries don't support prefixes.
+        // Released binaries don't support `prefix=` in `--redis-subjects`.
         let sessions = if self.binary == binary()? { "prefix=sess: userId" } else { "userId" };
         let flags = [
             ["--data-dir", path_str(&self.data)],
@@ -118,13 +123,16 @@ impl Node {
             ["--redis-subjects", sessions],
             ["--access-control", if has_access_control { "true" } else { "false" }],
         ];
+
         let args = ["server"].iter().chain(flags.as_flattened()).map(OsString::from).collect();
         let binary = self.binary.clone();
         let log = self.file("log");
         let process = Process::start(ProcessSpec { binary, args, log, network: None })?;
+
         let is_ready = async || Ok(matches!(self.http("GET /readyz", "", "").await, Ok(200)));
         wait_until("the node is ready", is_ready).await.with_context(|| process.log_tail(20))?;
         self.process = Some(process);
+
         let config = Config::new([&self.endpoint]).reach(Reach::Configured);
         self.client =
             Some(Client::connect(if has_access_control { self.config() } else { config }).await?);
@@ -143,10 +151,12 @@ impl Node {
             ["--log-segment-bytes", "4194304"],
             ["--bootstrap-expect", "0"],
         ];
+
         let args = ["server"].iter().chain(flags.as_flattened()).map(OsString::from).collect();
         let binary = self.binary.clone();
         let log = self.file("learner.log");
         let mut learner = Process::start(ProcessSpec { binary, args, log, network: None })?;
+
         let admin = self.client().admin();
         let is_added = async || Ok(admin.add_member(&peer, false, CALL_TIMEOUT).await.is_ok());
         wait_until("the learner is added", is_added).await?;
@@ -170,7 +180,7 @@ impl Node {
         UnixMs(SystemClock.wall().0 + (self.clock_offset + delay).as_millis() as u64)
     }
 
-    /// Runs a command that calls the node.
+    /// Runs a `jeton` command against the node with the root key, and returns its JSON output.
     pub async fn command(&self, args: &[&str]) -> Result<Value> {
         let key = self.file("key");
         self.run(
@@ -195,12 +205,12 @@ impl Node {
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
-    /// Makes a backup into the [file](Self::file) with this name.
+    /// Writes a backup to the [file](Self::file) `name`, and returns the command's report.
     pub async fn back_up(&self, name: &str) -> Result<Value> {
         self.command(&["backup", "create", "--to", path_str(&self.file(name))]).await
     }
 
-    /// Starts this build in place of a released one.
+    /// Replaces the released binary with the current build, and waits until the level has risen.
     pub async fn upgrade(&mut self) -> Result<()> {
         self.binary = binary()?;
         self.start().await?;
@@ -223,9 +233,10 @@ impl Node {
             self.endpoint,
             body.len()
         );
+
         stream.write_all(request.as_bytes()).await?;
         let mut response = String::new();
         timeout(CALL_TIMEOUT, stream.read_to_string(&mut response)).await??;
-        Ok(response.split(' ').nth(1).context("an answer has a status")?.parse()?)
+        Ok(response.split(' ').nth(1).context("the response has no status")?.parse()?)
     }
 }

@@ -1,4 +1,5 @@
-//! Records, as the adapters in `packages/` create them, end them, and save them after a request.
+//! Imitates how the adapters in `packages/` use records: how they create them, remove them at a
+//! logout, and write them back at the end of a request.
 
 use anyhow::Result;
 use jeton_client::{
@@ -9,7 +10,7 @@ use super::table::AccessKind;
 use super::user::{LIFETIME, User, unless_refused};
 use crate::world::CALL_TIMEOUT;
 
-/// A record that a request has read.
+/// A stored record, with the data that an in-flight request needs to write it back later.
 pub struct Record {
     pub access_kind: AccessKind,
     pub kind: &'static str,
@@ -31,6 +32,7 @@ impl Record {
         let user_record = |kind| (kind, expiring(kind).1.subject(name));
         let login_record =
             |kind| user_record(kind).1.client(name).device(name).session(name).grant(name);
+
         let (kind, new) = match access_kind {
             AccessKind::Code => ("code", login_record("code")),
             AccessKind::ReferenceToken => {
@@ -45,6 +47,7 @@ impl Record {
             AccessKind::LastingRecord => ("client", permanent("client").1.index_key(digest(name))),
             _ => return Ok(None),
         };
+
         let created = tenant.put_record(new.clone(), CALL_TIMEOUT).await?.position;
         Ok(Some(Self { access_kind, kind, new, name: name.to_owned(), created }))
     }
@@ -63,7 +66,8 @@ impl Record {
         Ok(unless_refused(read.await)?.is_some_and(|read| read.value.consumed_at.is_none()))
     }
 
-    /// Logs out. Adapters that save without a condition consume the record, which uses up its key.
+    /// Removes the record as its adapter does at a logout. Adapters that write back unconditionally
+    /// consume the record instead of deleting it, which blocks later writes to its key.
     pub async fn end(&self, tenant: &Tenant) -> Result<()> {
         match self.access_kind {
             AccessKind::Code
@@ -81,7 +85,8 @@ impl Record {
         Ok(matches!(unless_refused(consumed.await)?, Some(Consumed::First { .. })))
     }
 
-    /// Finishes a request that has read the record. Returns whether the store has accepted it.
+    /// Writes the record back, like a request that read it before the logout. Returns whether the
+    /// node accepted the write.
     pub async fn write_late(&self, tenant: &Tenant) -> Result<bool> {
         let new = match self.access_kind {
             AccessKind::Code => return self.consume(tenant).await,
@@ -97,6 +102,7 @@ impl Record {
                 );
             }
         };
+
         Ok(unless_refused(tenant.put_record(new, CALL_TIMEOUT).await)?.is_some())
     }
 }

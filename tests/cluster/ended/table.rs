@@ -1,6 +1,6 @@
 //! The test matrix: the kinds of access, the methods that end them, and the events that can follow.
 //!
-//! Which method ends which kind is read from the manual, so that test and manual can't diverge.
+//! The expected results are parsed from the manual's table, so that test and manual can't diverge.
 
 const MANUAL: &str = include_str!("../../../docs/reference/ended.md");
 
@@ -80,18 +80,21 @@ named_enum! {
 /// An event that happens after access has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// Only late writes happen. They also follow most other events.
+    /// Requests that began before the access ended write their data back, and nothing else happens.
+    /// Such late writes also follow most other events.
     LateWrite,
-    /// The node is killed.
+    /// The node is killed and restarted.
     Restart,
-    /// A backup from before the access ended is restored.
+    /// The node is restored from a backup in which the access is still valid.
     Restore,
-    /// A backup from before the access ended is restored with `--end-credentials`.
+    /// The node is restored with `--end-credentials`, from a backup in which the access is still
+    /// valid.
     RestoreWithoutCredentials,
-    /// A backup from after the access ended is restored with `--keep`.
+    /// The node is restored with `--keep`, from a backup in which the access has already ended.
     RestoreAndKeep,
-    /// The tenant is restored with `--replace`, from a backup from before the access ended.
+    /// The tenant is restored with `--replace`, from a backup in which the access is still valid.
     RestoreTenant,
+    /// `jeton recover` creates a new data directory from the node's old one.
     Recover,
     /// The user whose access has ended is erased.
     Erasure,
@@ -101,13 +104,14 @@ pub enum Event {
     ClockSetBack,
     /// The clock jumps before the access ends, and is set back afterwards.
     ClockWasWrong,
-    /// An export from before the access ended is imported.
+    /// Tokens are imported from another store, which exported them while the access was still
+    /// valid.
     Import,
     /// A released binary ends the access, and the node is then upgraded.
     Upgrade,
-    /// The store forgets replies, and logins that have ended.
+    /// Days pass, so that the sweep removes cached replies and ended logins.
     DaysPass,
-    /// The store forgets every revocation.
+    /// Years pass, so that the sweep removes the revocations themselves.
     YearsPass,
 }
 
@@ -118,6 +122,8 @@ impl EndMethod {
             let line = MANUAL.lines().find(|line| line.starts_with(&format!("| {name} |")));
             line.unwrap_or_else(|| panic!("the manual has no row {name}")).split('|').map(str::trim)
         };
+
+        // The table's header row begins with "way", and names the access kind of each column.
         match row("way").zip(row(self.name())).find(|(column, _)| *column == access_kind.name()) {
             Some((_, "ends")) => true,
             Some((_, "–")) => false,
@@ -132,8 +138,8 @@ impl EndMethod {
         self.ends(AccessKind::OpaqueToken) && !needs_family.contains(&self)
     }
 
-    /// Returns whether this method affects all users of the tenant. If so, the bystander logs in
-    /// afterwards.
+    /// Returns whether this method ends the access of all users of the tenant. The test must then
+    /// log in a new bystander.
     pub fn affects_all_users(self) -> bool {
         matches!(self, Self::LogOutAllUsers | Self::RevokeTenant | Self::Flush)
     }
@@ -149,7 +155,8 @@ impl AccessKind {
         self.is_credential() || matches!(self, Self::LastingRecord | Self::NewLogin)
     }
 
-    /// Returns whether the manual documents that a late write revives this kind of access.
+    /// Returns whether the manual lists an exception for this case: a request that was in flight
+    /// can make the access valid again by writing it back.
     pub fn is_revived_by_late_write(self, method: EndMethod, event: Event) -> bool {
         match self {
             // Released binaries leave no tombstone when they erase a key.
@@ -225,7 +232,7 @@ enum Role {
     Grants(&'static [AccessKind]),
     /// The row records that one of these methods has ended access.
     KeepsEnded(&'static [EndMethod]),
-    /// Settings, indexes, counters and locks.
+    /// The row neither grants nor ends access. Examples are settings, indexes, counters and locks.
     Neither,
 }
 
@@ -316,14 +323,16 @@ fn manual_lists_an_end_method_for_every_kind_of_access() {
             Role::Neither => {}
         }
     }
+
     for access_kind in AccessKind::ALL {
-        assert!(granted.contains(&access_kind), "no kind of rows stands for {access_kind:?}");
+        assert!(granted.contains(&access_kind), "no row kind grants {access_kind:?}");
         assert_ne!(
             EndMethod::ALL.iter().filter(|method| method.ends(*access_kind)).count(),
             0,
             "{access_kind:?}"
         );
     }
+
     let rows = MANUAL.lines().filter(|line| line.contains("| ends |")).count();
-    assert_eq!(rows, EndMethod::ALL.len(), "the manual names a way that the test doesn't try");
+    assert_eq!(rows, EndMethod::ALL.len(), "the manual lists a method that the test doesn't try");
 }

@@ -1,6 +1,7 @@
 //! A user who has every kind of access, and the checks of whether each kind still works.
 //!
-//! The user's name is also that of their client, device, session, grant and `jti`.
+//! The user's name also serves as the id of their OAuth client, device, session, grant and access
+//! token (`jti`).
 
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ pub struct User {
     pub token: RefreshToken,
     pub opaque_family: FamilyId,
     pub opaque: OpaqueToken,
-    /// The position and the expiry of the access token.
+    /// The position at which the user's access token was issued.
     issued: Position,
     pub access_expires_at: UnixMs,
     pub records: Vec<Record>,
@@ -54,7 +55,8 @@ pub fn opaque_token() -> Result<OpaqueToken> {
 }
 
 impl User {
-    /// Logs in with a session and families of this lifetime.
+    /// Creates a user with every kind of access. The session and the families expire after
+    /// `lifetime`.
     pub async fn log_in(
         node: &Node,
         tenant: &str,
@@ -66,6 +68,8 @@ impl User {
         let session = NewSession::new(name, name).device(name).attribute("ip", address);
         let session = store.create_session(session.lifetime(lifetime).idle(lifetime), CALL_TIMEOUT);
         let authenticated = session.await?.position;
+
+        // Create an opaque and a native family. The native one consumes an authorization code.
         let code = NewRecord::new("exchanged", digest(name)).grant(name).lifetime(LIFETIME);
         store.put_record(code, CALL_TIMEOUT).await?;
         let new = NewFamily::new(name, name).device(name).session(name).grant(name).ip(address);
@@ -75,6 +79,7 @@ impl User {
             store.create_opaque_family(new.clone(), &opaque_token()?, CALL_TIMEOUT).await?;
         let code = Consumption::new("exchanged", digest(name));
         let native = store.create_family(new.code(code), CALL_TIMEOUT).await?;
+
         let mut user = Self {
             tenant: tenant.to_owned(),
             name: name.to_owned(),
@@ -90,6 +95,7 @@ impl User {
             key: ApiKey::random(&OsEntropy)?,
             secret: OauthSecret::random(&OsEntropy)?,
         };
+
         for access_kind in AccessKind::ALL {
             let record = Record::create(&store, &user, *access_kind).await?;
             user.records.extend(record);
@@ -99,22 +105,25 @@ impl User {
         Ok(user)
     }
 
-    /// Gives the user's programs an API key, a client secret and a stream.
+    /// Creates an API key, an OAuth client secret and a Shared Signals stream for the user.
     async fn register(&self, node: &Node) -> Result<()> {
         let admin = node.client().admin();
         let mut identity = Identity::new(self.identity());
         identity.grant(Role::ResourceServer, Some(self.store(node)?.id().clone()));
         admin.set_identity(&identity, Some((&self.key, None)), CALL_TIMEOUT).await?;
+
         let mut client = OauthClient::new(&self.tenant, &self.name);
         client.introspect = OauthReach::Own;
         admin.set_oauth_client(&client, Some((self.secret.hash(), None)), CALL_TIMEOUT).await?;
+
         let request = format!("POST /t/{}/ssf/stream", self.tenant);
         let status = node.http(&request, self.key.reveal(), "{}").await?;
         ensure!(status == 201, "a stream was not created: {status}");
         Ok(())
     }
 
-    /// Imports the user's opaque token and another one, as the old store has exported them.
+    /// Imports the user's opaque token and `other` from a CSV file, as in a migration from another
+    /// token store.
     pub async fn import(&self, node: &Node, other: &OpaqueToken, issued_at_ms: u64) -> Result<()> {
         let Self { tenant, name, address, opaque, .. } = self;
         let row = |token: &OpaqueToken| {
@@ -123,6 +132,7 @@ impl User {
         let header = "token,subject,client,device,attribute.ip,issued_at";
         let file = node.file(&format!("{}.csv", self.identity()));
         std::fs::write(&file, [header, &row(opaque), &row(other)].join("\n"))?;
+
         let args = ["token", "import", path_str(&file), "--tenant", tenant, "--lifetime", "1d"];
         node.command(&args).await.map(drop)
     }
@@ -137,7 +147,7 @@ impl User {
 
     pub async fn redis(&self, node: &Node, command: &[&str]) -> Result<RedisAnswer> {
         let mut redis = RedisConnection::log_in(&node.config(), self.store(node)?.id()).await?;
-        redis.ask(&[command.to_vec()]).await?.pop().context("an answer")
+        redis.ask(&[command.to_vec()]).await?.pop().context("no reply")
     }
 
     async fn save_in_redis(&self, node: &Node) -> Result<bool> {
@@ -146,7 +156,8 @@ impl User {
     }
 
     pub fn redis_key(&self) -> String {
-        // If the subject were a segment of the key, writes would be blocked for only ten seconds.
+        // The prefix `of-` keeps the subject from being a whole segment of the key. For such a key,
+        // a logout would block writes for only ten seconds.
         format!("sess:of-{}", self.name)
     }
 
@@ -154,13 +165,14 @@ impl User {
         self.records
             .iter()
             .find(|record| record.access_kind == access_kind)
-            .context("it is not a record")
+            .context("this kind of access is not stored in a record")
     }
 
     /// Returns whether `access_kind` currently grants access.
     pub async fn has_access(&self, node: &Node, access_kind: AccessKind) -> Result<bool> {
         let store = self.store(node)?;
         let name = Some(&*self.name);
+
         Ok(match access_kind {
             AccessKind::RefreshToken => is_active(&store, &self.token).await?,
             AccessKind::OpaqueToken => is_active(&store, &self.opaque).await?,
@@ -189,7 +201,7 @@ impl User {
                 match self.redis(node, &["GET", &self.redis_key()]).await? {
                     RedisAnswer::Text(_) => true,
                     RedisAnswer::Nil => false,
-                    other => bail!("GET has answered {other:?}"),
+                    other => bail!("GET returned {other:?}"),
                 }
             }
             AccessKind::ApiKey => {
@@ -226,6 +238,7 @@ impl User {
     pub async fn write_late(&self, node: &Node, access_kind: AccessKind) -> Result<bool> {
         let store = self.store(node)?;
         let context = RotateContext::new(&*self.name);
+
         let is_accepted = match access_kind {
             AccessKind::RefreshToken => {
                 let rotated = store.rotate(&self.token, context, CALL_TIMEOUT).await?;
@@ -244,7 +257,8 @@ impl User {
                 unless_refused(touch.await)?.is_some()
                     || unless_refused(store.create_family(bound, CALL_TIMEOUT).await)?.is_some()
             }
-            // The app must not see an error, so only the next read shows the result.
+            // A blocked `SET` still returns OK, so that the application sees no error. Only the
+            // read below shows whether it took effect.
             AccessKind::RedisSession => self.save_in_redis(node).await.map(|_| false)?,
             // No request writes these kinds back.
             AccessKind::AccessToken
@@ -254,6 +268,7 @@ impl User {
             | AccessKind::NewLogin => return Ok(false),
             record => self.record(record)?.write_late(&store).await?,
         };
+
         Ok(is_accepted || self.has_access(node, access_kind).await?)
     }
 }
@@ -263,6 +278,6 @@ pub async fn is_active(store: &Tenant, token: &impl Token) -> Result<bool> {
 }
 
 fn is_authenticated(status: u16) -> Result<bool> {
-    ensure!([200, 401].contains(&status), "a credential was answered with {status}");
+    ensure!([200, 401].contains(&status), "unexpected HTTP status {status}");
     Ok(status == 200)
 }

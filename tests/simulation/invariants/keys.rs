@@ -1,5 +1,5 @@
-//! Redis commands are linearizable, and keys expire on time. Each key type stores a number, which
-//! commands, transactions and scripts change.
+//! Checks that Redis commands are linearizable, and that keys expire on time. The test stores a
+//! number in each type of key, and changes it with commands, transactions and scripts.
 
 mod channels;
 
@@ -29,7 +29,7 @@ const COMMANDS_PER_CALLER: usize = 16;
 /// The timeout for a reply. Nodes reply within 5 s, at least with an error.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Commands on a key that contains a number.
+/// An operation on a key that contains a number, as the linearizability checker sees it.
 #[derive(Debug, Clone, Serialize)]
 #[serde(tag = "do")]
 enum Key {
@@ -41,8 +41,8 @@ enum Key {
     Incr { answer: Option<i64> },
 }
 
-/// Commands that set, increment and get a number. `K` is the key, `V` a value, and `|` is between
-/// commands that are sent together.
+/// The commands that set, increment and get a number, for each way of storing it. `K` stands for
+/// the key and `V` for a value. `|` separates commands that are sent in one pipeline.
 const COMMAND_TEMPLATES: [[&str; 3]; 6] = [
     ["SET K V", "INCR K", "GET K"],
     ["HSET K number V", "HINCRBY K number 1", "HGET K number"],
@@ -51,13 +51,14 @@ const COMMAND_TEMPLATES: [[&str; 3]; 6] = [
     ["MULTI|DEL K|SADD K V|EXEC", "EVAL SCRIPT 1 K SPOP SADD", "SRANDMEMBER K"],
     ["SET K V", "WATCH K|GET K", "GET K"],
 ];
-/// Increments the only element of a key.
+/// A script that increments the only element of a list or set, by popping and re-adding it.
 const INCREMENT_SCRIPT: &str = "local number = (redis.call(ARGV[1], KEYS[1]) or 0) + 1
     redis.call(ARGV[2], KEYS[1], number)
     return number";
-/// Makes a hash or a sorted set so large that it has pages.
+/// A script that adds 200 elements to a hash or sorted set, so that nodes store it in several
+/// pages.
 const PAD_SCRIPT: &str = "for at = 1, 200 do redis.call(ARGV[1], KEYS[1], at, at) end return 1";
-/// Writes a number, unless it has changed since it was read.
+/// A transaction that writes a number. It fails if the key has changed since the preceding `WATCH`.
 const COMPARE_AND_SWAP: &str = "MULTI|SET K V KEEPTTL|EXEC";
 
 /// The modelled state of a key: its value and whether it expires.
@@ -67,7 +68,8 @@ impl Operation for Key {
     type Object = KeyState;
 
     fn apply(&self, state: &KeyState) -> Vec<KeyState> {
-        // A key may have expired at any time.
+        // The model has no clock. So for a key with a TTL, it considers both cases: the key still
+        // exists, or it has expired.
         let expired = state.filter(|(_, expires)| *expires).map(|_| None);
         let step = |state: KeyState| match *self {
             Self::Set { value, expires } => Some(Some((value, expires))),
@@ -122,6 +124,7 @@ impl Connection {
             let Ok(Ok(stream)) = timeout(REPLY_TIMEOUT, connect).await else {
                 return Ok(Outcome::NotExecuted);
             };
+
             let mut socket = BufReader::new(stream);
             let logged_in = exchange(&mut socket, "AUTH K any", TENANT, 0).await?;
             if !matches!(logged_in, Outcome::Answered(_)) {
@@ -129,8 +132,10 @@ impl Connection {
             }
             self.socket = Some(socket);
         }
-        let Some(socket) = &mut self.socket else { bail!("it was opened above") };
+
+        let Some(socket) = &mut self.socket else { bail!("the socket was not opened") };
         let outcome = exchange(socket, commands, key, value).await?;
+        // Reconnect, so that a late reply isn't mistaken for the reply to the next command.
         if matches!(outcome, Outcome::Unknown) {
             self.socket = None;
         }
@@ -149,7 +154,7 @@ impl Connection {
             if let Outcome::Answered(reply) = self.run(commands, key, value).await? {
                 return Ok(reply);
             }
-            ensure!(now() < deadline, "no answer to {commands}");
+            ensure!(now() < deadline, "no reply to {commands}");
             sleep(Duration::from_millis(50)).await;
         }
     }
@@ -162,6 +167,7 @@ async fn exchange(
     key: &str,
     value: i64,
 ) -> Result<Outcome> {
+    // Encode the commands in RESP, replacing the placeholders.
     let mut request = String::new();
     let mut pending_replies = 0;
     let value = value.to_string();
@@ -180,12 +186,14 @@ async fn exchange(
             request += &format!("${}\r\n{word}\r\n", word.len());
         }
     }
+
     let exchange = async {
         socket.write_all(request.as_bytes()).await?;
         let mut line = String::new();
         while pending_replies > 0 {
             line.clear();
             socket.read_line(&mut line).await?;
+            // A bulk string has its content on a second line, unless it is nil.
             if line.starts_with('$') && line.trim_end() != "$-1" {
                 socket.read_line(&mut line).await?;
             }
@@ -195,11 +203,13 @@ async fn exchange(
         }
         std::io::Result::Ok(line)
     };
+
     // A broken connection can truncate the reply at any byte.
     let lines = match timeout(REPLY_TIMEOUT, exchange).await {
         Ok(Ok(lines)) if lines.ends_with('\n') => lines,
         _ => return Ok(Outcome::Unknown),
     };
+
     let not_executed =
         ["-CLUSTERDOWN", "-LOADING", "-OOM", "-TRYAGAIN", "-EXECABORT", "-ERR this command is new"];
     Ok(match lines.trim_end() {
@@ -221,8 +231,10 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     if !callers.cluster.supports_redis {
         return Ok(());
     }
+
     let node = callers.initial_voters()[0];
     let used = &callers.control.nodes_in_use;
+    // Keep the node from being removed during the expiry check. No workload has this index.
     used.borrow_mut().insert(OBJECT_KINDS, BTreeSet::from([node]));
     let mut connection = Connection::new(node);
     let started_at = now();
@@ -233,6 +245,7 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     })
     .await?;
     used.borrow_mut().remove(&OBJECT_KINDS);
+
     for round in 0.. {
         callers.control.add_operations(run_round(callers, round).await?);
         if round % COMMAND_TEMPLATES.len() == 1 {
@@ -252,13 +265,16 @@ async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
     let [set, increment, get] = COMMAND_TEMPLATES[round % COMMAND_TEMPLATES.len()];
     let recording = &Recording::<Key>::default();
     let values = &AtomicI64::new(1);
+
     let caller = |node: usize| async move {
         let mut connection = Connection::new(node);
         if let Some((add @ ("HSET" | "ZADD"), _)) = set.split_once(' ') {
             connection.run(&format!("EVAL PAD 1 K {add}"), key, 0).await?;
         }
+
         for _ in 0..COMMANDS_PER_CALLER {
             sleep(choose(|rng| rng.random_range(Duration::ZERO..CALL_DELAY_MAX))).await;
+            // Values are 1,000 apart, so that increments of one value never reach another.
             let value = values.fetch_add(1, Ordering::Relaxed) * 1_000;
             let ttl_ms = choose(|rng| rng.random_range(1..3_000));
             let expires = if set.starts_with("HSET") {
@@ -272,8 +288,10 @@ async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
                 2..6 => (Key::Incr { answer: None }, increment),
                 _ => (Key::Get { answer: None }, get),
             };
+
             let invoked = recording.invoke();
             let mut value = value;
+            // An optimistic increment reads the key under `WATCH`, and then writes the next value.
             if commands.starts_with("WATCH") {
                 let Outcome::Answered(seen) = connection.run(commands, key, value).await? else {
                     continue;
@@ -281,8 +299,9 @@ async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
                 value = seen.map_or(Ok(0), |seen| seen.parse::<i64>())? + 1;
                 commands = COMPARE_AND_SWAP;
             }
+
             match connection.run(commands, key, value).await? {
-                // Another caller was faster.
+                // The transaction had no effect, because the key changed after `WATCH`.
                 Outcome::Answered(None) if commands == COMPARE_AND_SWAP => {}
                 Outcome::Answered(reply) => {
                     let number = || reply.map(|text| text.parse::<i64>()).transpose();
@@ -302,10 +321,12 @@ async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
         }
         anyhow::Ok(())
     };
+
     join_all(callers.initial_voters().into_iter().map(caller))
         .await
         .into_iter()
         .collect::<Result<()>>()?;
+
     let history = recording.history();
     match check(&history) {
         Linearizability::Linearizable => Ok(history.0.len()),

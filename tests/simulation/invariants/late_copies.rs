@@ -1,5 +1,6 @@
-//! A delayed duplicate of a completed refresh gets no token and revokes nothing, but real reuse
-//! still revokes. A logout whose deadline passed at a frozen node has no effect.
+//! Checks requests that arrive late. A delayed duplicate of a completed refresh must get no token
+//! and must not count as reuse, while a real reuse still revokes the family. A logout must have no
+//! effect if its deadline passed while the node was frozen.
 
 use std::time::Duration;
 
@@ -18,27 +19,34 @@ use crate::control::FaultRequest;
 use crate::node::client_address;
 
 const GRACE: Duration = Duration::from_secs(2);
-/// More rotations than a family's ring buffer remembers.
+/// The number of rotations between a refresh and its delayed duplicate. It exceeds the number of
+/// recent rotations that a family's ring buffer holds.
 const ROTATIONS_BETWEEN: usize = 5;
 /// The request id that the delayed request and its retry share.
 const REQUEST_ID: RequestId = RequestId([7; 16]);
 
 pub async fn verify(callers: &Callers) -> Result<()> {
     let (leader, status) = callers.leader_status().await?;
-    // Put the leader first, unless it joined later: only the initial voters have a client.
+    // Prefer the leader as the serving node. It is missing from the list if it joined later,
+    // because only the initial voters have a pinned client.
     let mut voters = callers.initial_voters();
     voters.sort_by_key(|node| *node != leader);
     let [serving, node, ..] = voters[..] else { bail!("no node follows") };
     let tenant = callers.tenant_on(serving)?;
+
     if status.level >= Level::OF_ROTATION_TRAILS.0 {
-        // The node can't notice this delay, so the family must remember the request.
+        // The node can't detect a delay in the network. So the family must recognise the duplicate
+        // by its stored request id.
         check_delayed_refresh(callers, &tenant, node, FaultRequest::Delay(node), false).await?;
     }
-    // The retry is served by a read, which stores nothing, so the node must detect the delay.
+
+    // Here another caller rotates first (`true`), so the retry is a replay, which doesn't store its
+    // request id. The node itself must detect that it was frozen.
     check_delayed_refresh(callers, &tenant, node, FaultRequest::Freeze(node), true).await
 }
 
-/// Sends a refresh to `node`, where `delay` holds it up, and retries it through `tenant`.
+/// Sends a refresh to `node`, where the fault `delay` holds it up, and retries it through `tenant`.
+/// Checks that the original request is harmless when it is finally processed.
 async fn check_delayed_refresh(
     callers: &Callers,
     tenant: &Tenant,
@@ -51,6 +59,7 @@ async fn check_delayed_refresh(
     let first = tenant.create_family(new, CALL_TIMEOUT).await?.token;
     let mut connection = connect(node).await?;
     let mut logout = connect(node).await?;
+
     callers.control.request(delay).await;
     let is_frozen = matches!(delay, FaultRequest::Freeze(_));
     if is_frozen {
@@ -66,22 +75,26 @@ async fn check_delayed_refresh(
     for _ in 0..ROTATIONS_BETWEEN {
         token = rotate(tenant, &token, context()).await?;
     }
+
+    // Release the delayed requests only after the grace has passed.
     sleep(GRACE * 2).await;
     callers.control.request(FaultRequest::HealAll).await;
     let mut response = String::new();
     timeout(CALL_TIMEOUT, connection.read_to_string(&mut response)).await??;
-    ensure!(response.contains("HTTP/1.1"), "after {delay:?}, the copy has no answer");
-    ensure!(!response.contains("jrt_"), "after {delay:?}, a late copy gets a token");
+    ensure!(response.contains("HTTP/1.1"), "after {delay:?}, the duplicate got no response");
+    ensure!(!response.contains("jrt_"), "after {delay:?}, the duplicate got a token");
     if is_frozen {
         timeout(CALL_TIMEOUT, logout.read_to_end(&mut Vec::new())).await??;
     }
+
     let last = tenant.rotate(&token, context(), CALL_TIMEOUT).await?;
     let is_active = matches!(last, Rotation::Rotated(_) | Rotation::Replayed(_));
-    ensure!(is_active, "after {delay:?}, a late copy logs its user out: {last:?}");
+    ensure!(is_active, "after {delay:?}, a delayed request revoked the family: {last:?}");
 
+    // With a new request id, presenting the same spent token is a real reuse.
     let theft = callers.tenant_on(node)?.rotate(&first, context(), CALL_TIMEOUT).await?;
     let is_caught = matches!(theft, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
-    ensure!(is_caught, "after {delay:?}, a stolen token is excused: {theft:?}");
+    ensure!(is_caught, "after {delay:?}, token reuse was not detected: {theft:?}");
     Ok(())
 }
 
@@ -112,7 +125,8 @@ fn raw_refresh_request(token: &RefreshToken) -> String {
         "token": { "text": token.expose().expose() },
         "client": "web",
     });
-    // The request's deadline outlasts the delay, so only the expired grace marks it as late.
+    // The request's deadline is longer than the delay, so the node can't simply discard the request
+    // as timed out.
     post("TokenService/Rotate", GRACE * 10, &body)
 }
 

@@ -16,8 +16,9 @@ use crate::world::now;
 /// The timeout for leadership to reach the centre. A move takes 30 s, or twice that after a recent
 /// move.
 const LEADER_MOVE_TIMEOUT: Duration = Duration::from_secs(75);
-/// The allowance for fsync, batching and jitter, which the simulation rounds up to whole ticks. It
-/// is less than any round trip.
+/// The latency that a call may take beyond one round trip. It covers fsync, batching and jitter,
+/// which the simulation rounds up to whole ticks. It is shorter than any round trip, so that a
+/// second round trip is detected.
 const LATENCY_MARGIN: Duration = Duration::from_millis(35);
 /// The maximum failover time: three missed heartbeats, an election, and the new leader's first
 /// entry.
@@ -26,16 +27,20 @@ const FAILOVER_MAX: Duration = Duration::from_millis(3_500);
 const SAMPLE_COUNT: usize = 5;
 
 pub async fn verify(callers: &Callers) -> Result<()> {
-    // An operator who changes the members also chooses the leader.
+    // Skip seeds without regions, and seeds that change the membership, because those transfer the
+    // leadership explicitly.
     let Some(regions) = callers.cluster.regions.filter(|_| !callers.cluster.changes_members) else {
         return Ok(());
     };
+
     let deadline = now() + LEADER_MOVE_TIMEOUT;
     while !Regions::is_at_centre(callers.leader_status().await?.0) {
         ensure!(now() < deadline, "the leader does not go to the centre");
         sleep(Duration::from_secs(1)).await;
     }
     sleep(Duration::from_secs(2)).await;
+
+    // On every node, the median read and the median write must take one round trip.
     let (leader, before) = callers.leader_status().await?;
     for node in callers.initial_voters() {
         let tenant = callers.tenant_on(node)?;
@@ -49,6 +54,7 @@ pub async fn verify(callers: &Callers) -> Result<()> {
             writes.push(written - started_at);
             reads.push(now() - written);
         }
+
         let limit =
             regions.round_trip(node, leader).max(regions.shortest_round_trip()) + LATENCY_MARGIN;
         for (calls, mut times) in [("writes", writes), ("reads", reads)] {
@@ -59,9 +65,11 @@ pub async fn verify(callers: &Callers) -> Result<()> {
             );
         }
     }
-    let (_, after) = callers.leader_status().await?;
-    ensure!(after.term == before.term, "a calm cluster has elected another leader");
 
+    let (_, after) = callers.leader_status().await?;
+    ensure!(after.term == before.term, "an election took place without any fault");
+
+    // Measure a failover from node 1, which is not at the centre and so is not the leader.
     callers.control.request(FaultRequest::Isolate(leader)).await;
     let started_at = now();
     let node = 1;
@@ -74,5 +82,6 @@ pub async fn verify(callers: &Callers) -> Result<()> {
         elapsed <= FAILOVER_MAX,
         "without the leader, a write at node {node} takes {elapsed:?}"
     );
+
     super::rivals::verify(callers, leader).await
 }

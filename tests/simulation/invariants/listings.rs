@@ -1,4 +1,4 @@
-//! A listing by index key names exactly the records that have the key.
+//! Checks that a listing by index key returns exactly the records that have that index key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,9 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     let tenant = callers.tenant()?;
     let numbered_key = |label: &str, nth: usize| digest(format!("listed-{label}-{nth}"));
     let mut records: BTreeMap<KeyDigest, BTreeSet<KeyDigest>> = BTreeMap::new();
+
     for nth in 0..CHANGES {
+        // Delete a random record, or rewrite it with random index keys.
         let key = numbered_key("record", choose(|rng| rng.random_range(0..RECORDS)));
         if choose(|rng| rng.random_bool(0.3)) {
             tenant.delete_record("listed", key, None, CALL_TIMEOUT).await?;
@@ -31,6 +33,8 @@ pub async fn verify(callers: &Callers) -> Result<()> {
             tenant.put_record(new, CALL_TIMEOUT).await?;
             records.insert(key, index);
         }
+
+        // Compare one listing with the model.
         let queried = numbered_key("index", nth % INDEX_KEYS);
         let page = tenant.find_records("listed", queried, None, 100, CALL_TIMEOUT).await?;
         let found: BTreeSet<_> = page.value.records.iter().map(|record| record.key).collect();

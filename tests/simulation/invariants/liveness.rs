@@ -27,7 +27,8 @@ pub fn recovery_timeout(timing: Timing) -> Duration {
     election_timeout(timing) * 3 + FAILURE_DETECTION_DELAY
 }
 
-/// Writes until one of these nodes confirms it. Returns how long that took.
+/// Retries a write through all `tenants` concurrently, and returns the time until the first
+/// success. Fails if that exceeds `timeout`.
 async fn write(tenants: &[Tenant], timeout: Duration) -> Result<Duration> {
     let started_at = now();
     let attempts = tenants.iter().map(|tenant| {
@@ -43,6 +44,7 @@ async fn write(tenants: &[Tenant], timeout: Duration) -> Result<Duration> {
         }
         .boxed_local()
     });
+
     let written = select_ok(attempts).await.map(|_| now() - started_at);
     let timely = written.as_ref().is_ok_and(|elapsed| *elapsed <= timeout);
     ensure!(timely, "no write succeeds within {timeout:?}: {written:?}");
@@ -60,10 +62,13 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     let nodes = callers.initial_voters();
     let after_faults =
         write(&tenants(callers, &nodes)?, recovery_timeout(callers.cluster.timing)).await?;
+
+    // Without the leader, the remaining nodes must elect another one in time.
     let (leader, _) = callers.leader_status().await?;
     callers.control.request(FaultRequest::Isolate(leader)).await;
     let others: Vec<usize> = nodes.into_iter().filter(|node| *node != leader).collect();
     let without_leader = write(&tenants(callers, &others)?, timeout).await?;
+
     println!("writes after {after_faults:?}, and {without_leader:?} without the leader");
     callers.control.request(FaultRequest::HealAll).await;
     Ok(())

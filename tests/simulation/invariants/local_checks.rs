@@ -1,7 +1,9 @@
-//! With local checks, a check that starts after a revocation has returned never reports "active".
+//! Tests local checks, which a node serves from its own state. A check that starts after a
+//! revocation has returned must never report the login as active.
 //!
-//! First, logins are revoked under random faults, while an operator changes the setting and the
-//! membership. Then they are revoked in the worst case: just after a member has lost contact.
+//! The first phase revokes logins under random faults, while an operator toggles local checks and
+//! changes the membership. The second phase revokes them in the worst case: just after a follower
+//! has lost contact with the cluster.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -33,9 +35,9 @@ const LOCAL_RESPONSE_TIMEOUT: Duration = Duration::from_millis(400);
 enum FollowerFault {
     CutOff,
     Frozen,
-    /// The follower is partitioned, and misses that local checks are disabled.
+    /// The follower is partitioned, and doesn't learn that local checks have been disabled.
     TurnedOff,
-    /// The follower is partitioned, and misses its own removal.
+    /// The follower is partitioned, and doesn't learn that it has been removed from the cluster.
     Removed,
 }
 
@@ -49,16 +51,19 @@ struct Users<'c> {
 pub async fn verify(callers: &Callers) -> Result<()> {
     let mut users = Users { callers, nodes: callers.clients.clone(), logins: Cell::new(0) };
     users.enable().await?;
+
     let ending = try_join_all((0..USERS).map(|_| users.log_in_and_out()));
     tokio::select! {
         biased;
         done = try_join(ending, callers.change_members()) => drop(done?),
         () = users.change_setting() => {}
     }
+
     callers.control.request(FaultRequest::HealAll).await;
     if callers.cluster.changes_members {
         users.nodes.push(connect([callers.cluster.voters + 1]).await?);
     }
+
     for fault in [
         FollowerFault::Frozen,
         FollowerFault::CutOff,
@@ -85,8 +90,8 @@ impl Users<'_> {
         Ok(())
     }
 
-    /// Changes the setting in an endless loop. The invariant must hold whether or not a change
-    /// succeeds.
+    /// Keeps disabling, reconfiguring and enabling local checks. Errors are ignored, because the
+    /// invariant must hold whether or not a change takes effect.
     async fn change_setting(&self) {
         let admin = self.callers.cluster_client.admin();
         loop {
@@ -98,6 +103,7 @@ impl Users<'_> {
                     .enable_local_checks(&[], &["web/session".into()], CALL_TIMEOUT / 10)
                     .await;
             }
+
             sleep_random(0..700).await;
             _ = self.enable().await;
         }
@@ -126,7 +132,8 @@ impl Users<'_> {
             let login = self.log_in().await?;
             sleep_random(100..1_500).await;
             match login.end_and_check(&self.revokers(None), &self.nodes, CHECK_TIMEOUT).await {
-                // An erasure is not repeated if its outcome is unknown.
+                // A failed call is not a violation: the client doesn't retry an erasure whose
+                // outcome is unknown.
                 Err(error) if error.is::<jeton_client::Error>() => {}
                 responses => control.add_operations(responses?),
             }
@@ -134,14 +141,17 @@ impl Users<'_> {
         Ok(())
     }
 
+    /// Revokes logins right after `fault` has hit a follower, and checks them on every node.
     async fn revoke_during(&self, fault: FollowerFault) -> Result<()> {
         let control = &self.callers.control;
         self.enable().await?;
         let logins = try_join_all((0..USERS).map(|_| self.log_in())).await?;
+
         let (leader, status) = self.callers.leader_status().await?;
         let mut followers = self.callers.initial_voters();
         followers.retain(|node| *node != leader);
-        let node = *choose(|rng| followers.choose(rng)).context("no node follows")?;
+        let node = *choose(|rng| followers.choose(rng)).context("there is no follower")?;
+
         // Wait until the follower has caught up and its client has reconnected.
         self.callers.tenant_on(node)?.position(CALL_TIMEOUT).await?;
         sleep_random(300..500).await;
@@ -154,7 +164,9 @@ impl Users<'_> {
                 FaultRequest::Isolate(node)
             })
             .await;
-        // These calls may fail. The first always times out while it waits for the follower.
+
+        // Ignore errors of these admin calls. Disabling local checks always times out, because it
+        // waits for the unreachable follower.
         let admin = self.nodes[leader - 1].admin();
         let short_timeout = LOCAL_RESPONSE_TIMEOUT;
         if fault == FollowerFault::TurnedOff {
@@ -164,9 +176,11 @@ impl Users<'_> {
             let member = status.members.iter().find(|member| member.peer_address == address);
             control.drain(node).await;
             _ = admin
-                .remove_member(member.context("it is not a member")?.node_id, short_timeout)
+                .remove_member(member.context("the node is not a member")?.node_id, short_timeout)
                 .await;
         }
+
+        // Heal the fault during the checks, so that a frozen follower resumes with checks queued.
         let revokers = self.revokers(Some(node));
         let timeout = if is_frozen { CHECK_TIMEOUT } else { short_timeout };
         let ends = logins.iter().map(|login| login.end_and_check(&revokers, &self.nodes, timeout));

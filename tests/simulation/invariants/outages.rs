@@ -1,4 +1,5 @@
-//! An outage that outlasts the grace logs nobody out, and every thief is still caught.
+//! Checks outages that last longer than the grace. A refresh that is retried after the outage must
+//! not count as reuse, but the reuse of a stolen token must still be detected.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use crate::world::now;
 
 const GRACE: Duration = Duration::from_secs(4);
 
-/// Goes through two outages: in one the leader survives, and in the other no node does.
+/// Tests two outages. In the first, only the leader keeps running. In the second, all nodes lose
+/// power.
 pub async fn verify(callers: &Callers) -> Result<()> {
     callers.control.request(FaultRequest::HealAll).await;
     let deadline = now() + CALL_TIMEOUT;
@@ -21,9 +23,11 @@ pub async fn verify(callers: &Callers) -> Result<()> {
         ensure!(now() < deadline, "the level doesn't rise");
         sleep(Duration::from_millis(100)).await;
     }
+
     for leader_survives in [true, false] {
         let (leader, _) = callers.leader_status().await?;
         let mut logins = OutageLogins::new(callers.tenant()?, GRACE).await?;
+
         callers
             .control
             .request(FaultRequest::OutageExcept(leader_survives.then_some(leader)))
@@ -31,7 +35,9 @@ pub async fn verify(callers: &Callers) -> Result<()> {
         logins.refresh_during_outage().await?;
         callers.control.request(FaultRequest::HealAll).await;
         logins.retry().await?;
-        // No caller writes meanwhile, and that must not look like another outage.
+
+        // Let the grace expire. No caller writes meanwhile, and the cluster must not mistake this
+        // idle time for another outage.
         sleep(logins.max_grace()).await;
         callers.control.add_operations(logins.check().await?);
     }

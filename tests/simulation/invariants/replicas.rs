@@ -9,7 +9,8 @@ use jeton_core::ids::Position;
 use crate::callers::Callers;
 use crate::world::now;
 
-/// The timeout for a common digest. Nodes compute one each second, and some must catch up first.
+/// The timeout for all nodes to report a state digest for the same position. Nodes compute a digest
+/// every second, and some must catch up first.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn verify(callers: &Callers) -> Result<()> {
@@ -17,6 +18,7 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     let mut reported: BTreeMap<Position, BTreeMap<usize, String>> = BTreeMap::new();
     let deadline = now() + CONVERGENCE_TIMEOUT;
     let start_position = callers.leader_status().await?.1.position;
+
     loop {
         for node in &nodes {
             let status = callers.clients[node - 1].admin().status(Duration::from_secs(1)).await;
@@ -24,10 +26,12 @@ pub async fn verify(callers: &Callers) -> Result<()> {
                 reported.entry(position).or_default().insert(*node, digest);
             }
         }
+
         for (position, digests) in &reported {
             let equal = digests.values().all(|digest| Some(digest) == digests.values().next());
             ensure!(equal, "the replicas differ at {position}: {digests:?}");
         }
+
         let has_converged = reported
             .iter()
             .any(|(position, digests)| *position > start_position && digests.len() == nodes.len());

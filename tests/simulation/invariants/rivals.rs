@@ -1,8 +1,9 @@
-//! When two elections overlap, the loser's vote can depose the winner. Across regions, the cluster
-//! then has a leader again before any timer expires.
+//! Checks the recovery from overlapping elections, in which the losing candidate's vote request
+//! deposes the winner. A multi-region cluster must then elect a leader again without waiting for an
+//! election timeout.
 //!
-//! This happens by chance only once in thousands of seeds, so the test sends the loser's vote
-//! request itself.
+//! Such an overlap occurs by chance only once in thousands of seeds, so the test sends the losing
+//! candidate's vote request itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,10 +32,12 @@ const LEASE_GRANT_DELAY: Duration = Duration::from_millis(300);
 /// `isolated`, which can't win.
 pub async fn verify(callers: &Callers, isolated: usize) -> Result<()> {
     let rival = status(callers, isolated).await?.node_id;
+    // The current leader becomes a follower when it transfers its leadership to `winner`.
     let (follower, before) = leader_after(callers, isolated, 0).await?;
     let winner =
         callers.initial_voters().into_iter().find(|node| ![isolated, follower].contains(node));
     let winner = status(callers, winner.context("no third node")?).await?.node_id;
+
     let admin = callers.clients[follower - 1].admin();
     let (transferred, elected) =
         tokio::join!(admin.transfer_leader(Some(winner), CALL_TIMEOUT), async {
@@ -45,6 +48,7 @@ pub async fn verify(callers: &Callers, isolated: usize) -> Result<()> {
             leader_after(callers, isolated, elected.term).await?;
             anyhow::Ok(now() - started_at)
         });
+
     transferred?;
     let elapsed = elected?;
     ensure!(
@@ -73,19 +77,23 @@ async fn leader_after(
                 return Ok((node, status));
             }
         }
-        ensure!(now() < deadline, "nobody leads after term {term}");
+        ensure!(now() < deadline, "no leader was elected after term {term}");
         sleep(Duration::from_millis(40)).await;
     }
 }
 
-/// Makes a node vote for a rival, as if the request had come before the winner's lease.
+/// Sends `node` a vote request on behalf of `rival`, and checks that the vote is granted. This
+/// imitates a request that arrived before the node granted the winner its lease.
 async fn vote_for(rival: u64, term: u64, node: usize, status: &ClusterStatus) -> Result<()> {
     let identity = Identity { cluster: status.cluster.context("no cluster")?, node: rival };
     let mut peers = Peers::new(Arc::new(SimulatedNetwork), identity, Arc::new(MemDisk::new()));
     let member = Member { peer_addr: peer_address(node).to_string(), client_addr: String::new() };
+
+    // Claim the longest possible log, and a leadership transfer, which overrides the lease.
     let vote = Vote::<LeaderId<u64, u64>>::new(term, rival);
     let last_log_id = Some(LogId::new(vote.leader_id, u64::MAX));
     let request = VoteRequest { vote, last_log_id, leadership_transfer: true };
+
     let mut network = peers.new_heartbeat_client(status.node_id, &member).await;
     let response = network.vote(request, RPCOption::new(CALL_TIMEOUT)).await?;
     ensure!(response.vote_granted, "node {node} doesn't vote for the rival");

@@ -29,6 +29,8 @@ async fn check_grace(callers: &Callers) -> Result<()> {
     let context = || RotateContext::new("web");
     let first =
         tenant.create_family(NewFamily::new("carol", "web").grace(LIFETIME), CALL_TIMEOUT).await?;
+
+    // Keep rotating until the first token's grace has certainly expired.
     let mut token = first.token.clone();
     let mut spent = None;
     while spent.is_none_or(|spent| now() < spent + LIFETIME + CLOCK_TOLERANCE) {
@@ -39,11 +41,12 @@ async fn check_grace(callers: &Callers) -> Result<()> {
         spent.get_or_insert_with(now);
         sleep(LIFETIME).await;
     }
+
     // Rotate once more, so that the latest rotation is still within its grace.
     tenant.rotate(&token, context(), CALL_TIMEOUT).await?;
     let response = tenant.rotate(&first.token, context(), CALL_TIMEOUT).await?;
     let stolen = matches!(response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
-    ensure!(stolen, "a token that was spent at {spent:?} is excused at {:?}: {response:?}", now());
+    ensure!(stolen, "undetected reuse: spent at {spent:?}, reused at {:?}: {response:?}", now());
     Ok(())
 }
 
@@ -53,6 +56,7 @@ async fn check_lifetime(callers: &Callers) -> Result<()> {
     let started_at = now();
     let new = NewRecord::new("note", key).lifetime(LIFETIME);
     tenant.put_record(new, CALL_TIMEOUT).await?;
+
     check_expiry(&callers.control, started_at, async || {
         match tenant.get_record("note", key, Consistency::Linearizable, CALL_TIMEOUT).await {
             Ok(_) => Ok(true),
@@ -63,7 +67,8 @@ async fn check_lifetime(callers: &Callers) -> Result<()> {
     .await
 }
 
-/// Checks that an item written between `started_at` and now expires after [`LIFETIME`].
+/// Checks that a record or key expires after [`LIFETIME`], by polling `exists`. The item must have
+/// been written between `started_at` and this call.
 pub async fn check_expiry(
     control: &FaultControl,
     started_at: Duration,
@@ -73,15 +78,17 @@ pub async fn check_expiry(
     loop {
         let queried_at = now();
         let found = find().await?;
+
         ensure!(
             found || now() + CLOCK_TOLERANCE > started_at + LIFETIME,
-            "what was written at {started_at:?} ended early"
+            "the item written at {started_at:?} expired early"
         );
         let is_late = found && queried_at >= written + LIFETIME + CLOCK_TOLERANCE;
         ensure!(
             !is_late || control.clock_was_skewed.get(),
-            "what was written at {written:?} ended late"
+            "the item written at {written:?} expired late"
         );
+
         if !found {
             return Ok(());
         }

@@ -1,5 +1,5 @@
-//! Commands of the Redis protocol. A few bytes of a command can name a whole value, so most kinds
-//! repeat a short command on large keys.
+//! Expensive commands of the Redis protocol. A short command can make a node process a whole value,
+//! so most kinds repeat a short command on large keys.
 
 use std::time::Duration;
 
@@ -12,15 +12,16 @@ use crate::costly::request::{Commands, Request};
 
 /// The maximum number of keys that a connection may watch.
 const WATCHED_MAX: usize = 1_000;
-/// The number of commands in a pipeline, and of large keys in a database. Neither has a limit, but
-/// every pipelined command is executed, and this many keys take 128 MB.
+/// The number of commands in a pipeline, and of large keys in a database. Nodes limit neither
+/// number, so the test chooses one that it can afford: this many large keys take 128 MB.
 const BULK_COUNT: usize = 500;
 
 fn line(line: impl AsRef<str>) -> Commands {
     Commands::line(line)
 }
 
-/// Stores the key `text`, which has the largest value that a transaction of `APPEND` can extend.
+/// Stores a value of almost the maximum size under the key `text`. It leaves enough space for a
+/// full transaction of `APPEND` commands.
 pub async fn store_text(setup: &Setup<'_>) -> Result<()> {
     let value = setup.rng.text(setup.rng.near(KEY_VALUE_BYTES_MAX - 10_000));
     setup.run(Commands::new(["SET", "text", value])).await
@@ -40,12 +41,15 @@ pub async fn store_collections(setup: &Setup<'_>) -> Result<()> {
         ("HSET hash", "@ v", 12_400),
         ("RPUSH list", "e", 29_000),
     ];
+
     for (command, element, count) in kinds {
-        // Numbers in base 16 are shorter, but scores need base 10.
+        // Replace `@` with the index in hex, which is shorter than decimal. A sorted set's element
+        // (`@ @`) also gets a pseudo-random score, which must be decimal.
         let element = |index: usize| match element {
             "@ @" => format!("{} {index:04x}", index * 7_919 % 13_001),
             _ => element.replace('@', &format!("{index:04x}")),
         };
+
         let elements: Vec<_> = (0..setup.rng.near(count)).map(element).collect();
         let commands =
             elements.chunks(4_900).map(|chunk| line(format!("{command} {}", chunk.join(" "))));
@@ -54,26 +58,27 @@ pub async fn store_collections(setup: &Setup<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Builds transactions of various lengths and one pipeline for each command. A slice picks one
-/// command.
+/// Repeats each command in transactions of various lengths, and in one pipeline. A short run (a
+/// slice) uses only one of the commands.
 ///
-/// Names with `%%` differ from request to request. Nodes limit what a transaction reads, so it can
-/// write more keys if they don't exist yet.
+/// Each request replaces `%%` in key names with its own random prefix, so that it writes new keys.
+/// Nodes limit how much a transaction reads, so it can write more new keys than existing ones.
 fn repeated_requests(setup: &Setup<'_>, commands: &[Commands]) -> Vec<Request> {
     let rng = &setup.rng;
     let mut requests = Vec::new();
     for command in sample(setup, commands) {
         let many = |count| command.with_key_prefix(rng.text(2)).numbered(count);
         for count in rng.sizes_up_to(command.times_max()) {
-            // With a write, the transaction is an entry of the log, which every node applies.
+            // `INCR` makes the transaction a write, so it enters the log and every node applies it.
             requests.push(line("INCR n").then(&many(count)).transaction().request());
         }
+
         requests.push(many(rng.scaled(rng.near(BULK_COUNT / 4))).request());
     }
     requests
 }
 
-/// Returns all items, or one random item in a slice.
+/// Returns all items in the soak test, and one random item in a short run (a slice).
 pub fn sample<'a, T>(setup: &Setup<'_>, all: &'a [T]) -> &'a [T] {
     if setup.rng.is_slice { &all[setup.rng.below(all.len())..][..1] } else { all }
 }
@@ -93,13 +98,13 @@ fn wide_requests(setup: &Setup<'_>, commands: &[(&str, &str)], count_max: usize)
     requests
 }
 
-/// Each `COPY` writes a whole value.
+/// Builds repeated `COPY` commands, each of which writes a whole large value.
 pub async fn copy(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
     Ok(repeated_requests(setup, &[line("COPY text %%##### REPLACE")]).into())
 }
 
-/// Each `RENAME` and each new expiry writes a whole value again.
+/// Builds commands that rename large keys or change their expiry, which rewrites their values.
 pub async fn rename(setup: &Setup<'_>) -> Result<Flood> {
     store_many(setup).await?;
     let there_and_back = line("RENAME text other").then(&line("RENAME other text"));
@@ -109,7 +114,7 @@ pub async fn rename(setup: &Setup<'_>) -> Result<Flood> {
     Ok(renames.chain(repeated_requests(setup, &expiries)).collect::<Vec<_>>().into())
 }
 
-/// Appending one byte copies the whole value.
+/// Builds commands that append or change one byte, which copies the whole large value.
 pub async fn append(setup: &Setup<'_>) -> Result<Flood> {
     store_many(setup).await?;
     let shorten = line("COPY k00000 text REPLACE").request();
@@ -118,13 +123,13 @@ pub async fn append(setup: &Setup<'_>) -> Result<Flood> {
     Ok([repeated_requests(setup, &commands), vec![shorten]].concat().into())
 }
 
-/// `SETRANGE` creates a value of the maximum size from a short command.
+/// Builds short `SETRANGE` commands, each of which creates a value of almost the maximum size.
 pub async fn setrange(setup: &Setup<'_>) -> Result<Flood> {
     let last = setup.rng.near(KEY_VALUE_BYTES_MAX - 1);
     Ok(repeated_requests(setup, &[line(format!("SETRANGE %%##### {last} x"))]).into())
 }
 
-/// Full sets are combined, with themselves and into new keys.
+/// Builds unions, intersections and differences of maximum-size sets, most of which are stored.
 pub async fn combine(setup: &Setup<'_>) -> Result<Flood> {
     store_collections(setup).await?;
     let stores =
@@ -135,8 +140,8 @@ pub async fn combine(setup: &Setup<'_>) -> Result<Flood> {
     Ok([repeated_requests(setup, &stores.map(line)), wide].concat().into())
 }
 
-/// Returns patterns of up to `bytes` bytes that fail as late as possible at every offset in a run
-/// of `a`.
+/// Returns glob patterns of about `bytes` bytes or fewer. They are slow to match against a long
+/// string of `a` characters, because each attempt fails as late as possible.
 fn patterns(setup: &Setup<'_>, bytes: usize) -> Vec<String> {
     let shapes = [("*", "a", "b"), ("*", "?", "b"), ("*[", "b", "]"), ("", "*a", "b")];
     let mut patterns = Vec::new();
@@ -147,11 +152,13 @@ fn patterns(setup: &Setup<'_>, bytes: usize) -> Vec<String> {
     patterns
 }
 
-/// The cost of matching is the pattern's length times the member's length.
+/// Builds scans that match a long pattern against a long member of a collection. The cost is the
+/// product of the two lengths.
 pub async fn match_members(setup: &Setup<'_>) -> Result<Flood> {
     let member = "a".repeat(setup.rng.near(KEY_VALUE_BYTES_MAX - 32));
     let commands = ["SADD set @", "HSET hash @ v", "ZADD sorted 1 @"];
     setup.store(commands.map(|command| line(command.replace('@', &member)).request())).await?;
+
     let scans = ["SSCAN set", "HSCAN hash", "ZSCAN sorted"].iter().cycle();
     let requests =
         patterns(setup, member.len() / 2).into_iter().zip(scans).map(|(pattern, scan)| {
@@ -165,10 +172,12 @@ pub async fn match_members(setup: &Setup<'_>) -> Result<Flood> {
     Ok(requests.flatten().collect::<Vec<_>>().into())
 }
 
-/// `KEYS` and `SCAN` match a pattern against thousands of the longest names.
+/// Builds `KEYS` and `SCAN` commands that match a pattern against thousands of maximum-length key
+/// names.
 pub async fn match_names(setup: &Setup<'_>) -> Result<Flood> {
     let name = "a".repeat(KEY_NAME_BYTES_MAX - 5);
     setup.run(line(format!("SET {name}##### v")).numbered(setup.rng.scaled(3_000))).await?;
+
     let patterns = [patterns(setup, KEY_NAME_BYTES_MAX / 2), patterns(setup, 400_000)].concat();
     let commands = patterns
         .iter()
@@ -181,18 +190,19 @@ pub async fn match_names(setup: &Setup<'_>) -> Result<Flood> {
     Ok(commands.into())
 }
 
-/// Commands that visit all keys: many small ones, large ones, and ones that have just expired.
+/// Builds commands that scan all keys of a database with many small, large and expired keys.
 pub async fn walk(setup: &Setup<'_>) -> Result<Flood> {
     store_collections(setup).await?;
     let rng = &setup.rng;
     setup.run(line("COPY list k#####").numbered(rng.scaled(BULK_COUNT / 2))).await?;
     setup.run(line("SET small##### v").numbered(rng.scaled(30_000))).await?;
     setup.run(line("SET brief##### v PX 1000").numbered(rng.scaled(30_000))).await?;
+
     let commands = ["DBSIZE", "RANDOMKEY", "KEYS none", "SCAN 0 COUNT 1000 TYPE hash", "INFO"];
     Ok(Vec::from(commands.map(|command| line(command).request())).into())
 }
 
-/// Reads that rank or search in a large collection.
+/// Builds reads that rank or search the members of a large collection.
 pub async fn ranks(setup: &Setup<'_>) -> Result<Flood> {
     store_collections(setup).await?;
     let commands = [
@@ -206,7 +216,7 @@ pub async fn ranks(setup: &Setup<'_>) -> Result<Flood> {
     Ok(repeated_requests(setup, &commands.map(line)).into())
 }
 
-/// Updates of large collections. The last commands scan all members.
+/// Builds updates of large collections. Some, such as `LREM` and `ZUNIONSTORE`, scan all members.
 pub async fn edits(setup: &Setup<'_>) -> Result<Flood> {
     store_collections(setup).await?;
     let commands = [
@@ -224,12 +234,13 @@ pub async fn edits(setup: &Setup<'_>) -> Result<Flood> {
     Ok(repeated_requests(setup, &commands.map(line)).into())
 }
 
-/// One command names a large value many times.
+/// Builds commands that each read the same large value many times.
 pub async fn repeats(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
     let value = setup.rng.text(KEY_VALUE_BYTES_MAX - 32);
     setup.run(Commands::new(["HSET", "hash", "f", value])).await?;
     setup.run(Commands::new(["SADD", "set", value])).await?;
+
     let commands = [("MGET", "text"), ("HMGET hash", "f"), ("EXISTS", "text")];
     let mut requests = wide_requests(setup, &commands, REQUEST_WORDS_MAX - 2);
     for count in setup.rng.sizes_up_to(KEY_CHOICES_MAX) {
@@ -239,7 +250,7 @@ pub async fn repeats(setup: &Setup<'_>) -> Result<Flood> {
     Ok([requests, repeated_requests(setup, &[line("GET text")])].concat().into())
 }
 
-/// `DEL` reads each value that it deletes.
+/// Builds commands that delete or touch many large keys. `DEL` reads each value that it deletes.
 pub async fn delete(setup: &Setup<'_>) -> Result<Flood> {
     store_many(setup).await?;
     let commands = [("DEL", "k#####"), ("UNLINK", "k#####"), ("TOUCH", "k#####")];
@@ -247,7 +258,8 @@ pub async fn delete(setup: &Setup<'_>) -> Result<Flood> {
     Ok([wide_requests(setup, &commands, BULK_COUNT), vec![refill]].concat().into())
 }
 
-/// Each watched key is read at `WATCH`, and again by every node at `EXEC`.
+/// Builds transactions that watch many large keys. Each key is read at `WATCH`, and again by every
+/// node at `EXEC`.
 pub async fn watch(setup: &Setup<'_>) -> Result<Flood> {
     store_many(setup).await?;
     let requests = setup.rng.sizes_up_to(WATCHED_MAX).into_iter().map(|count| {
@@ -258,7 +270,8 @@ pub async fn watch(setup: &Setup<'_>) -> Result<Flood> {
     Ok(requests.collect::<Vec<_>>().into())
 }
 
-/// Replies to writes are cached for retries, including their values.
+/// Builds writes that return large values. Nodes cache the replies to writes for retries, including
+/// these values.
 pub async fn getset(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
     let value = setup.rng.text(setup.rng.near(KEY_VALUE_BYTES_MAX));
@@ -270,7 +283,8 @@ pub async fn getset(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: commands.map(Commands::request).into(), operations_max: 4_000 })
 }
 
-/// The sweep finds many keys that have expired at once, small and large ones.
+/// Builds writes of many small and large keys that expire together, which the sweep must then
+/// remove.
 pub async fn expiry(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
     let large = line("COPY text k##### REPLACE").then(&line("PEXPIRE k##### 500"));
@@ -278,7 +292,8 @@ pub async fn expiry(setup: &Setup<'_>) -> Result<Flood> {
     Ok(vec![large.numbered(setup.rng.scaled(BULK_COUNT)).request(), small.request()].into())
 }
 
-/// The sweep removes flushed keys, while new ones are written and flushed.
+/// Builds requests that keep writing and flushing keys, while the sweep removes the keys of earlier
+/// flushes.
 pub async fn flush(setup: &Setup<'_>) -> Result<Flood> {
     store_many(setup).await?;
     let large = line(format!("SETRANGE k##### {} x", KEY_VALUE_BYTES_MAX - 1));
@@ -290,22 +305,24 @@ pub async fn flush(setup: &Setup<'_>) -> Result<Flood> {
     })
 }
 
-/// The maximum number of commands and arguments, each with a different key.
+/// Builds requests with the maximum number of commands or arguments, each for a different key.
 pub async fn long(setup: &Setup<'_>) -> Result<Flood> {
     let set = line("SET k##### v EX 600");
     let mut requests = repeated_requests(setup, std::slice::from_ref(&set));
     requests.push(set.numbered(setup.rng.scaled(20_000)).request());
+
     for count in setup.rng.sizes_up_to((REQUEST_WORDS_MAX - 1) / 2) {
         let pairs = (0..count).map(|index| format!(" {index:080} v"));
         requests.push(line(format!("MSET{}", pairs.collect::<String>())).request());
     }
+
     let values = [KEY_VALUE_BYTES_MAX, KEY_VALUE_BYTES_MAX + 1, REQUEST_BYTES_MAX + 1];
     requests
         .extend(values.map(|size| Commands::new(["SET", "text", setup.rng.text(size)]).request()));
     Ok(requests.into())
 }
 
-/// Clients request large replies and never read them.
+/// Builds requests for large replies that the client never reads.
 pub async fn unread(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
     let disconnect_after = Duration::from_millis(setup.rng.scaled(2_000) as u64);
@@ -313,7 +330,7 @@ pub async fn unread(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Vec::from(commands.map(|command| command.times(1_000).unread(disconnect_after))).into())
 }
 
-/// Large messages for subscribers that have a costly pattern, and don't read.
+/// Builds large `PUBLISH` messages, and subscribers that use an expensive pattern and never read.
 pub async fn publish(setup: &Setup<'_>) -> Result<Flood> {
     let channel = "a".repeat(1_000);
     let text = setup.rng.text(KEY_VALUE_BYTES_MAX);

@@ -1,6 +1,7 @@
-//! Operations of the API. Each is sent by gRPC and by JSON, alone and many at once.
+//! Expensive operations of the API. Each is sent over gRPC and as JSON, both singly and in batches.
 //!
-//! A row is read and written whole, so most kinds name many large rows in a short request.
+//! A node always reads or writes a whole row, so most kinds refer to many large rows in a short
+//! request.
 
 use anyhow::Result;
 use base64::Engine as _;
@@ -13,7 +14,8 @@ use crate::costly::api::{self, Call, MESSAGE_BYTES_MAX, PIPELINE_OPERATIONS_MAX 
 use crate::costly::phase::{Flood, Setup};
 use crate::costly::request::{Protocol, Request, Template, UNIQUE_ID, UNIQUE_TEXT};
 
-/// A subject with two clients, each with as many of the largest families as a roster can hold.
+/// A subject with two OAuth clients, each with about a thousand maximum-size families. That almost
+/// fills a roster, the list of families against which a cap is checked.
 const LARGE_SUBJECT: &str = "crowd";
 /// Lifetime of records, in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
@@ -62,7 +64,7 @@ fn record(setup: &Setup<'_>, key: &str, bytes: usize) -> Value {
         "lifetimeMs": HOUR_MS, "indexKeys": index, "roots": {"subject": setup.subject()}})
 }
 
-/// Stores the largest records, whose keys are the ids from 0 on.
+/// Stores `count` records of about the maximum size, under the keys `id(0)`, `id(1)` and so on.
 async fn store_records(setup: &Setup<'_>, count: usize) -> Result<()> {
     let large = record(setup, "", setup.rng.near(RECORD_VALUE_BYTES_MAX));
     let calls = (0..count)
@@ -89,7 +91,8 @@ pub async fn store_logins(setup: &Setup<'_>, count: usize) -> Result<()> {
     setup.repeat(count, "CreateSession", session(setup, UNIQUE_TEXT, PAYLOAD_BYTES_MAX)).await
 }
 
-/// The largest families and sessions, and ones that are a byte too large.
+/// Builds requests that create families and sessions with maximum-size payloads, and with payloads
+/// that are one byte too large.
 pub async fn create(setup: &Setup<'_>) -> Result<Flood> {
     let sizes = [setup.rng.near(PAYLOAD_BYTES_MAX), PAYLOAD_BYTES_MAX + 1];
     let calls = sizes.into_iter().flat_map(|bytes| {
@@ -99,13 +102,14 @@ pub async fn create(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 4_000 })
 }
 
-/// Short requests that read the largest family or session, or write it again.
+/// Builds short requests that read or rewrite a maximum-size family or session.
 pub async fn touch(setup: &Setup<'_>) -> Result<Flood> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
     let token = json!({"text": setup.call("CreateFamily", large.clone()).await?["token"]});
     let rotated = json!({"text": setup.call("CreateFamily", large).await?["token"]});
     let name = setup.subject();
     setup.call("CreateSession", session(setup, name, PAYLOAD_BYTES_MAX)).await?;
+
     let calls = [
         ("Validate", json!({"token": token})),
         ("GetFamily", json!({"token": token})),
@@ -117,9 +121,11 @@ pub async fn touch(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
 }
 
-/// The largest records are put and read, and a new lifetime writes them again.
+/// Builds requests that write and read maximum-size records, or rewrite them by changing their
+/// lifetime.
 pub async fn records(setup: &Setup<'_>) -> Result<Flood> {
     store_records(setup, 1).await?;
+
     let record_id = json!({"kind": setup.subject(), "key": id(0)});
     let calls = [
         ("PutRecord", record(setup, &id(1), RECORD_VALUE_BYTES_MAX)),
@@ -130,7 +136,7 @@ pub async fn records(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
 }
 
-/// Writes that return the largest record. Their replies are remembered for 20 minutes.
+/// Builds writes that return a maximum-size record. Nodes cache their replies for 20 minutes.
 pub async fn replies(setup: &Setup<'_>) -> Result<Flood> {
     store_records(setup, 1).await?;
     let record_id = json!({"kind": setup.subject(), "key": id(0), "guesser": id(0)});
@@ -142,10 +148,11 @@ pub async fn replies(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests, operations_max: 500 })
 }
 
-/// Transactions whose comparisons and operations each name one of the largest records.
+/// Builds transactions in which every comparison and operation refers to a maximum-size record.
 pub async fn transactions(setup: &Setup<'_>) -> Result<Flood> {
     let kind = setup.subject();
     store_records(setup, TRANSACTION_OPERATIONS_MAX).await?;
+
     let mut calls = Vec::new();
     for count in setup.rng.sizes_up_to(TRANSACTION_OPERATIONS_MAX) {
         let all = |build: &dyn Fn(Value) -> Value| -> Vec<Value> {
@@ -157,6 +164,8 @@ pub async fn transactions(setup: &Setup<'_>) -> Result<Flood> {
         );
         calls.push(("Transact", json!({"compare": compare, "then": updates})));
     }
+
+    // Add a transaction whose new records together almost reach the size limit.
     let bytes = ROW_BYTES_MAX / TRANSACTION_OPERATIONS_MAX - 2_000;
     let puts = (0..TRANSACTION_OPERATIONS_MAX).map(|index| record(setup, &id(100 + index), bytes));
     let puts: Vec<_> = puts.map(|put| json!({"putRecord": put})).collect();
@@ -164,18 +173,23 @@ pub async fn transactions(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(128, calls)?, operations_max: 50_000 })
 }
 
-/// The first capped creation reads all of the subject's families. If it is refused, or its
-/// transaction aborts after the eviction, the next one repeats that work.
+/// Builds requests that create a family with a cap, for a subject that has many families.
+///
+/// The first such request reads all of the subject's families. If it is refused, or its transaction
+/// aborts after the eviction, the next request must read them again.
 pub async fn caps(setup: &Setup<'_>) -> Result<Flood> {
     store_large_subject(setup).await?;
+
     let capped = |scope: &str, policy: &str| {
         let cap = json!({"max": 1, "scope": scope, "policy": policy});
         let fields = json!({"familyId": UNIQUE_ID, "secretDigest": UNIQUE_ID, "cap": cap});
         merge(fields, json!({"subject": LARGE_SUBJECT, "client": "web"}))
     };
     let evict = json!({"createFamily": capped("SCOPE_SUBJECT_CLIENT", "POLICY_EVICT_OLDEST")});
+    // Consuming a missing record aborts the transaction.
     let missing = json!({"consume": {"record": {"kind": "none", "key": id(0)}}});
     let few = json!({"subject": setup.subject()});
+
     let calls = [
         ("CreateFamily", capped("SCOPE_SUBJECT", "POLICY_DENY")),
         ("CreateFamily", capped("SCOPE_SUBJECT_CLIENT", "POLICY_DENY")),
@@ -185,10 +199,12 @@ pub async fn caps(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 20_000 })
 }
 
-/// One creation evicts a thousand of the largest families, and later ones check a full roster.
+/// Builds requests that create a family with a cap. The first request evicts a thousand
+/// maximum-size families, and each later one checks a full list of the subject's families.
 pub async fn evictions(setup: &Setup<'_>) -> Result<Flood> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
     setup.repeat(setup.rng.scaled(ROSTER_MEMBERS_MAX), "CreateFamily", large.clone()).await?;
+
     let max = setup.rng.near(CAP_FAMILIES_MAX as usize);
     let cap =
         json!({"cap": {"max": max, "scope": "SCOPE_SUBJECT", "policy": "POLICY_EVICT_OLDEST"}});
@@ -196,10 +212,12 @@ pub async fn evictions(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests, operations_max: 1_500 })
 }
 
-/// The fullest pages, and filters that reject every large row that they read.
+/// Builds listings that return maximum-size pages, or whose filters read many large rows and match
+/// none.
 pub async fn listings(setup: &Setup<'_>) -> Result<Flood> {
     store_large_subject(setup).await?;
     store_logins(setup, 200).await?;
+
     let list = |filter| ("ListFamilies", json!({"filter": filter, "pageSize": PAGE_ROWS_MAX}));
     let calls = [
         list(json!({"subject": LARGE_SUBJECT, "includeDead": true})),
@@ -211,7 +229,7 @@ pub async fn listings(setup: &Setup<'_>) -> Result<Flood> {
     Ok(setup.calls(64, calls)?.into())
 }
 
-/// Counts and dry runs read thousands of the largest families.
+/// Builds counts and dry runs of revocations, which read thousands of maximum-size families.
 pub async fn counts(setup: &Setup<'_>) -> Result<Flood> {
     store_large_subject(setup).await?;
     let calls = [
@@ -223,10 +241,11 @@ pub async fn counts(setup: &Setup<'_>) -> Result<Flood> {
     Ok(setup.calls(64, calls)?.into())
 }
 
-/// Many of the largest records have the same index key.
+/// Builds lookups by an index key that many maximum-size records share.
 pub async fn find(setup: &Setup<'_>) -> Result<Flood> {
     let large = record(setup, UNIQUE_ID, setup.rng.near(RECORD_VALUE_BYTES_MAX));
     setup.repeat(setup.rng.scaled(NEWEST_RECORDS_MAX / 2), "PutRecord", large).await?;
+
     let indexed = json!({"kind": setup.subject(), "indexKey": id(0)});
     let page = merge(indexed.clone(), json!({"pageSize": PAGE_ROWS_MAX}));
     let mut requests = setup.calls(32, [("FindRecords", page), ("GetRecord", indexed.clone())])?;
@@ -235,7 +254,7 @@ pub async fn find(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests, operations_max: 4_000 })
 }
 
-/// One request deletes many of the largest records: those that expired, or those of an index key.
+/// Builds requests that each delete many maximum-size records, selected by expiry or by index key.
 pub async fn collect(setup: &Setup<'_>) -> Result<Flood> {
     let kind = setup.subject();
     setup.call("SetRecordKind", json!({"kind": {"kind": kind, "keepExpired": true}})).await?;
@@ -243,6 +262,7 @@ pub async fn collect(setup: &Setup<'_>) -> Result<Flood> {
     let expired = merge(lasting.clone(), json!({"lifetimeMs": 1, "indexKeys": []}));
     setup.repeat(setup.rng.scaled(400), "PutRecord", expired).await?;
     setup.repeat(setup.rng.scaled(CUT_ROWS_MAX as usize), "PutRecord", lasting).await?;
+
     let cuts =
         (0..TRANSACTION_OPERATIONS_MAX).map(|index| json!({"kind": kind, "indexKey": id(index)}));
     let cuts: Vec<_> = cuts.map(|cut| json!({"deleteRecords": cut})).collect();
@@ -255,7 +275,8 @@ pub async fn collect(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 20_000 })
 }
 
-/// Each predicate makes the sweep read all families of the tenant, and each read check it.
+/// Builds revocations by predicate. For each predicate, the sweep must scan all families of the
+/// tenant, and every read must evaluate the predicate meanwhile.
 pub async fn predicates(setup: &Setup<'_>) -> Result<Flood> {
     store_large_subject(setup).await?;
     let exceptions: Vec<_> = (0..EXCEPTIONS_MAX).map(id).collect();
@@ -273,7 +294,8 @@ fn unique_name(setup: &Setup<'_>) -> String {
     [UNIQUE_TEXT, setup.rng.text(ID_BYTES_MAX - UNIQUE_TEXT.len())].concat()
 }
 
-/// Revocations have priority, so they compete with the bystander's revocations.
+/// Builds revocations with maximum-length names. Nodes give all revocations priority, so these
+/// compete directly with the bystander's.
 pub async fn revocations(setup: &Setup<'_>) -> Result<Flood> {
     let name = unique_name(setup);
     let reason = setup.rng.text(REASON_BYTES_MAX);
@@ -286,10 +308,11 @@ pub async fn revocations(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 30_000 })
 }
 
-/// Ends sessions that have the maximum number of clients, and all but one of a subject's large
-/// logins.
+/// Builds requests that end sessions with the maximum number of OAuth clients, and requests that
+/// revoke a subject's many large logins with one exception.
 pub async fn sessions(setup: &Setup<'_>) -> Result<Flood> {
     store_logins(setup, 2 * ENDED_MAX).await?;
+
     let mut calls = Vec::new();
     for _ in 0..setup.rng.scaled(4) {
         let name = setup.rng.text(ID_BYTES_MAX);
@@ -299,12 +322,14 @@ pub async fn sessions(setup: &Setup<'_>) -> Result<Flood> {
         calls.push(("EndSession", json!({"session": name})));
         calls.push(("ListSessionClients", json!({"session": name, "pageSize": PAGE_ROWS_MAX})));
     }
+
     calls.push(("RevokeWhere", json!({"subject": setup.subject(), "exceptSessions": ["one"]})));
     calls.push(("RequireReauthentication", json!({"subject": setup.subject()})));
     Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 5_000 })
 }
 
-/// Each checked token refers to the last family in a maximum-length chain of large families.
+/// Builds checks of access tokens whose family has the longest possible chain of large parent
+/// families.
 pub async fn access(setup: &Setup<'_>) -> Result<Flood> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
     let mut last = json!("");
@@ -312,19 +337,22 @@ pub async fn access(setup: &Setup<'_>) -> Result<Flood> {
         let child = merge(large.clone(), json!({"parentFamilyId": last}));
         last = setup.call("CreateFamily", child).await?["created"]["familyId"].take();
     }
+
     let claims = json!({"jti": "j", "client": "web", "subject": "s", "familyId": last});
     let counts = setup.rng.sizes_up_to(ACCESS_CHECKS_MAX).into_iter();
     let calls = counts.map(|count| ("CheckAccess", json!({"tokens": vec![&claims; count]})));
     Ok(setup.calls(256, calls)?.into())
 }
 
-/// Thousands of callers wait for one lock, and give up. Many other leases expire at once.
+/// Builds thousands of requests that wait for one lock and time out, and requests for many other
+/// leases that expire together.
 pub async fn waiters(setup: &Setup<'_>) -> Result<Flood> {
     let lock = setup.rng.text(ID_BYTES_MAX);
     let name = unique_name(setup);
     let ttl = LEASE_TTL_MIN.0;
     let wait = setup.rng.scaled(2_000);
     let leases = vec![json!({"lock": lock, "holder": lock, "fence": 1}); RENEW_LEASES_MAX];
+
     let calls = [
         ("Acquire", json!({"lock": lock, "holder": name, "ttlMs": ttl, "waitMs": wait})),
         ("Acquire", json!({"lock": name, "holder": name, "ttlMs": ttl})),
@@ -334,26 +362,30 @@ pub async fn waiters(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 40_000 })
 }
 
-/// The largest result of a single flight is published, and returned to many callers.
+/// Publishes a maximum-size result of a single flight, and builds requests that fetch or republish
+/// it.
 pub async fn flights(setup: &Setup<'_>) -> Result<Flood> {
     let lock = setup.rng.text(ID_BYTES_MAX);
     let lock_fields = json!({"lock": lock, "holder": "first"});
     let granted =
         setup.call("Acquire", merge(lock_fields.clone(), json!({"ttlMs": HOUR_MS}))).await?;
     let lease = merge(lock_fields, json!({"fence": granted["granted"]["fence"]}));
+
     let result = setup.rng.base64(setup.rng.near(RESULT_BYTES_MAX));
     let publish = json!({"lease": lease, "sealedResult": result, "ttlMs": 60_000});
     setup.call("Publish", publish.clone()).await?;
+
     let calls = [("Publish", publish), ("Await", json!({"lock": lock, "waitMs": 100}))];
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
 }
 
-/// Watchers repeatedly request all of the tenant's revocations.
+/// Builds watch requests, each of which fetches a snapshot of all of the tenant's revocations.
 pub async fn watches(setup: &Setup<'_>) -> Result<Flood> {
     if setup.claim_fixture("revocations") {
         let denial = json!({"jti": unique_name(setup), "client": unique_name(setup)});
         setup.repeat(setup.rng.scaled(20_000), "RevokeAccessToken", denial).await?;
     }
+
     let events = format!("GET /v1/WatchService/Watch?tenant={COSTLY}&snapshot=true");
     let requests = vec![
         Call::new("SnapshotRevocations", json!({}))?.grpc(),
@@ -363,7 +395,7 @@ pub async fn watches(setup: &Setup<'_>) -> Result<Flood> {
     Ok(requests.into())
 }
 
-/// An export reads and prints the largest rows.
+/// Builds exports of a subject's data, which read and serialize many maximum-size rows.
 pub async fn export(setup: &Setup<'_>) -> Result<Flood> {
     store_large_subject(setup).await?;
     let calls =
@@ -371,7 +403,7 @@ pub async fn export(setup: &Setup<'_>) -> Result<Flood> {
     Ok(setup.calls(1, calls)?.into())
 }
 
-/// Erasures of a subject with many large rows, and of subjects that have none.
+/// Builds erasures of a subject with many large rows, and of subjects without any rows.
 pub async fn erase(setup: &Setup<'_>) -> Result<Flood> {
     store_logins(setup, 500).await?;
     let calls =
@@ -379,7 +411,7 @@ pub async fn erase(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(1, calls)?, operations_max: 5_000 })
 }
 
-/// The largest messages of gRPC, which take much more memory once they are decoded.
+/// Builds maximum-size gRPC messages that take much more memory after decoding.
 pub async fn messages(setup: &Setup<'_>) -> Result<Flood> {
     let check =
         Call::new("CheckAccess", json!({"tokens": [{"subject": "s", "client": "c"}]}))?.grpc();
@@ -387,15 +419,19 @@ pub async fn messages(setup: &Setup<'_>) -> Result<Flood> {
         let template = Template::join([&check.template, &Template::fixed(extra)]);
         Request { template, ..check.clone() }
     };
+
     let mut requests = vec![check.clone()];
     for count in setup.rng.sizes_up_to(MESSAGE_BYTES_MAX / 2 - 100) {
-        // Empty tokens, empty operations, and a field that nodes don't know.
+        // Fill the messages with empty tokens (field 2), an unknown field (99), or empty operations
+        // of a transaction (field 4).
         requests.push(with_suffix(api::field_header(2, 0).repeat(count)));
         requests.push(with_suffix([api::field_header(99, 2 * count), vec![0; 2 * count]].concat()));
         let template = Template::fixed(api::field_header(4, 0).repeat(count));
         let protocol = Protocol::Grpc(api::method("Transact")?);
         requests.push(Request { protocol, template, operations: 1 });
     }
+
+    // This message exceeds the size limit.
     requests.push(with_suffix(vec![0; MESSAGE_BYTES_MAX]));
     Ok(requests.into())
 }

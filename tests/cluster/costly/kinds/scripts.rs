@@ -14,8 +14,8 @@ fn eval(script: &str, key: &str, n: usize) -> Commands {
     Commands::new(["EVAL", &script, "1", key, &n.to_string()])
 }
 
-/// Builds requests for each script with values of `n` up to its maximum. One of the values is also
-/// repeated in long transactions.
+/// Builds requests that run each script with various values of `n`, up to the maximum that is given
+/// with the script. Also builds transactions that repeat the script with one of these values.
 fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> Flood {
     let rng = &setup.rng;
     let mut requests = Vec::new();
@@ -23,6 +23,7 @@ fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> Flood {
         let sizes = rng.sizes_up_to(*n_max);
         // Scripts on one key wait for each other, so each request has a key of its own.
         requests.extend(sizes.iter().map(|n| eval(script, rng.text(8), *n).request()));
+
         let script = eval(script, rng.text(8), sizes[rng.below(sizes.len())]);
         for count in sample(setup, &[script.times_max(), 2 + rng.below(50)]) {
             requests.push(script.times(*count).transaction().request());
@@ -31,7 +32,8 @@ fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> Flood {
     requests.into()
 }
 
-/// CPU-bound loops, including one that catches the error that should abort it.
+/// Builds scripts with CPU-bound loops. One script uses `pcall` to catch the error with which the
+/// node aborts it.
 pub async fn loops(setup: &Setup<'_>) -> Result<Flood> {
     let scripts = [
         ("for i = 1, n do end", 2_000_000_000),
@@ -43,7 +45,7 @@ pub async fn loops(setup: &Setup<'_>) -> Result<Flood> {
     Ok(flood(setup, &scripts))
 }
 
-/// Large allocations, and single instructions that copy or compare megabytes.
+/// Builds scripts that allocate much memory, or that copy or compare megabytes in one instruction.
 pub async fn memory(setup: &Setup<'_>) -> Result<Flood> {
     let scripts = [
         ("return #('x'):rep(n)", 2_000_000_000),
@@ -60,7 +62,7 @@ pub async fn memory(setup: &Setup<'_>) -> Result<Flood> {
     Ok(flood(setup, &scripts))
 }
 
-/// Patterns that backtrack.
+/// Builds scripts whose Lua patterns cause heavy backtracking.
 pub async fn patterns(setup: &Setup<'_>) -> Result<Flood> {
     let scripts = [
         ("return ('a'):rep(n):find('.-b')", 250_000),
@@ -73,7 +75,7 @@ pub async fn patterns(setup: &Setup<'_>) -> Result<Flood> {
     Ok(flood(setup, &scripts))
 }
 
-/// Scripts that pass one large Lua string to the node many times.
+/// Builds scripts that pass the same large Lua string to the node as thousands of arguments.
 pub async fn arguments(setup: &Setup<'_>) -> Result<Flood> {
     let table =
         |bytes| format!("local s, t = ('x'):rep({bytes}), {{}} for i = 1, n do t[i] = s end");
@@ -87,10 +89,11 @@ pub async fn arguments(setup: &Setup<'_>) -> Result<Flood> {
     Ok(flood(setup, &scripts))
 }
 
-/// Expensive commands in a loop.
+/// Builds scripts that call expensive Redis commands in a loop.
 pub async fn calls(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
     store_collections(setup).await?;
+
     let commands = [
         "'copy', 'text', KEYS[1] .. i, 'replace'",
         "'setrange', KEYS[1] .. i, 262143, 'x'",
@@ -104,7 +107,8 @@ pub async fn calls(setup: &Setup<'_>) -> Result<Flood> {
     Ok(flood(setup, &scripts.each_ref().map(|script| (script.as_str(), 20_000))))
 }
 
-/// Encodings that are much larger than the table that they are made of, and the reverse.
+/// Builds scripts that encode small Lua values into huge outputs, or decode short inputs into huge
+/// tables.
 pub async fn json(setup: &Setup<'_>) -> Result<Flood> {
     let scripts = [
         ("local t = {1} for i = 1, n do t = {t, t} end return #cjson.encode(t)", 60),
@@ -117,7 +121,8 @@ pub async fn json(setup: &Setup<'_>) -> Result<Flood> {
     Ok(flood(setup, &scripts))
 }
 
-/// Results that are much larger than they are in Lua.
+/// Builds scripts whose results are small in Lua, because they share values, but huge as Redis
+/// replies.
 pub async fn results(setup: &Setup<'_>) -> Result<Flood> {
     let scripts = [
         ("local s, t = ('x'):rep(4e6), {} for i = 1, n do t[i] = s end return t", 100_000),
@@ -132,10 +137,11 @@ pub async fn results(setup: &Setup<'_>) -> Result<Flood> {
     Ok(flood(setup, &scripts))
 }
 
-/// The longest scripts, which fill the cache and take long to compile.
+/// Builds maximum-length scripts, which fill the script cache and are slow to compile.
 pub async fn compile(setup: &Setup<'_>) -> Result<Flood> {
     let mut requests = Vec::new();
-    // Lua walks the whole list of pending jumps for each `or` and each `elseif`.
+    // For each `or` and each `elseif`, Lua's compiler traverses its whole list of pending jumps, so
+    // the compile time is quadratic.
     let shapes = [("local a ", "a=1 ", ""), ("local a return a ", "or a ", "")];
     let more = [("local a if a then ", "elseif a then ", "end")];
     for (first, middle, last) in sample(setup, &[&shapes[..], &more].concat()) {
@@ -146,11 +152,12 @@ pub async fn compile(setup: &Setup<'_>) -> Result<Flood> {
             requests.push(load.numbered(setup.rng.scaled(8)).request());
         }
     }
+
     requests.push(Commands::line("SCRIPT FLUSH").request());
     Ok(requests.into())
 }
 
-/// Clients send infinite loops and disconnect.
+/// Builds scripts with infinite loops, whose clients disconnect without waiting for the reply.
 pub async fn abandoned(setup: &Setup<'_>) -> Result<Flood> {
     let disconnect_after = Duration::from_millis(setup.rng.scaled(500) as u64);
     let endless = || eval("while true do end", setup.rng.text(8), 0);

@@ -24,13 +24,13 @@ const SECRET: &str = "5b1f0c9a7e3d4826b0c1d2e3f4a5968778695a4b3c2d1e0f";
 const ISSUER: &str = "https://id.example";
 /// The maximum size of a form body.
 const FORM_BYTES_MAX: usize = 16 * 1024;
-/// Bytes of the longest RSA modulus that nodes accept.
+/// The size in bytes of the longest RSA modulus that nodes accept.
 const RSA_BYTES: usize = 1_024;
 const JSON_HEADER: &str = "Content-Type: application/json\r\n";
 /// The header that requests a signed introspection response.
 const ACCEPT_JWT_HEADER: &str = "Accept: application/token-introspection+jwt\r\n";
 
-/// The key that signs access tokens and client assertions.
+/// Returns the key that signs access tokens and client assertions.
 fn signing_key() -> Result<Ed25519KeyPair> {
     Ed25519KeyPair::from_seed_unchecked(&[7; 32]).map_err(|error| anyhow!("no key: {error}"))
 }
@@ -43,7 +43,8 @@ fn hex(bytes: &[u8]) -> String {
 /// `dir`.
 pub fn flags(dir: &Path) -> Result<Vec<String>> {
     let x = URL_SAFE_NO_PAD.encode(signing_key()?.public_key());
-    // A wrong signature costs as much to check as a right one, so this needs no private key.
+    // Make up an RSA modulus without a private key. An invalid signature is as expensive to verify
+    // as a valid one.
     let n = URL_SAFE_NO_PAD.encode([0xd7; RSA_BYTES]);
     let keys = json!({"keys": [
         {"kid": "EdDSA", "kty": "OKP", "crv": "Ed25519", "x": x},
@@ -51,6 +52,7 @@ pub fn flags(dir: &Path) -> Result<Vec<String>> {
     ]});
     let file = dir.join("keys.json");
     std::fs::write(&file, keys.to_string())?;
+
     let hash = hex(digest(&SHA256, SECRET.as_bytes()).as_ref());
     let permissions = format!(r#"tenant = "{COSTLY}", revoke = "any", introspect = "any""#);
     let web = format!(r#"id = "web", secret_sha256 = "{hash}", access_token_kind = "access""#);
@@ -65,7 +67,8 @@ pub fn flags(dir: &Path) -> Result<Vec<String>> {
 }
 
 async fn store_issuer(setup: &Setup<'_>) -> Result<()> {
-    // Kinds of a mix are prepared at once, so each makes sure that the issuer exists.
+    // The kinds of a mixed phase are set up concurrently, so none can rely on another to create the
+    // issuer.
     let issuers = setup.call("ListIssuers", json!({})).await?;
     if issuers["issuers"].as_array().is_none_or(Vec::is_empty) {
         setup.call("SetIssuer", json!({"url": ISSUER})).await?;
@@ -91,7 +94,8 @@ fn form(endpoint: &str, headers: &str, form: String) -> Request {
     post(&format!("oauth2/{endpoint}"), &headers, form)
 }
 
-/// Maximum-size JSON bodies of whitespace, escapes, lists, maps and nesting.
+/// Builds maximum-size JSON bodies that are filled with whitespace, escapes, list items, map
+/// entries or nested arrays.
 pub async fn bodies(setup: &Setup<'_>) -> Result<Flood> {
     let token = r#""tokens":[{"subject":"s","client":"c"}"#;
     let shapes = [
@@ -102,25 +106,31 @@ pub async fn bodies(setup: &Setup<'_>) -> Result<Flood> {
         ("CountFamilies", r#""filter":{"attributes":{"#, r#""a":"b","#, r#""b":"c"}}"#),
         ("Transact", r#""then":["#, r#"{"putRecord":{}},"#, "{}]"),
     ];
+
     let mut requests = Vec::new();
-    // A slice always takes the first shape, which nodes accept.
+    // Always include the first shape, which is valid, so that even a short run has a request that
+    // succeeds.
     for (method, first, middle, last) in shapes[..1].iter().chain(sample(setup, &shapes[1..])) {
         for count in setup.rng.sizes_up_to((MESSAGE_BYTES_MAX - 100) / middle.len()) {
             let body = format!(r#"{{"tenant":"{COSTLY}",{first}{}{last}}}"#, middle.repeat(count));
             requests.push(api::json_request(&api::method(method)?, &Template::fixed(body)));
         }
     }
+
     let oversized = Template::fixed(" ".repeat(MESSAGE_BYTES_MAX + 1));
     requests.push(api::json_request(&api::method("CheckAccess")?, &oversized));
     Ok(requests.into())
 }
 
-/// Maximum-size forms for tokens of the largest family and record. Some responses are signed.
+/// Builds maximum-size introspection and revocation forms. The introspected tokens belong to a
+/// maximum-size family and record, and some requests ask for a signed response.
 pub async fn forms(setup: &Setup<'_>) -> Result<Flood> {
     store_issuer(setup).await?;
     let subject = setup.subject();
     let created = setup.call("CreateFamily", family(setup, subject, PAYLOAD_BYTES_MAX)).await?;
     let refresh = created["token"].as_str().context("no family was created")?;
+
+    // Store a reference token whose record is a large JSON document.
     let reference = setup.rng.text(4_096);
     let numbers = "0,".repeat(setup.rng.near(RECORD_VALUE_BYTES_MAX / 2 - 32));
     let value = STANDARD.encode(format!(r#"{{"client_id":"web","numbers":[{numbers}0]}}"#));
@@ -128,8 +138,10 @@ pub async fn forms(setup: &Setup<'_>) -> Result<Flood> {
     let record = json!({"kind": "access", "key": key, "value": value, "lifetimeMs": 600_000,
         "roots": {"subject": subject}});
     setup.call("PutRecord", record).await?;
+
     let mut requests = Vec::new();
     for token in [refresh, reference] {
+        // Fill the rest of the form with 31 parameters of percent-encoded text.
         let capacity = (FORM_BYTES_MAX - token.len() - 6) / 31 - 5;
         let others: String =
             (1..32).map(|index| format!("&p{index}={}", "%61".repeat(capacity / 3))).collect();
@@ -137,6 +149,7 @@ pub async fn forms(setup: &Setup<'_>) -> Result<Flood> {
             requests.push(form("introspect", &headers, format!("token={token}{others}")));
         }
     }
+
     for bytes in [4_000, FORM_BYTES_MAX] {
         requests.push(form(
             "revoke",
@@ -155,6 +168,7 @@ fn jwt(setup: &Setup<'_>, algorithm: &str, subject: &str, bytes: usize) -> Resul
         "jti": setup.rng.text(ID_BYTES_MAX), "iat": now, "exp": now + 600,
         "numbers": vec![0; bytes * 3 / 8]});
     let header = json!({"alg": algorithm, "kid": algorithm, "typ": kind});
+
     let signed =
         [header, claims].map(|part: Value| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     let signature = match algorithm {
@@ -164,7 +178,7 @@ fn jwt(setup: &Setup<'_>, algorithm: &str, subject: &str, bytes: usize) -> Resul
     Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
 }
 
-/// The largest signed access tokens and client assertions.
+/// Builds requests with maximum-size JWT access tokens and client assertions.
 pub async fn tokens(setup: &Setup<'_>) -> Result<Flood> {
     store_issuer(setup).await?;
     let bytes = setup.rng.near(FORM_BYTES_MAX - 2_400);
@@ -178,6 +192,7 @@ pub async fn tokens(setup: &Setup<'_>) -> Result<Flood> {
         ));
         requests.push(form("revoke", &basic_auth_header(), token));
     }
+
     let kind = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
     let assertion = jwt(setup, "EdDSA", "signer", bytes)?;
     let fields = format!("token=none&client_assertion_type={kind}&client_assertion={assertion}");
@@ -185,7 +200,8 @@ pub async fn tokens(setup: &Setup<'_>) -> Result<Flood> {
     Ok(requests.into())
 }
 
-/// Global Token Revocation of a user whose logins are large and have ended.
+/// Builds a Global Token Revocation for a user with many large logins. When the request is
+/// repeated, they are already revoked.
 pub async fn logout(setup: &Setup<'_>) -> Result<Flood> {
     store_logins(setup, 500).await?;
     let body = json!({"sub_id": {"format": "opaque", "id": setup.subject()}}).to_string();
@@ -194,12 +210,13 @@ pub async fn logout(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: vec![request], operations_max: 5_000 })
 }
 
-/// The maximum number of streams, whose receivers poll for large events and never acknowledge them.
-/// The node signs every event in every response.
+/// Creates the maximum number of streams, and builds polls that fetch large events but never
+/// acknowledge them. The node must sign every event again for every response.
 pub async fn signals(setup: &Setup<'_>) -> Result<Flood> {
     store_issuer(setup).await?;
     let rng = &setup.rng;
     let streams = setup.rng.scaled(STREAMS_MAX);
+
     if setup.claim_fixture("streams") {
         let calls = (0..streams).map(|index| {
             let stream = json!({"tenant": COSTLY, "id": format!("s{index}"), "poll": true,
@@ -210,11 +227,13 @@ pub async fn signals(setup: &Setup<'_>) -> Result<Flood> {
         try_join_all(calls.chunks(STREAMS_MAX / 8).map(|chunk| setup.store(chunk.to_vec())))
             .await?;
     }
+
     let details = json!({"credential_type": "password", "change_type": "update",
         "reason_admin": {"en": rng.text(rng.near(SIGNAL_BYTES_MAX - 128))}});
     let signal =
         json!({"subject": "alice", "event": "credential-change", "details": details.to_string()});
     setup.repeat(rng.scaled(100), "SendSignal", signal.clone()).await?;
+
     let mut requests = setup.calls(8, [("SendSignal", signal)])?;
     requests.push(get("ssf/stream", ""));
     for count in rng.sizes_up_to(ACKNOWLEDGED_AHEAD_MAX) {
@@ -227,11 +246,13 @@ pub async fn signals(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests, operations_max: 2_000 })
 }
 
-/// Nodes rebuild, compress and sign a status list whose tokens keep changing.
+/// Builds requests that fetch a status list while its tokens keep changing, so that nodes must keep
+/// rebuilding, compressing and signing it.
 pub async fn status_lists(setup: &Setup<'_>) -> Result<Flood> {
     store_issuer(setup).await?;
     let track = json!({"claims": {"jti": UNIQUE_TEXT, "client": "web", "subject": UNIQUE_TEXT}});
     setup.repeat(setup.rng.scaled(20_000), "TrackAccessToken", track.clone()).await?;
+
     let calls = [("TrackAccessToken", track), ("RevokeWhere", json!({"subject": UNIQUE_TEXT}))];
     let mut requests = setup.calls(PIPELINE_OPERATIONS_MAX / 16, calls)?;
     for headers in ["", "Accept-Encoding: gzip\r\n"] {

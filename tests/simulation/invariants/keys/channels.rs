@@ -1,4 +1,5 @@
-//! Pub/sub: on an open connection, a subscriber at any node gets every message once and in order.
+//! Checks Redis pub/sub: as long as its connection stays open, a subscriber on any node receives
+//! every message once and in order.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use super::{Connection, Outcome};
 use crate::callers::{CALL_DELAY_MAX, CALL_TIMEOUT, Callers};
 use crate::world::choose;
 
-/// Publishes the next number.
+/// A script that atomically increments a counter and publishes its new value.
 pub(super) const PUBLISH_SCRIPT: &str = "local number = redis.call('INCR', KEYS[1])
     redis.call('PUBLISH', KEYS[1], number)
     return number";
@@ -22,7 +23,8 @@ const MESSAGES_PER_CALLER: usize = 5;
 /// The number of RESP lines in a message. The last line is the payload.
 const LINES_PER_MESSAGE: usize = 7;
 
-/// One caller publishes at each node, and one subscribes. Returns the number of messages.
+/// Runs one publisher and one subscriber per node on a new channel, and checks the received
+/// messages. Returns the number of messages.
 pub(super) async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
     let channel = &format!("channel-{round}");
     let highest = &Cell::new(0);
@@ -31,6 +33,7 @@ pub(super) async fn run_round(callers: &Callers, round: usize) -> Result<usize> 
         let outcome = connection.run("SUBSCRIBE K", channel, 0).await?;
         anyhow::Ok(matches!(outcome, Outcome::Answered(_)).then_some(connection))
     };
+
     let publish = async |node| {
         let mut connection = Connection::new(node);
         for _ in 0..MESSAGES_PER_CALLER {
@@ -43,6 +46,7 @@ pub(super) async fn run_round(callers: &Callers, round: usize) -> Result<usize> 
         }
         anyhow::Ok(())
     };
+
     let subscribers = try_join_all(callers.initial_voters().into_iter().map(&subscribe)).await?;
     try_join_all(callers.initial_voters().into_iter().map(&publish)).await?;
     try_join_all(
@@ -52,7 +56,8 @@ pub(super) async fn run_round(callers: &Callers, round: usize) -> Result<usize> 
     Ok(highest.get())
 }
 
-/// Reads the numbers up to `last`, unless the connection breaks.
+/// Checks that the subscriber receives the numbers 1 to `last` in order. Stops without an error if
+/// the connection breaks.
 async fn receive(subscriber: Connection, last: usize) -> Result<()> {
     let Connection { node, socket: Some(mut socket) } = subscriber else { return Ok(()) };
     for number in 1..=last {
